@@ -1,4 +1,5 @@
-//! The file in which a writer records its acknowledged writes. Each entry is flushed before that writer's next write starts.
+//! The file in which a writer records its acknowledged writes. Each entry is flushed to the file before the writer starts its next
+//! write.
 //!
 //! `quorate-audit` defines the line format and checks the file.
 

@@ -17,7 +17,7 @@ pub struct ApplicationArgs {
     prefix: String,
 }
 
-/// Prints one line of JSON per request until it is killed.
+/// Runs until the process is killed, and prints one line of JSON after each write attempt.
 pub async fn run(args: ApplicationArgs) -> Result<()> {
     let connect = async || Ok(Client::connect(ClientConfig::from_secret(&args.secret_dir)).await?);
     let client = crate::poll::until("the cluster", Duration::from_secs(60), Duration::from_secs(1), connect).await?;
@@ -41,7 +41,7 @@ pub async fn run(args: ApplicationArgs) -> Result<()> {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
-        // The kubelet points this link at a new directory for each version of the Secret.
+        // Report which version of the Secret is mounted. The kubelet points the `..data` link at a new directory for each version.
         let mounted = std::fs::read_link(args.secret_dir.join("..data")).ok();
         println!("{}", json!({"progress": progress, "errors": errors, "firstError": first_error, "mounted": mounted}));
         tokio::time::sleep(Duration::from_millis(30)).await;

@@ -1,8 +1,9 @@
 //! Per-member Raft invariants, checked against the member's output. These checks detect bugs that would only rarely cause a
 //! client-visible failure.
 //!
-//! The checks use only external observations: the messages delivered, their times, and the durable records. Times are on the member's own
-//! clock. Source: the rules of `quorate_raft`'s modules, Ongaro's thesis §3.6, §4.2, §6.2.
+//! The checks use only what can be observed from outside the member: the delivered messages, their arrival times, and the durable
+//! records. Times are on the member's own clock. The rules come from the module documentation of `quorate_raft` and from Ongaro's
+//! thesis §3.6, §4.2, §6.2.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use quorate_raft::{Node, Settings};
 
 use crate::oracle::{DurableRecords, SimViolation, hold};
 
-/// The observer's state for one process.
+/// The observations about one member process that the checks in this module need.
 #[derive(Debug)]
 pub struct Watch {
     id: MemberId,
@@ -24,13 +25,15 @@ pub struct Watch {
     honours_hints: bool,
     /// When the last message from a current leader arrived.
     contact: Option<Time>,
-    /// The highest log index that an append or snapshot has shown to match the leader's log, and the term in which that happened.
+    /// The latest term in which an append or snapshot showed that this member's log matches the leader's, and the highest matching
+    /// index.
     matched: (Term, Index),
-    /// While leading: when each member last responded in this term.
+    /// If this member is the leader, its term and the time at which each member last responded in that term.
     heard: (Term, BTreeMap<MemberId, Time>),
     leading_since: Option<(Term, Time)>,
     stalled_since: Option<Time>,
-    /// Whether the current input is a vote request for a leadership transfer, which the member may grant despite a live leader.
+    /// Whether the current input is a vote request for a leadership transfer. The member may grant such a request even if it has a live
+    /// leader.
     forced_vote: bool,
     is_change: bool,
     is_tick: bool,
@@ -38,7 +41,7 @@ pub struct Watch {
     asked_with: (Term, Index),
     commit_before: Index,
     voters_before: [BTreeSet<MemberId>; 2],
-    /// The sender of an append or heartbeat with a stale term, which must get a reply with the current term.
+    /// A peer that sent an append or heartbeat with a stale term. This member must reply to that peer with the current term.
     to_answer: Option<MemberId>,
     /// Whether the member was leader before the current input.
     has_led: bool,
@@ -72,8 +75,8 @@ impl Watch {
 
     /// Records an input before the member processes it.
     ///
-    /// `reading` is the current value of the member's clock, and `now` is its highest value so far. After the clock jumps backward, the
-    /// Raft node's notion of time lies between the two.
+    /// `reading` is the current value of the member's clock, and `now` is the highest value that the clock has shown. After the clock
+    /// jumps backward, the time that the Raft node uses lies between these two values.
     pub fn before(&mut self, reading: Time, now: Time, input: &MemberInput, node: &Node) {
         self.forced_vote = false;
         let is_forwarded =
@@ -85,7 +88,8 @@ impl Watch {
         }
         self.is_tick = matches!(input, MemberInput::Tick);
         self.commit_before = match input {
-            // These inputs come from the storage engine, so the previous commit index does not limit them.
+            // These inputs come from the storage engine and not from a leader, so exempt them from the check on how far the commit
+            // index advances.
             MemberInput::Persisted { .. } | MemberInput::Installed { .. } => Index::MAX,
             _ => node.commit(),
         };
@@ -135,7 +139,7 @@ impl Watch {
         }
     }
 
-    /// Checks a message when it is emitted, even if it is held until a write is durable.
+    /// Checks a message at the time the member produces it, even if sending is delayed until a write is durable.
     pub fn emitted(&mut self, now: Time, to: MemberId, msg: &Msg, node: &Node) -> Result<(), SimViolation> {
         let id = self.id;
         if let Msg::AppendReject { term, .. } | Msg::HeartbeatReply { term, .. } = msg
@@ -178,7 +182,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Checks that a member does not vote shortly after leader contact or after starting.
+    /// Checks that a member does not vote shortly after it has heard from a leader or shortly after it has started.
     fn check_may_vote(&self, now: Time, to: MemberId) -> Result<(), SimViolation> {
         let (id, since_start) = (self.id, now.since(self.started));
         hold!(since_start >= self.start_refusal_us, "I5 {id} votes for {to} only {since_start} µs after its start");
@@ -200,7 +204,7 @@ impl Watch {
         self.has_led || node.is_leader()
     }
 
-    /// Checks that a leader commits only entries of its own term by counting replicas.
+    /// Checks Raft's commit rule: a leader may commit an entry by counting replicas only if the entry is from the leader's own term.
     pub fn committed(&self, upto: (Index, Term), node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (self.id, node.term());
         // Skip a former leader that has moved to a later term and now follows another leader.
@@ -237,7 +241,8 @@ impl Watch {
         };
         self.leading_since = Some((node.term(), since));
         if !self.is_tick {
-            // After a pause, the leader may handle other inputs before the tick that makes it step down. That delay is harmless.
+            // Check the leader's contact with a majority only on ticks. After a pause, the leader may handle other inputs before the
+            // tick that makes it step down, and that delay is harmless.
             return Ok(());
         }
         let config = node.status().newest_config.config.clone();
@@ -301,7 +306,8 @@ impl Watch {
         }
         let term = node.term();
         let live = |voter: &&MemberId| {
-            // A new leader has not received any responses yet, but it accepts no membership change until its no-op entry commits.
+            // Count a voter as live only if it has responded recently. This is safe for a new leader, which has no responses yet,
+            // because it accepts no membership change until its no-op entry commits.
             self.silence(now, Time(0), **voter, term) <= 2 * self.election_us
         };
         for voters in [&config.voters, &config.voters_outgoing] {
@@ -315,7 +321,7 @@ impl Watch {
     }
 }
 
-/// Checks that the state which an outgoing message acknowledges is already durable.
+/// Checks that any state acknowledged by an outgoing message is already durable.
 pub fn leaves(
     id: MemberId,
     to: MemberId,
@@ -344,7 +350,7 @@ pub fn leaves(
                 let hard = durable.hard.term;
                 hold!(hard >= *term, "I5 {id} acknowledges in term {term}, its disk holds term {hard}");
             }
-            // The acknowledgement refers to the leader's entry, so the disk must hold the same entry as memory.
+            // The acknowledgement refers to the leader's entry, so the entry on disk must have the same term as the entry in memory.
             if let (Some(disk), Some(memory)) = (durable.term_at(*index), node.term_at(*index)) {
                 hold!(
                     disk == memory,

@@ -1,7 +1,7 @@
 //! Simulated watchers. Each follows a key range through crashes, reconnects and compactions, and records the events it receives.
 //!
-//! As in the node's watch hub, a watcher that keeps up receives live events, a lagging watcher reads history, and no event is delivered
-//! twice. The records are checked at the end of the run (I4).
+//! As in the node's watch hub, a watcher that keeps up receives live events, and a lagging watcher reads past events from the store. No
+//! event may be delivered twice. The recorded events are checked at the end of the run (I4).
 
 use quorate_audit::history::{Batch, in_range};
 use quorate_audit::{KeyChange, history::WatchLog};
@@ -14,7 +14,7 @@ use crate::world::{World, WorldEvent};
 
 /// Interval between a watcher's polls.
 const CHECK_INTERVAL_US: (u64, u64) = (20_000, 400_000);
-/// On average, the watcher's queue is simulated as full for one in this many events.
+/// On average, one event in this many finds the watcher's queue full.
 const BEHIND_EVERY: u64 = 24;
 
 #[derive(Debug)]
@@ -23,11 +23,11 @@ pub(crate) struct SimWatcher {
     log: WatchLog,
     /// The event logs of watches that were canceled by a compaction.
     ended: Vec<WatchLog>,
-    /// The member and process lifetime that the watcher is connected to.
+    /// The member that the watcher is connected to, and that member's start count.
     at: Option<(MemberId, u64)>,
     /// Whether the watcher receives live events instead of reading history.
     is_live: bool,
-    /// The first unseen revision, or 0 before the watch starts.
+    /// The first revision that the watcher has not received yet, or 0 before the watch starts.
     next: i64,
 }
 
@@ -66,7 +66,7 @@ impl SimWatcher {
         self.next = next;
     }
 
-    /// Ends a watch whose next revision was compacted, and starts a new one at the oldest available revision.
+    /// Ends a watch whose next revision was compacted, and starts a new watch at the oldest available revision.
     fn compacted(&mut self, revision: i64) {
         let log = WatchLog { batches: Vec::new(), ..self.log.clone() };
         self.ended.push(std::mem::replace(&mut self.log, log));
@@ -115,7 +115,8 @@ impl World {
             watcher.begin(machine.revision() + 1);
         }
         if watcher.is_live {
-            // Send no progress notification if this member is behind the revisions that the watcher has received from other members.
+            // Send a progress notification only if this member is at the watcher's last received revision. The member can be behind if
+            // the watcher received later revisions from another member.
             let is_past_start = watcher.next == machine.revision() + 1;
             if is_past_start && watcher.rng.chance(300) {
                 let revision = machine.revision();
@@ -157,7 +158,7 @@ impl World {
         }
     }
 
-    /// Switches a member's watchers to reading history, because installing a snapshot produces no events.
+    /// Makes a member's watchers read past events from the store, because installing a snapshot produces no live events.
     pub(crate) fn watchers_jump(&mut self, id: MemberId) {
         for watcher in self.watchers.iter_mut().filter(|watcher| watcher.at.is_some_and(|(at, _)| at == id)) {
             watcher.is_live = false;

@@ -48,23 +48,23 @@ pub struct Shape {
     pub think_us: u64,
     pub keep_entries: u64,
     pub persist_every: u64,
-    /// Range of checkpoint durations. `(0, 0)` is instantaneous.
+    /// The range of checkpoint durations. With `(0, 0)`, checkpoints complete immediately.
     pub persist_us: (u64, u64),
     pub flush_us: (u64, u64),
-    /// Range of delays between commit and apply. `(0, 0)` applies immediately.
+    /// The range of delays between committing and applying an entry. With `(0, 0)`, entries are applied immediately.
     pub apply_us: (u64, u64),
     pub segment_bytes: u64,
     pub max_append_bytes: usize,
     pub inflight_bytes_max: usize,
-    /// Bandwidth limit for appends. Without it, an append has the same delay as any other message.
+    /// The bandwidth limit for appends. If this is `None`, an append has the same delay as any other message.
     pub wire: Option<Wire>,
-    /// Request a membership change from each leader as soon as it is elected.
+    /// Whether each leader receives a membership change request as soon as it is elected.
     pub eager_changes: bool,
     /// Enables lease reads. Clocks then stay within the allowed drift and keep running while a member is paused.
     pub leases: Option<LeaseSettings>,
-    /// Each restart may enable or disable lease reads on that member.
+    /// Whether each restart of a member may enable or disable lease reads on that member.
     pub mixed_leases: bool,
-    /// Each restart may change that member's election timeout.
+    /// Whether each restart of a member may change that member's election timeout.
     pub mixed_timeouts: bool,
     pub watchers: usize,
 }
@@ -111,7 +111,7 @@ pub(crate) enum WorldEvent {
         member: MemberId,
         life: u64,
     },
-    /// A member measures its volume.
+    /// A member measures the free space on its volume.
     Measure {
         member: MemberId,
         life: u64,
@@ -123,7 +123,7 @@ pub(crate) enum WorldEvent {
         boot: Boot,
         message: PeerMessage,
     },
-    /// The last instant of a leader lease, unless it has been extended.
+    /// A leader lease reaches its last valid instant, unless it has been extended since this event was scheduled.
     LeaseEnds {
         member: MemberId,
         life: u64,
@@ -174,7 +174,7 @@ pub(crate) enum WorldEvent {
         is_whole: bool,
         image: Box<(SnapshotMeta, Vec<Bytes>)>,
     },
-    /// A membership change is requested from a newly elected leader.
+    /// A newly elected leader receives a membership change request.
     Eager {
         member: MemberId,
     },
@@ -192,7 +192,7 @@ pub(crate) enum WorldEvent {
 }
 
 impl WorldEvent {
-    /// The member whose process must be running to handle this event.
+    /// Returns the member whose process must be running to handle this event, if there is one.
     pub(crate) fn receiver(&self) -> Option<MemberId> {
         match self {
             WorldEvent::Wake { member, .. }
@@ -267,13 +267,13 @@ impl Clock {
 #[derive(Debug)]
 pub struct SimMember {
     pub(crate) storage: Storage,
-    /// The records that were reported durable, and so must be on disk.
+    /// The log records that were reported as durable, and that must therefore be on disk.
     pub(crate) durable: DurableRecords,
     pub(crate) clock: Clock,
     /// The clock's rate before the member was frozen.
     pub(crate) rate_before: Option<u64>,
     pub(crate) life: u64,
-    /// The current election timeout and that of the previous process.
+    /// The election timeout of the member's current process, and the election timeout of its previous process.
     pub(crate) election_us: (u64, u64),
     /// Whether this member uses lease reads, if the run enables them.
     pub(crate) has_leases: bool,
@@ -283,7 +283,8 @@ pub struct SimMember {
     pub(crate) seen: BTreeMap<MemberId, Boot>,
     /// Copies of the member's volume, oldest first.
     pub(crate) copies: Vec<VolumeCopy>,
-    /// Set if the member runs on a stale copy or an empty disk under its old ID. Holds its previously durable records.
+    /// Set if the member runs on a stale copy or an empty disk under its old ID. The value holds the records that were durable before
+    /// the volume was replaced.
     pub(crate) lost: Option<DurableRecords>,
     /// Set if the log lost acknowledged entries and the member has not been notified yet.
     pub(crate) forgot: Option<Forgot>,
@@ -298,7 +299,7 @@ pub struct SimMember {
     pub(crate) waiting: Waiting,
     /// Whether the driver is working through a backlog of inputs.
     pub(crate) is_behind: bool,
-    /// Time that the driver takes per input. 0 is instantaneous.
+    /// The time that the driver takes to process each input. 0 means no delay.
     pub(crate) handling_us: u64,
     /// Whether the member has failed permanently and must be replaced.
     pub is_dead: bool,
@@ -323,7 +324,7 @@ pub(crate) struct VolumeCopy {
     pub(crate) generation: u64,
     /// An upper bound on the copy's last log index.
     pub(crate) last_index: Index,
-    /// Whether the copy's configuration requires votes from other members to elect a leader.
+    /// Whether the configuration stored in the copy requires votes from other members to elect a leader.
     pub(crate) needs_others: bool,
 }
 
@@ -362,17 +363,17 @@ pub struct World {
     pub(crate) values: u64,
     next_id: u64,
     hash: u64,
-    /// Membership changes that must be rejected in any state.
+    /// The request tokens of invalid membership changes, which the leader must reject regardless of its state.
     pub(crate) must_refuse: BTreeSet<Token>,
     pub(crate) watchers: Vec<SimWatcher>,
     /// `None` if this run does not use registers.
     pub(crate) registers: Option<Box<SimRegisters>>,
-    /// Start of the current period without network faults, sampled periodically.
+    /// The time since which no network fault has been active. The value is updated by the periodic check.
     pub(crate) net_calm_since: Option<u64>,
-    /// Start of the current period without faults that could make the cluster unavailable.
+    /// The time since which no fault that could make the cluster unavailable has been active.
     pub(crate) calm_since: Option<u64>,
     pub(crate) last_ack: u64,
-    /// Whether no clock has ever jumped or drifted in this run.
+    /// Whether all clocks have been accurate so far in this run, with no jump and no drift.
     pub(crate) are_clocks_true: bool,
     /// Periodic samples of the highest term, used to measure its growth.
     pub(crate) terms: Vec<(u64, Term)>,
@@ -697,7 +698,8 @@ impl World {
         if let Some(member) = self.members.get_mut(&id) {
             member.clock.jump(now, by_us);
             if let Some(process) = member.process.as_mut() {
-                // After a clock jump, the disk space reports from peers may appear to have expired.
+                // Restart the timers of the free-space check, because a clock jump can make the disk space reports from peers appear
+                // expired.
                 (process.low_since, process.led_since) = (None, process.led_since.map(|_| now));
             }
         }
@@ -720,7 +722,7 @@ impl World {
         Token(self.tokens)
     }
 
-    /// Requests a membership change from `id`, conditional on its committed configuration.
+    /// Sends a membership change request to member `id`. The request is conditional on that member's committed configuration.
     pub fn change(&mut self, id: MemberId, change: Change) -> Result<(), SimViolation> {
         let Some(process) = self.process(id) else { return Ok(()) };
         let expect = Some(process.member.node().status().committed_config.at);
@@ -750,7 +752,7 @@ impl World {
         self.ask_change(leader, token, None, change)
     }
 
-    /// Whether all members are running and the latest configuration in each member's log is the newest committed configuration.
+    /// Whether all members are running, and the latest configuration in each member's log equals the newest committed configuration.
     pub fn is_config_settled(&self) -> bool {
         let same = |member: &SimMember| {
             member.process.as_ref().is_none_or(|p| *p.member.node().status().newest_config.config == self.oracle.config)
@@ -825,7 +827,7 @@ impl World {
         &self.oracle.config
     }
 
-    // Checks at the end of a run.
+    // Checks that run at the end of a simulation.
 
     /// Number of acknowledged writes so far.
     pub fn acknowledged(&self) -> u64 {

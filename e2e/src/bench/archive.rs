@@ -18,7 +18,8 @@ use super::programs::{BenchPrograms, output};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a member is frozen. This exceeds both an election and the archiver's timeout for an unresponsive member.
+/// How long a member is frozen. This is longer than an election takes, and longer than the archiver's timeout for an unresponsive
+/// member.
 const FREEZE: Duration = Duration::from_secs(4);
 const FIGURES: [&str; 6] = [
     "put rate, relative to no archiver",
@@ -90,7 +91,7 @@ pub fn run(options: &ArchiveBenchOptions, programs: &BenchPrograms) -> Result<()
     Ok(())
 }
 
-/// Measures the absolute values of [`FIGURES`] on a new cluster.
+/// Starts a new cluster and returns one measurement for each entry of [`FIGURES`]. The values are absolute, not ratios.
 fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bool) -> Result<[f64; 6]> {
     let dir = tempfile::tempdir()?;
     let cluster =

@@ -1,4 +1,5 @@
-//! `cargo xtask bench auth`: the effect of authentication and concurrent logins on puts, as paired ratios.
+//! `cargo xtask bench auth`: measures the effect of authentication and concurrent logins on puts. The results are ratios between paired
+//! runs.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

@@ -47,7 +47,7 @@ struct LoadPeriod {
     elapsed: Duration,
     p99_ms: f64,
     rate: f64,
-    /// The peak of the first member's resident memory, above its value at the start.
+    /// How far the first member's peak resident memory rose above its value at the start.
     growth_mib: f64,
 }
 

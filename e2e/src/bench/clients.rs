@@ -21,7 +21,7 @@ pub struct ClientBenchOptions {
     /// Length of one measurement
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Concurrent writers that share one client, one row each
+    /// Numbers of concurrent writers that share one client; each number gives one table row
     #[arg(long, value_delimiter = ',', default_value = "1,64,256")]
     writers: Vec<NonZeroUsize>,
     #[arg(long, value_delimiter = ',', default_value = "rust,go", value_parser = ["rust", "go"])]
@@ -38,7 +38,7 @@ struct PutGenerator {
 }
 
 impl PutGenerator {
-    /// Returns the rate and the members' CPU time per put. Both clients use the same member.
+    /// Returns the put rate and the members' CPU time per put. Every kind of client connects to the same member.
     fn measure(&self, cluster: &BenchCluster, client: &str, writers: NonZeroUsize, seconds: f64) -> Result<(f64, f64)> {
         let mut command = Command::new(&self.program);
         command.args(self.subcommand).args(["--endpoints", &cluster.endpoints[0], "--client", client]);

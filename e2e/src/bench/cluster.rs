@@ -29,8 +29,8 @@ impl BenchCluster {
         BenchCluster::launch((0..size).map(member).collect(), None, dir, flags)
     }
 
-    /// Starts three members of quorate-node or etcd, whose clients and peers must present a certificate of `ca`. Each member runs
-    /// under the command `wrapper`, if that is not empty.
+    /// Starts three members of quorate-node or etcd. Their clients and peers must present a certificate signed by `ca`. If `wrapper` is
+    /// not empty, each member runs under that command.
     pub fn with_mutual_tls(program: &Path, dir: &Path, ca: &TempCa, wrapper: &[&str]) -> Result<BenchCluster> {
         let member = |n| {
             let mut member = TestbedMember::new(program, dir, &format!("m{n}"), LOOPBACK, MemberPorts::free());

@@ -1,5 +1,5 @@
-//! `cargo xtask bench contention`: the commit rate of transactions that all write the same key and the same PostgreSQL row. It is
-//! compared with the rate of the same workload when a second Quorate cluster replaces PostgreSQL.
+//! `cargo xtask bench contention`: measures the commit rate of transactions that all write the same key and the same PostgreSQL row.
+//! The baseline is the same workload with a second Quorate cluster in place of PostgreSQL.
 
 use std::fs::File;
 use std::num::NonZeroU8;
@@ -26,7 +26,7 @@ use super::transactions::{START_LIMIT, START_POLL, channel, introduce};
 use crate::poll;
 use crate::transfers::put;
 
-/// The two participants that can be charged for a purchase.
+/// The two alternatives for the second participant of a purchase transaction.
 const PAYEES: [&str; 2] = ["postgres", "cluster"];
 const LOCK_WAITS_MS: [u64; 2] = [0, 2_000];
 

@@ -1,6 +1,7 @@
 //! `cargo xtask bench control-plane`: large lists, sorted scans and many watchers, paired with etcd or another build.
 //!
-//! Each round starts new clusters, one at a time and in alternating order, so that neither is slowed by the other's background work.
+//! Each round starts a new cluster for each side of the comparison. The clusters run one at a time and in alternating order, so that
+//! neither is slowed by the other's background work.
 
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -29,13 +30,13 @@ const ROWS: [&str; 11] = [
     "delete-all",
     MEMORY,
 ];
-/// The row that gives the duration of the `idle-watchers` workload as a percentage of the duration of `puts`. The value is the median
-/// over pairs of runs, in alternating order, on one cluster.
+/// The row that gives the duration of the `idle-watchers` workload as a percentage of the duration of `puts`. Both workloads run
+/// several times on one cluster, in alternating order, and the row shows the median over those pairs.
 const WATCHER_COST: &str = "idle-watcher-cost";
 const WATCHER_COST_PAIRS: usize = 7;
 const MEMORY: &str = "memory";
-/// A second result of the memory row: the resident bytes per key, after subtracting the key, its value and the memory of an empty
-/// member.
+/// A second result of the memory row: the memory overhead per key, in resident bytes. It excludes the key, its value and the memory of
+/// an empty member.
 const KEY_OVERHEAD: &str = "bytes-per-key";
 /// The combined size of one key and its value in the memory row.
 const MEMORY_PAIR_BYTES: f64 = 23.0 + 256.0;

@@ -1,4 +1,5 @@
-//! `cargo xtask bench du`: the duration of `quoratectl du` on large stores, paired with that of a read of one key.
+//! `cargo xtask bench du`: measures the duration of `quoratectl du` on large stores, and compares it with the duration of reading one
+//! key.
 
 use std::num::NonZeroUsize;
 use std::process::Command;
@@ -30,7 +31,7 @@ pub struct DuBenchOptions {
 struct StoreLayout {
     name: &'static str,
     key: fn(usize) -> String,
-    /// The arguments of `du`, one row each.
+    /// The argument lists for `du`. Each list gives one table row.
     rows: &'static [&'static [&'static str]],
 }
 

@@ -1,4 +1,5 @@
-//! `cargo xtask bench go-client`: load from etcd's Go client over mutual TLS, paired with etcd or another build.
+//! `cargo xtask bench go-client`: measures load from etcd's Go client over mutual TLS, and compares the results with etcd or another
+//! Quorate build.
 //!
 //! `clients/go/internal/benchload` generates and times the load. This module starts the servers and prints a Markdown table.
 
@@ -20,15 +21,15 @@ use super::measure::median;
 use super::programs::{BenchPrograms, output};
 use crate::kube_apiserver;
 
-/// Runs a server with 2 ms added to each flush. The seccomp filter lets all other system calls run at full speed.
+/// A wrapper command that adds 2 ms to each flush of a server. The seccomp filter lets all other system calls run at full speed.
 const SLOW_FLUSHES: &str =
     "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync,fsync -e inject=fdatasync,fsync:delay_exit=2000";
 
-/// Consecutive rows with the same deployment share their servers.
+/// The server setup that a table row is measured on. Consecutive rows with the same setup use the same running servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum BenchDeployment {
     Plain,
-    /// Like `Plain`, but without the history of earlier rows, which a compaction would have to remove.
+    /// Like `Plain`, but on new servers, so that a compaction does not have to remove the revisions written by earlier rows.
     Empty,
     SlowDisk,
     ApiServer,
@@ -38,7 +39,7 @@ enum BenchDeployment {
 struct GoClientRow {
     name: &'static str,
     label: &'static str,
-    /// The workload and further flags of the generator.
+    /// The workload name and any additional flags for the load generator.
     load: &'static str,
     deployment: BenchDeployment,
 }
@@ -78,14 +79,14 @@ pub struct GoClientOptions {
     /// A build of clients/go/internal/benchload; `cargo xtask bench` provides it
     #[arg(long, value_name = "PROGRAM")]
     go_load: PathBuf,
-    /// The kube-apiserver of the apiserver row; `cargo xtask bench` provides it
+    /// The kube-apiserver binary for the apiserver row; `cargo xtask bench` provides it
     #[arg(long, value_name = "PROGRAM")]
     kube_apiserver: PathBuf,
     #[command(flatten)]
     other: OtherServerArgs,
 }
 
-/// The output of the generator. CPU times are per operation.
+/// The output of the load generator. CPU times are per operation.
 #[derive(Deserialize, Clone, Copy, Default, Debug)]
 #[serde(rename_all = "camelCase")]
 struct GoLoadSample {
@@ -96,7 +97,7 @@ struct GoLoadSample {
     generator_cpu_us: f64,
 }
 
-/// The servers on one side of the comparison, and the flags with which the generator reaches them.
+/// The servers on one side of the comparison, and the flags that the load generator needs to connect to them.
 struct GoLoadTarget {
     flags: Vec<String>,
     _api_server: Option<OwnedProcess>,
@@ -143,7 +144,7 @@ impl GoClientBench<'_> {
         Ok(serde_json::from_str(&output(command.arg("-workload").args(row.load.split(' ')))?)?)
     }
 
-    /// Returns one pair of samples for each round. The order of the two sides alternates.
+    /// Measures both targets once per round, and returns one pair of samples for each round. The targets take turns going first.
     fn compare(&self, targets: &[GoLoadTarget; 2], row: &GoClientRow) -> Result<Vec<[GoLoadSample; 2]>> {
         // Warm up both sides with a short run, so that the startup work of one side does not affect the first sample of the other.
         for target in targets {
@@ -163,7 +164,8 @@ impl GoClientBench<'_> {
 fn summarize(label: &str, pairs: &[[GoLoadSample; 2]], cores: f64) -> (String, PictureRow) {
     let own = |field: fn(&GoLoadSample) -> f64| median(pairs.iter().map(|[ours, _]| field(ours)).collect());
     let ratio = |field: fn(&GoLoadSample) -> f64| median(pairs.iter().map(|[a, b]| field(a) / field(b)).collect());
-    // The highest rate ratio that the load generator allows: the ratio if the servers used no CPU time and the generator had all cores.
+    // Compute the highest rate ratio that the load generator could reach. This is the ratio if the servers used no CPU time and the
+    // generator had all cores.
     let ceiling = median(pairs.iter().map(|[ours, other]| cores * 1e6 / ours.generator_cpu_us / other.rate).collect());
     let (rate, rate_ratio, cpu_ratio) = (own(|one| one.rate), ratio(|one| one.rate), ratio(|one| one.server_cpu_us));
     let line = format!(
@@ -215,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_result_row_shows_the_median_paired_ratios_and_the_throughput_ceiling() {
+    fn a_result_row_shows_the_median_ratios_and_the_highest_ratio_that_the_generator_allows() {
         let sample = |rate: f64, server_cpu_us: f64| GoLoadSample {
             rate,
             p50_us: 2_000.0,

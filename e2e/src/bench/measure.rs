@@ -1,4 +1,4 @@
-//! Runs the load generator and collects its figures.
+//! Runs the load generator and collects its results.
 
 use std::path::Path;
 use std::process::Command;
@@ -19,7 +19,7 @@ pub struct Measurement {
     pub rss: f64,
 }
 
-/// Runs one round. `call` holds the flags of `quorate-e2e load` that select the endpoints and the operation.
+/// Runs one round. `call` holds the `quorate-e2e load` flags that select the endpoints and the operation.
 pub fn measure(
     load: &Path,
     cluster: &BenchCluster,
@@ -46,7 +46,7 @@ pub fn measure(
     })
 }
 
-/// Waits until the cluster serves the requests that `call` describes.
+/// Waits until the cluster serves the requests that the load generator flags in `call` describe.
 pub fn wait_for(load: &Path, cluster: &BenchCluster, call: &[String], name: &str) -> Result<()> {
     let mut last = None;
     for _ in 0..60 {

@@ -39,10 +39,10 @@ pub struct BenchmarkArgs {
     /// Rounds for each row; the table shows medians
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Length of one round [default: 3, with --policies and --levels 1]
+    /// Length of one round in seconds [default: 3, or 1 with --policies or --levels]
     #[arg(long)]
     seconds: Option<f64>,
-    /// Concurrent clients, one row each
+    /// Numbers of concurrent clients; each number gives one table row
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
     clients: Vec<usize>,
     /// Operations to measure
@@ -50,7 +50,7 @@ pub struct BenchmarkArgs {
     operations: Vec<String>,
     #[command(flatten)]
     other: OtherServerArgs,
-    /// Directory with the programs to measure [default: that of this program]
+    /// Directory that contains the programs to measure [default: the directory of this program]
     #[arg(long, value_name = "DIR", global = true)]
     programs: Option<PathBuf>,
     /// Also write the table to this file
@@ -70,7 +70,8 @@ enum Subject {
     Auth(auth::AuthBenchOptions),
     /// The put rate of the Rust and Go clients, compared with a plain stub and with etcd's client
     Clients(clients::ClientBenchOptions),
-    /// The commit rate of transactions that compete for one key and one PostgreSQL row, compared with two clusters
+    /// The commit rate of transactions that compete for one key and one PostgreSQL row, compared with the same workload on two Quorate
+    /// clusters
     Contention(contention::ContentionOptions),
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
@@ -80,17 +81,18 @@ enum Subject {
     GoClient(go_client::GoClientOptions),
     /// Put latency, elections and memory while a store of many gigabytes is checkpointed, restarted, replaced, backed up and restored
     LargeStore(large_store::LargeStoreOptions),
-    /// The put rate with load accounting and limits, and with every write in the audit log, compared with the rate without
+    /// The put rate with load accounting and limits, and with every write in the audit log, each compared with the rate without that
+    /// feature
     RequestRecords(request_records::RecordBenchOptions),
     /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold
     Quota(quota::QuotaBenchOptions),
-    /// The lag of a replica behind a slow link, its cost to the primary, and the pause of a switchover
+    /// The lag of a replica behind a slow link, the replica's cost to the primary, and the write pause during a switchover
     Replica(replica::ReplicaBenchOptions),
     /// The latency of range reads while transactions across clusters write to their keys
     Transactions(transactions::TransactionBenchOptions),
 }
 
-/// The server on the other side of a comparison.
+/// The flags that select the server to compare against.
 #[derive(Args, Debug)]
 struct OtherServerArgs {
     /// Compare with this build of quorate-node instead of etcd; `cargo xtask bench` also accepts a release, such as 0.3

@@ -31,7 +31,7 @@ impl BenchPrograms {
         self.0.join("quorate-postgres")
     }
 
-    /// The load generator and the relay, which run in processes of their own.
+    /// Returns the path of `quorate-e2e`, which runs the load generator and the relay as separate processes.
     pub fn e2e(&self) -> PathBuf {
         self.0.join("quorate-e2e")
     }

@@ -1,4 +1,4 @@
-//! Puts through the Rust client or a plain generated stub, on one connection. Prints one JSON line.
+//! Sends puts on one connection, through either the Rust client or a plain generated stub. Prints the results as one JSON line.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ pub struct PutLoadArgs {
     client: String,
     #[arg(long)]
     clients: usize,
-    /// Measured time, after a warm-up of one tenth of it
+    /// Duration of the measurement. A warm-up of one tenth of this duration precedes it
     #[arg(long, value_parser = quorate_duration::parse)]
     duration: Duration,
     #[arg(long, default_value_t = 256)]

@@ -1,4 +1,5 @@
-//! `cargo xtask bench quota`: the cost of quotas, and how well they protect one user from another, as paired ratios.
+//! `cargo xtask bench quota`: measures the cost of quotas, and how well they protect one user from another. The results are ratios
+//! between paired runs.
 
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::{Duration, Instant};
@@ -28,8 +29,8 @@ use crate::poll;
 
 const MEMBERS: u8 = 3;
 const VALUE: &[u8] = &[b'v'; 256];
-/// Size of the filler keys that make the store larger than the quota's byte limit. In a smaller store, members could skip measuring the
-/// size of the prefix.
+/// The total size of the filler keys, which make the store larger than the quota's byte limit. If the whole store were below that
+/// limit, members could skip measuring the size of the quota's prefix.
 const FILLER_MIB: u64 = 128;
 const QUIET_CLIENTS: usize = 6;
 
@@ -38,7 +39,7 @@ pub struct QuotaBenchOptions {
     /// Concurrent writers in the measurement of the put rate
     #[arg(long, default_value = "72")]
     clients: NonZeroUsize,
-    /// The noisy user's limit in writes per second on each member. It sends ten times as many
+    /// The write limit of the noisy user, in writes per second on each member. That user sends ten times as many writes
     #[arg(long, default_value = "50")]
     limit: NonZeroU32,
     /// Number of paired rounds; the table shows medians
@@ -135,7 +136,7 @@ impl Administrator {
         Ok(())
     }
 
-    /// Sets the user's quota, or deletes it if there are no limits.
+    /// Sets the user's quota, or deletes the quota if `limits` is empty.
     async fn limit(&self, user: &'static str, limits: &[(&str, u64)]) -> Result<()> {
         let mut quotas = QuotasClient::new(self.0.clone());
         if limits.is_empty() {

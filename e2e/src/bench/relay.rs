@@ -1,7 +1,7 @@
 //! A TCP proxy that adds network latency between members on one machine.
 //!
-//! It sits in front of each member's peer port. Data stays in order, and many reads can be in flight at once, so throughput is unaffected.
-//! The kernel's netem would do the same, but is not available everywhere.
+//! The proxy sits in front of each member's peer port. It keeps data in order and can delay many chunks at once, so throughput is
+//! unaffected. The kernel's netem would have the same effect, but it is not available everywhere.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-/// The maximum size of one read. `READS_MAX` limits the reads in flight in each direction.
+/// The maximum size of one socket read. `READS_MAX` limits how many chunks read this way can be in flight in each direction.
 const READ_BYTES: usize = 64 << 10;
 const READS_MAX: usize = 1024;
 
@@ -96,8 +96,8 @@ async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::
     Ok(())
 }
 
-/// Returns the delay of a link, which is the larger of its two members' delays. The dialing member is identified by its address in the
-/// first bytes that it sends.
+/// Returns the delay of a link, which is the larger of the delays of the two members that it connects. The connecting member is
+/// identified by searching `first`, the first bytes that it sent, for its address.
 fn between(routes: &[Route], to: usize, first: &[u8]) -> Duration {
     let is_named = |route: &&Route| {
         let name = route.listen.to_string();
@@ -221,7 +221,8 @@ mod tests {
                 assert!((start..start + 1024).flat_map(u64::to_le_bytes).eq(bytes.iter().copied()), "from {start} on");
             }
         };
-        // 16 MiB takes at least 256 reads. Without pipelining, they would need 50 s in each direction.
+        // Transferring 16 MiB takes at least 256 reads. If the relay delayed them one after another, they would need 50 s in each
+        // direction.
         let both = tokio::time::timeout(Duration::from_secs(40), async { tokio::join!(sent, received) }).await;
         assert!(both.is_ok(), "the relay does not pipeline reads");
     }

@@ -1,7 +1,8 @@
-//! `cargo xtask bench replica`: the lag of a replica behind a slow link, its cost to the primary, and the pause of a switchover.
+//! `cargo xtask bench replica`: measures the lag of a replica behind a slow link, the replica's cost to the primary, and the write
+//! pause during a switchover.
 //!
-//! All processes share one machine, so the replica's own work also slows the primary's clients. The primary's CPU time per put shows the
-//! cost that remains when each cluster has its own machines.
+//! All processes share one machine, so the replica's own work also slows the primary's clients. The primary's CPU time per put is not
+//! affected by this sharing, so it shows the cost that remains when each cluster has its own machines.
 
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -51,10 +52,10 @@ pub struct ReplicaBenchOptions {
     rounds: NonZeroUsize,
 }
 
-/// A replica cluster and its follower, which reaches the primary through a relay.
+/// A replica cluster and its follower process, which reaches the primary through a relay.
 struct RemoteSite {
     status_address: String,
-    /// The flags that name both clusters to `quoratectl replica`.
+    /// The flags that identify the two clusters in `quoratectl replica` commands.
     flags: [String; 2],
     _processes: (OwnedProcess, OwnedProcess, BenchCluster),
 }

@@ -1,4 +1,5 @@
-//! `cargo xtask bench request-records`: the cost of load accounting, limits and the audit log, as paired ratios.
+//! `cargo xtask bench request-records`: measures the cost of load accounting, limits and the audit log. The results are ratios between
+//! paired runs.
 
 use std::io::{BufRead, BufReader};
 use std::num::NonZeroUsize;
@@ -97,7 +98,8 @@ fn compare(
     Ok(())
 }
 
-/// Fails if records were dropped, because dropping them would make logging look cheaper than it is.
+/// Counts the audit log records of all members. Fails if any record was dropped, because the benchmark would then understate the cost
+/// of logging.
 fn count_records(cluster: &BenchCluster) -> Result<usize> {
     let mut count = 0;
     for member in &cluster.members {

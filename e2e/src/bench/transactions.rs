@@ -23,8 +23,8 @@ use crate::poll;
 use crate::transfers::put;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Number of keys that transactions write in rotation. Fewer transactions than this are open at any time, so transactions do not
-/// conflict.
+/// The number of keys that transactions write in rotation. It exceeds the number of transactions that are open at any time, so
+/// transactions do not conflict.
 const KEYS: usize = 200;
 const OPEN_MAX: usize = KEYS / 2;
 const READER_PAUSE: Duration = Duration::from_millis(20);
@@ -42,7 +42,7 @@ pub struct TransactionBenchOptions {
     /// Members in each of the three clusters
     #[arg(long, default_value = "3")]
     members: NonZeroU8,
-    /// Length of one row
+    /// Duration of the measurement for one table row
     #[arg(long, default_value = "10s", value_parser = quorate_duration::parse)]
     duration: Duration,
 }

@@ -1,8 +1,8 @@
 //! Flips bits in the files of a stopped member.
 //!
 //! After a restart, the member must either serve correct data (unaffected or repaired) or refuse to start with a clear error. If it
-//! refuses, the test restores the copy of its data directory from before the flip. That is safe, because the member has sent no
-//! messages since the copy was made.
+//! refuses, the test restores a copy of its data directory that was taken before the flip. Restoring that copy is safe, because the
+//! member has sent no messages since the copy was taken.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -31,7 +31,7 @@ const BITS_MAX: u64 = 3;
 const END_LIMIT: Duration = Duration::from_secs(10);
 /// Timeout for a restarted member to catch up or to reject its data.
 const VERDICT_LIMIT: Duration = Duration::from_secs(20);
-/// Percentage of flips that are aimed at the used part of a file, before the preallocated zeros.
+/// The percentage of bit flips that target the used part of a file, and not the preallocated zeros that follow it.
 const USED_PERCENT: u64 = 90;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -71,7 +71,7 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
     Ok(rows)
 }
 
-/// Adds one cluster's results to the totals of the same fault class.
+/// Adds the results of one cluster to the totals, matching the rows by fault class.
 fn merge(rows: &mut Vec<ClassResult>, more: Vec<ClassResult>) {
     for row in more {
         match rows.iter_mut().find(|r| r.class == row.class) {
@@ -151,7 +151,7 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
             eprintln!("      refused: {}", reason.unwrap_or_default().chars().take(220).collect::<String>());
             return Ok(FlipOutcome::Refused);
         }
-        // A halted member keeps running only to report that it must be replaced.
+        // Check the log for a halt, because a halted member does not exit. It keeps running only to report that it must be replaced.
         if let Some(reason) = member.log_since(log_from).lines().find(|line| line.contains(SILENCED)) {
             eprintln!("      refused: {}", reason.chars().take(220).collect::<String>());
             member.signal(Signal::KILL)?;

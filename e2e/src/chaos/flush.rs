@@ -1,7 +1,7 @@
 //! Injects failing and hanging flushes.
 //!
-//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A leader whose flush hangs must
-//! transfer leadership. A follower whose flush hangs must not delay clients.
+//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A leader whose flush hangs
+//! must transfer leadership. If a follower's flush hangs, clients must not be delayed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::chaos::{Campaign, ClassResult, Setting};
 use crate::poll;
 
 const ROUNDS: u32 = 5;
-/// The system calls with which the log and checkpoints flush.
+/// The system calls that a member uses to flush its log and checkpoints.
 const FLUSHES: &str = "fdatasync,fsync";
 /// Timeout for the process to exit after a failed flush.
 const END_LIMIT: Duration = Duration::from_secs(10);
 /// How long a flush hangs.
 const HANG: Duration = Duration::from_secs(4);
-/// Writes must resume within this time. The target is two maximum election timeouts plus half a second, doubled because strace slows the
-/// member down.
+/// Writes must resume within this time after the leader's flush hangs. The target is twice the maximum election timeout plus half a
+/// second. The limit is double that target, because strace slows the member down.
 const STALL_GAP_MAX: Duration = Duration::from_millis(2 * (2 * 300 + 500));
-/// The longest write gap allowed while a follower's flush hangs.
+/// The longest allowed gap between acknowledged writes while a follower's flush hangs.
 const FOLLOWER_GAP_MAX: Duration = Duration::from_millis(500);
 
 pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
@@ -74,7 +74,7 @@ async fn fails(campaign: &mut Campaign, victim: usize) -> Result<u32> {
     let trace = campaign.context.dir.join("trace");
     let member = &mut campaign.members.list[victim];
     let log_from = member.log_bytes();
-    // Fails the first flush of each thread. Only one thread flushes the log.
+    // Make the first flush of each thread fail. Only one thread flushes the log, so the log gets exactly one error.
     let inject = format!("{FLUSHES}:error=EIO:when=1");
     let tamper = Tamper::attach(member.pid()?, FLUSHES, &inject, trace).await?;
     let status = member.ended(END_LIMIT).await.context("the member kept running after a failed flush")?;
@@ -112,12 +112,12 @@ async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
         ensure!(tamper.lines().iter().any(|l| l.contains("sync(")), "no flush was called");
         Ok(())
     });
-    // strace starts the trace line of a delayed call as soon as the call begins.
+    // The hanging flush is already visible in the trace, because strace starts a call's trace line as soon as the call begins.
     seen.await?;
     campaign.recorder().forget_gap();
     tokio::time::sleep(HANG / 2).await;
     let gap = campaign.recorder().take_gap();
-    // strace marks a call as delayed only when it returns.
+    // Wait for the flush to return, because strace marks a call as delayed only at that point.
     tokio::time::sleep(HANG).await;
     let lines = tamper.detach().await?;
     ensure!(lines.iter().any(|l| l.contains("(DELAYED)")), "no flush was delayed");

@@ -1,6 +1,6 @@
-//! Fills members' disks. A follower with a full disk waits for space while the other members continue. A leader with a full disk
-//! rejects writes that add data, or transfers leadership. A member that exits must log the reason. Reads must continue, and the cluster
-//! must recover once space is freed.
+//! Fills members' disks and checks the result. A follower with a full disk waits for space while the other members continue. A leader
+//! with a full disk either rejects writes that add data or transfers leadership. A member that exits must log the reason. Reads must
+//! continue, and the cluster must recover once space is freed.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,12 +18,12 @@ const IMAGE_MIB: u64 = 2048;
 /// The space that the ballast file leaves free.
 const LEFT_BYTES: u64 = 3 << 20;
 const BALLAST_LIMIT: Duration = Duration::from_secs(10);
-/// Value size while the disk fills, large enough to fill a log segment in seconds.
+/// The size of the values that clients write while the disk fills. It is large enough to fill a log segment in seconds.
 const VALUE_BYTES: usize = 256 << 10;
-/// Timeout for the disk to fill. The log must first use up two preallocated segments.
+/// The timeout for a full disk to affect a member. The log must first use up its two preallocated segments.
 const FILL_LIMIT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
-/// How long to wait for other members to exit after the first one.
+/// After the first member exits, how long to wait for other members to exit too.
 const LAST_ENDS: Duration = Duration::from_secs(2);
 /// The number of reads that must succeed while a disk is full. If only one member's disk is full, `WRITES` writes must succeed as well.
 const READS: u64 = 50;
@@ -108,7 +108,7 @@ fn ended_clearly(campaign: &mut Campaign, at: usize, log_from: u64) -> Result<bo
     Ok(true)
 }
 
-/// Waits until a victim exits or stalls for lack of space, or until a client's write is rejected.
+/// Waits until a member with a full disk exits or stalls for lack of space, or until a client's write is rejected.
 async fn shows(campaign: &mut Campaign, victims: &[usize], log_from: &[u64]) -> Result<Shown> {
     let (started, refused) = (Instant::now(), campaign.recorder().refused());
     while started.elapsed() < FILL_LIMIT {

@@ -1,8 +1,8 @@
 //! Verifies a run: no acknowledged write is lost, the history is strictly serializable, and all members have the same data.
 //!
-//! There are three largely independent checks. Acknowledged writes are compared with a listing of the keys. The whole history is
-//! checked in revision order. Samples of the history are checked by an exhaustive search that does not rely on revision order. Finally,
-//! the members' local data and hashes are compared.
+//! The client history goes through three largely independent checks. First, acknowledged writes are compared with a listing of the
+//! keys. Second, the whole history is checked in revision order. Third, samples of the history are checked by an exhaustive search that
+//! does not rely on revision order. After those checks, the members' local data and hashes are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -29,13 +29,14 @@ use crate::writer::{plain, read_all};
 /// Timeout for reading data back over loopback.
 const READ_LIMIT: Duration = Duration::from_secs(60);
 const AGREE_LIMIT: Duration = Duration::from_secs(30);
-/// The number of history windows to search, and the calls per window. Search time grows exponentially with the calls.
+/// The maximum number of windows (runs of consecutive calls) that the exhaustive search checks. `WINDOW_CALLS` is the target number of
+/// calls per window. Search time grows exponentially with the number of calls.
 const WINDOWS_MAX: usize = 200;
 const WINDOW_CALLS: usize = 24;
-/// Maximum number of calls with an unknown outcome in a searched window. Each such call can be ordered anywhere, which slows the
-/// search, so windows with more such calls get only the strict serializability check.
+/// The maximum number of calls with an unknown outcome in a window that is searched exhaustively. Each such call can be ordered
+/// anywhere, which slows the search. A window that exceeds this limit gets only the strict serializability check.
 const WINDOW_OPEN_MAX: usize = 2;
-/// The client's size limit for one message when it reads the full history.
+/// The client's maximum message size when it reads the store's full change history.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// Counts of what a run verified. A passing run with low counts proves little.
@@ -64,7 +65,7 @@ impl std::fmt::Display for Coverage {
     }
 }
 
-/// Verifies a run after its clients have stopped. All members must be running. Writes the history to `dir`.
+/// Verifies a run after its clients have stopped, and writes the call history to `dir`. All members must be running.
 pub async fn judge(recorder: &Arc<ChaosRecorder>, members: &Members, dir: &Path) -> Result<Coverage> {
     let mut lines = recorder.lines();
     let written = write_lines(dir, &lines);
@@ -95,7 +96,8 @@ fn write_lines(dir: &Path, lines: &[Line]) -> Result<()> {
 
 /// Checks that every acknowledged write of a write-once key is stored with its value and revision.
 pub async fn check_acks(recorder: &ChaosRecorder, endpoint: &str) -> Result<usize> {
-    // Collect the acknowledgements before listing the keys, because writes acknowledged later may be missing from the listing.
+    // Collect the acknowledgements before listing the keys, because a write that is acknowledged after the listing may be missing from
+    // it.
     let acks = recorder.acks();
     let (_, stored) = read_all(endpoint, ONCE_PREFIX, None).await.context("cannot list the acknowledged writes")?;
     let stored: Vec<Kv> = stored.into_iter().map(kept_kv).collect();
@@ -151,7 +153,7 @@ fn change(event: &quorate_proto::mvccpb::Event) -> Option<KeyChange> {
     Some(KeyChange { revision: kv.mod_revision, key: kv.key.clone(), kv: (!is_delete).then_some(kv) })
 }
 
-/// Replays the full history and returns the resulting keys.
+/// Replays all key changes in the history and returns the resulting keys.
 fn replay(history: &History) -> BTreeMap<String, Kv> {
     let mut kvs = BTreeMap::new();
     for change in &history.changes {
@@ -196,7 +198,8 @@ pub async fn same_hashes(members: &Members, revision: i64) -> Result<()> {
     Ok(())
 }
 
-/// Searches evenly spaced windows of the history. Returns how many were found linearizable.
+/// Runs the exhaustive linearizability search on evenly spaced windows of the call history. Returns the number of windows that were
+/// found linearizable.
 fn search_windows(history: &History) -> Result<usize> {
     let mut all = windows(history);
     let open = |w: &History| w.operations.iter().filter(|o| o.outcome == Outcome::Unknown).count();
@@ -217,8 +220,9 @@ fn search_windows(history: &History) -> Result<usize> {
     Ok(judged)
 }
 
-/// Splits the history into windows at points where no call is in flight. A call with an unknown outcome may take effect later, so it is
-/// carried into later windows as long as it could explain a change that no acknowledged write accounts for.
+/// Splits the call history into windows at points where no call is in flight. A call with an unknown outcome may take effect after its
+/// own window. Such a call is therefore repeated in later windows for as long as it could have caused a key change that no acknowledged
+/// write accounts for.
 fn windows(history: &History) -> Vec<History> {
     let mut found = Vec::new();
     let mut cursor = Cursor { kvs: BTreeMap::new(), revision: history.start.revision, changes: &history.changes };
@@ -226,8 +230,8 @@ fn windows(history: &History) -> Vec<History> {
     let mut open: Vec<&Operation> = Vec::new();
     let mut current: Vec<&Operation> = Vec::new();
     let (mut latest_end, mut seen_revision) = (0, history.start.revision);
-    // The history contains every change. A call with an unknown outcome therefore had no effect if it matches none of the changes that
-    // acknowledged writes leave unexplained.
+    // Drop the calls with an unknown outcome that had no effect. The history contains every key change, so such a call can have had an
+    // effect only if it matches a change that no acknowledged write accounts for.
     let left_no_trace =
         |o: &Operation| o.outcome == Outcome::Unknown && !unclaimed.iter().any(|c| might_make(&o.call, c));
     for operation in history.operations.iter().filter(|o| !left_no_trace(o)) {
@@ -247,7 +251,7 @@ fn windows(history: &History) -> Vec<History> {
     found
 }
 
-/// Returns the changes that no acknowledged write accounts for.
+/// Returns the key changes that were not made by any acknowledged write.
 fn unclaimed(history: &History) -> Vec<&KeyChange> {
     let claimed: BTreeSet<i64> = history
         .operations
@@ -329,7 +333,8 @@ mod tests {
         ids.iter().enumerate().map(one).collect()
     }
 
-    /// Builds a history of 60 sequential puts. One in the middle has an unknown outcome.
+    /// Builds a history of 60 sequential puts. One put in the middle has an unknown outcome, and `is_executed` selects whether it took
+    /// effect.
     fn history(is_executed: bool, second_answer: i64) -> History {
         let (mut lines, mut ids, mut revision) = (Vec::new(), Vec::new(), 1);
         for n in 0..60u64 {
@@ -351,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_history_passes_whether_or_not_an_unknown_write_took_effect() {
+    fn a_valid_history_passes_whether_or_not_a_write_with_an_unknown_outcome_took_effect() {
         for is_executed in [true, false] {
             let judged = search_windows(&history(is_executed, 3)).expect("the history is linearizable");
             assert_eq!(judged, 2, "60 calls contain two full windows of 24 calls");

@@ -1,7 +1,8 @@
 //! Clients that record their requests and responses.
 //!
-//! Writes, reads and transactions contend on a few keys. Other keys are written only once, to check acknowledgements. Every value is unique
-//! within a run, so a change identifies the call that made it. Any error other than a definite rejection leaves the outcome unknown.
+//! Writes, reads and transactions contend on a few keys. Other keys are written only once, so that a lost acknowledged write can be
+//! detected. Every value is unique within a run, so the value of a key change identifies the call that made it. After any error other
+//! than a definite rejection, the call's outcome is unknown.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -27,17 +28,18 @@ use crate::writer::plain;
 const REGISTERS: u64 = 8;
 /// The prefix of write-once keys. Contended keys use `r/`.
 pub const ONCE_PREFIX: &str = "once/";
-/// Request timeout, after which the outcome counts as unknown. Longer than an election.
+/// The request timeout, after which the outcome counts as unknown. It is longer than an election takes.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 /// Pause between a client's operations, which leaves CPU time for the members on a small machine.
 const PAUSE: Duration = Duration::from_millis(4);
 /// Pause after a failed operation.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Longer values are recorded as their length and a hash, to keep the history small.
+/// Values longer than this are recorded as their length and a hash, to keep the history small.
 const VALUE_BYTES_KEPT: usize = 256;
 
-/// Converts a value to its recorded form. Applied both to values that are sent and to values that are read back.
+/// Converts a value to the form in which the history records it. The same conversion is applied to values that are sent and to values
+/// that are read back.
 pub fn kept(value: String) -> String {
     if value.len() <= VALUE_BYTES_KEPT {
         return value;
@@ -159,14 +161,13 @@ impl ChaosRecorder {
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
     }
-    /// Returns the longest gap between acknowledged writes since this method was last called, including a gap that is still in
-    /// progress.
+    /// Returns the longest gap between acknowledged writes since this method was last called. A gap that has not ended yet is included.
     pub fn take_gap(&self) -> Duration {
         let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let open = now.saturating_sub(self.last_ack_us.load(Ordering::SeqCst));
         Duration::from_micros(self.gap_us.swap(0, Ordering::SeqCst).max(open))
     }
-    /// Restarts gap measurement, so that earlier delays are not attributed to the next fault.
+    /// Resets the measurement of gaps between acknowledged writes, so that earlier delays are not attributed to the next fault.
     pub fn forget_gap(&self) {
         let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.last_ack_us.store(now, Ordering::SeqCst);
@@ -209,7 +210,7 @@ impl Load {
         Load { recorder, endpoints, clients: workers, next_client: AtomicU64::new(clients as u64) }
     }
 
-    /// Waits until a recorded write succeeds through every endpoint.
+    /// Waits until a write has succeeded through each endpoint. These writes are recorded in the history.
     pub async fn answers_everywhere(&self, limit: Duration) -> Result<()> {
         for endpoint in &self.endpoints {
             let what = format!("a write through {endpoint}");
@@ -229,7 +230,7 @@ impl Load {
         }
     }
 
-    /// Waits for further acknowledged writes.
+    /// Waits until `count` more writes have been acknowledged.
     pub async fn progress(&self, count: u64, limit: Duration) -> Result<()> {
         let goal = self.recorder.acknowledged() + count;
         poll::until("writes to be acknowledged", limit, Duration::from_millis(5), async || {
@@ -253,7 +254,8 @@ async fn client(recorder: Arc<ChaosRecorder>, endpoints: Vec<String>, n: u64, mu
     let mut at = rng.usize(..endpoints.len());
     let mut kv = None;
     let mut count = 0;
-    // The latest mod revision that this client has seen for each contended key. Its transactions compare against it.
+    // The latest mod revision that this client has seen for each contended key. The client's transactions use these revisions in their
+    // compares.
     let mut seen = BTreeMap::new();
     while !recorder.stop.load(Ordering::SeqCst) {
         if kv.is_none() {
@@ -309,7 +311,7 @@ fn draw(rng: &mut Rng, client: u64, count: u64, seen: &BTreeMap<String, i64>, pa
                 key: register.clone(),
                 relation: Relation::Equal,
             }],
-            // Do not pad this value, because values inside a transaction are recorded in full.
+            // Do not pad this value, because the history records the values inside a transaction in full instead of hashing them.
             success: vec![Call::Put { key: register.clone(), value: format!("t{client}-{count}") }],
             failure: vec![get(&register, false)],
         },
@@ -359,7 +361,8 @@ fn response(operation: &pb::ResponseOp) -> Answer {
         Some(response_op::Response::ResponsePut(put)) => put_answer(put.header),
         Some(response_op::Response::ResponseDeleteRange(deleted)) => delete_answer(deleted),
         Some(response_op::Response::ResponseRange(range)) => range_answer(range),
-        // No client sends nested transactions, so the checker reports this response as a violation.
+        // No client sends nested transactions, so this response is unexpected. Return a placeholder that the history checker reports as
+        // a violation.
         Some(response_op::Response::ResponseTxn(_)) | None => {
             Answer::Txn { revision: 0, succeeded: false, responses: Vec::new() }
         }

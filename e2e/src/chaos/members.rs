@@ -36,9 +36,9 @@ pub enum Kind {
 pub struct Program {
     pub kind: Kind,
     pub path: PathBuf,
-    /// A wrapper command that executes the program under the same process ID.
+    /// A wrapper command, which must exec the program so that the process ID stays the same.
     pub prefix: Vec<String>,
-    /// Flags in addition to those for addresses and directories.
+    /// Additional flags, besides the flags that set addresses and directories.
     pub flags: Vec<String>,
 }
 
@@ -106,7 +106,7 @@ impl ChaosMember {
         poll::until(&what, limit, Duration::from_millis(1), async || self.try_ended()?.context("it is running")).await
     }
 
-    /// The state letter of the process in /proc: `T` is stopped.
+    /// Returns the state letter of the process from /proc. `T` means that the process is stopped.
     pub fn state(&self) -> Result<char> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()?))?;
         stat.rsplit(") ").next().and_then(|rest| rest.chars().next()).context("/proc/PID/stat has no state field")
@@ -175,7 +175,7 @@ impl Members {
     /// Starts the members that are not running.
     pub fn start_missing(&mut self) -> Result<()> {
         for at in 0..self.list.len() {
-            // A process that has exited counts as running until it is reaped.
+            // Reap the process if it has exited, because it counts as running until then.
             self.list[at].try_ended()?;
             if !self.list[at].is_started() {
                 self.start(at)?;
@@ -184,7 +184,7 @@ impl Members {
         Ok(())
     }
 
-    /// Returns the index of the member that reports itself as leader with the highest term.
+    /// Returns the index of the leader. If several members report themselves as leader, returns the member with the highest term.
     pub async fn leader(&self) -> Result<usize> {
         let mut found: Option<(u64, usize)> = None;
         let mut asked = Vec::new();
@@ -202,7 +202,8 @@ impl Members {
         found.map(|(_, at)| at).context("no member reports itself as leader")
     }
 
-    /// Returns the cluster ID, formatted as the prefix of the IDs of the transactions that this cluster coordinates.
+    /// Returns the cluster ID in hexadecimal, followed by a dot. The ID of every transaction that this cluster coordinates starts with
+    /// this string.
     pub async fn cluster_id(&self) -> Result<String> {
         let header =
             self.list[self.led().await?].status().await?.header.context("the status response has no header")?;

@@ -1,8 +1,8 @@
 //! Fault injection on real processes: `cargo xtask chaos`.
 //!
-//! Each suite injects one kind of fault in rounds while clients run. A fault class passes only if its self-test shows that injection works,
-//! every round triggers the fault, and the clients' history passes verification. A failed run keeps its directory. `quorate-audit` checks
-//! the history, and `rig` injects the faults.
+//! Each suite injects one kind of fault in rounds while clients run. A fault class passes only if its self-test shows that injection
+//! works, every round triggers the fault, and the clients' history passes verification. The working directory of a failed run is kept.
+//! `quorate-audit` checks the history, and `rig` injects the faults.
 
 mod flip;
 mod flush;
@@ -50,7 +50,8 @@ pub struct ChaosArgs {
     /// Concurrent clients
     #[arg(long, default_value_t = 6)]
     clients: usize,
-    /// Random seed for victims, delays and operations; does not make timing reproducible (default: from the clock)
+    /// Random seed for the choice of members, delays and operations. It does not make timing reproducible (default: taken from the
+    /// clock)
     #[arg(long)]
     seed: Option<u64>,
     /// Where data, logs and histories are kept during the run
@@ -77,7 +78,7 @@ pub enum Suite {
     Full,
     /// Flipped bits in the files of a stopped member
     Flip,
-    /// Transactions over three clusters while leaders are killed, frozen and cut off; `--rounds 6 --clients 50` takes ten minutes
+    /// Transactions across three clusters while leaders are killed, frozen and partitioned; `--rounds 6 --clients 50` takes ten minutes
     Transactions,
 }
 
@@ -240,7 +241,8 @@ impl Campaign {
         &self.load.recorder
     }
 
-    /// Runs the rounds of a fault class. Each round injects its fault, removes it, and returns how many times it took effect.
+    /// Runs the rounds of a fault class. Each call of `round` injects the fault, removes it, and returns how many times the fault took
+    /// effect.
     async fn class(
         &mut self,
         name: &str,
@@ -302,7 +304,7 @@ impl Campaign {
             self.rows.push(ClassResult::broken(suite, error));
         }
         let (recorder, started) = (self.load.stop().await?, Instant::now());
-        // Restart members that a failed class left stopped, so that the history can still be verified.
+        // Restart any members that a failed fault class left stopped, so that the history can still be verified.
         let restarted = self.members.start_missing();
         let verdict = match restarted {
             Ok(()) => judge::judge(&recorder, &self.members, &self.context.dir).await,

@@ -16,7 +16,7 @@ use crate::chaos::{Campaign, ClassResult, Setting};
 const ROUNDS: u32 = 4;
 /// The average duration of a fault, long enough for many elections.
 const FAULT_MS: u64 = 2_500;
-/// A packet loss rate that TCP connections survive, with many retransmissions.
+/// The packet loss rate. TCP connections survive this rate, although with many retransmissions.
 const LOSS: &str = "0.15";
 const BRIDGE: &str = "chaos0";
 /// Timeout for a connection attempt across a cut link.
@@ -33,12 +33,12 @@ fn namespace(n: usize) -> String {
     format!("m{n}")
 }
 
-/// The location of member `n`, counted across all clusters on the network.
+/// Returns the data directory and network location of member `n`. Members are numbered across all clusters on the network.
 pub fn home(dir: &Path, n: usize) -> Home {
     Home { data_dir: dir.join(namespace(n)), host: host(n), port_offset: 0, namespace: Some(namespace(n)) }
 }
 
-/// A rule that drops the packets from one source at one member.
+/// A firewall rule on one member that drops the packets from one source.
 #[derive(Clone, Debug)]
 pub struct Cut {
     /// The source address or network, as iptables prints it.
@@ -51,7 +51,7 @@ impl Cut {
         Cut { from: host(from), at }
     }
 
-    /// Drops the packets from all members of a cluster.
+    /// Returns a rule that makes member `at` drop the packets from all members of `cluster`.
     pub fn from_cluster(cluster: usize, at: usize) -> Cut {
         Cut { from: format!("10.77.{cluster}.0/24"), at }
     }
@@ -99,7 +99,8 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             cut_for_a_while(&[Cut::between(from, at)], &[], &mut rng).await
         })
         .await?;
-    // Disconnect only one pair of members. The leader may be in that pair, or it may be the third member, which can still reach both.
+    // Disconnect only one pair of members. The third member can still reach both. Depending on the round, the leader is either in the
+    // pair or the third member.
     campaign
         .class("partial partition", rounds, async |_, n| {
             let (a, b) = (n as usize % 3, (n as usize + 1) % 3);
@@ -190,7 +191,8 @@ pub async fn build(members: usize) -> Result<()> {
 
 /// Checks that a firewall rule drops only one sender's packets at one receiver, and only while the rule is installed.
 pub async fn self_test() -> Result<()> {
-    // The port is closed, so a delivered packet causes an immediate reset. The exit code distinguishes that from a timeout.
+    // `reaches` connects to a closed port, so a delivered packet causes an immediate reset. The command's exit code distinguishes a
+    // reset from a timeout.
     ensure!(reaches(0, 1).await? && reaches(1, 0).await?, "the namespaces do not reach each other without a fault");
     let cut = Cut::between(0, 1);
     rule("-A", &cut, &[]).await?;
@@ -212,6 +214,6 @@ async fn reaches(from: usize, to: usize) -> Result<bool> {
     let name = namespace(from);
     let args = ["netns", "exec", &name, "timeout", CONNECT_SECONDS, "bash", "-c", &script];
     let output = tokio::process::Command::new("ip").args(args).output().await?;
-    // `timeout` exits with 124. A refused connection exits with 1.
+    // The `timeout` command exits with 124 if there was no response. If the connection was refused, the exit code is 1.
     Ok(output.status.code() != Some(124))
 }

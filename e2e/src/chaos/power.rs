@@ -14,11 +14,12 @@ use crate::chaos::{Campaign, ClassResult, Setting, judge};
 const ROUNDS: u32 = 20;
 /// Size of each disk image, which is enough for the log segments, the spare segment and checkpoints.
 const IMAGE_MIB: u64 = 640;
-/// Maximum time under load before a power cut. It is short because the kernel writes dirty pages back within seconds.
+/// The maximum time under load before a power cut. It is short so that some data is still unflushed, because the kernel writes dirty
+/// pages back within seconds.
 const WORK_MS_MAX: u64 = 700;
 const SELF_TEST_BYTES: usize = 4096;
-/// Maximum number of power cuts in the self-test with flushes disabled. The first cut usually loses data, but the kernel may have
-/// written everything back already.
+/// The maximum number of power cuts in the self-test that disables flushes. The first power cut usually loses data. More may be needed
+/// if the kernel has already written everything back.
 const LYING_CUTS_MAX: u32 = 5;
 const DEAD_LIMIT: Duration = Duration::from_secs(5);
 
@@ -80,7 +81,7 @@ async fn lying_disks_lose(setting: &Setting) -> Result<()> {
 async fn cut(campaign: &mut Campaign, images: &mut [Image]) -> Result<u32> {
     let mounts: Vec<&Path> = images.iter().map(|i| i.mount.as_path()).collect();
     cut_power(&mounts).await?;
-    // A member may already have exited on an I/O error. Nothing that it writes now reaches the disk.
+    // Kill the members that have not already exited on an I/O error. Their writes no longer reach the disk.
     for member in &mut campaign.members.list {
         if member.try_ended()?.is_none() {
             member.signal(Signal::KILL)?;

@@ -43,7 +43,7 @@ pub async fn kill(setting: &Setting) -> Result<Vec<ClassResult>> {
 }
 
 async fn kill_some(campaign: &mut Campaign, victims: &[usize], rng: &mut Rng) -> Result<u32> {
-    // Signal all victims before reaping any, so that none has time to react to another's death.
+    // Send the signal to all selected members before reaping any of them, so that no member has time to react to another's exit.
     for &victim in victims {
         campaign.members.list[victim].signal(Signal::KILL)?;
     }

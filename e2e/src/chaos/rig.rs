@@ -88,8 +88,8 @@ impl Drop for Image {
 
 /// Simulates simultaneous power loss on the file systems: unflushed data is dropped, and the journal is not written.
 ///
-/// Uses `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`. The ioctl is called from Perl, which every Debian system has, because this
-/// workspace forbids unsafe code. All descriptors are opened before the first shutdown.
+/// The function uses the `EXT4_IOC_SHUTDOWN` ioctl with `EXT4_GOING_FLAGS_NOLOGFLUSH`. This workspace forbids unsafe code, so the ioctl
+/// is called from Perl, which every Debian system has. The script opens all file systems before it shuts down the first one.
 pub async fn cut_power(mounts: &[&Path]) -> Result<()> {
     const SCRIPT: &str = r"my @f; my $flags = pack('L', 2); for (@ARGV) { open(my $f, '<', $_) or die qq($_: $!\n); push @f, $f }
         for my $f (@f) { ioctl($f, 0x8004587D, $flags) // die qq(shutdown: $!\n) }";
@@ -98,7 +98,7 @@ pub async fn cut_power(mounts: &[&Path]) -> Result<()> {
     tool("perl", args).await.map(drop)
 }
 
-/// `strace` attached to a process, tampering with its system calls until it is detached.
+/// An `strace` instance that is attached to a process and injects faults into its system calls until it is detached.
 #[derive(Debug)]
 pub struct Tamper {
     child: Child,
@@ -106,7 +106,8 @@ pub struct Tamper {
 }
 
 impl Tamper {
-    /// Returns once strace has attached. `inject` uses strace's syntax, such as `fdatasync:error=EIO:when=1`.
+    /// Attaches strace to the process and returns once it is attached. `inject` uses strace's syntax, such as
+    /// `fdatasync:error=EIO:when=1`.
     pub async fn attach(pid: u32, calls: &str, inject: &str, trace: PathBuf) -> Result<Tamper> {
         let _ = std::fs::remove_file(&trace);
         let mut command = Command::new("strace");

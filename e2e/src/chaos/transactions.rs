@@ -32,7 +32,7 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const MEMBERS: usize = 3;
 const ACCOUNTS: usize = 100;
 const ROUNDS: u32 = 2;
-/// Time after a fault ends by which all earlier transactions must be resolved.
+/// All transactions that began before a fault ended must be resolved within this time after the end of the fault.
 const DOUBT_LIMIT: Duration = Duration::from_secs(10);
 const DOUBT_GRACE: Duration = Duration::from_secs(1);
 /// Time limit for participants to decide without their coordinator. They wait 10 s for the coordinator, and then try to decide in
@@ -41,7 +41,7 @@ const TAKEOVER_LIMIT: Duration = Duration::from_secs(25);
 /// Maximum attempts to cut the network in the middle of the pre-commit phase.
 const CUTS_MAX: usize = 50;
 const ONE_WAY_CUT: Duration = Duration::from_secs(3);
-/// An isolated member considers its state current for at most this long.
+/// After losing contact with its cluster, a member treats its state as up to date for at most this long.
 const STALE_AFTER: Duration = Duration::from_secs(4);
 const AWAY_MS_MAX: u64 = 800;
 const CALL_LIMIT: Duration = Duration::from_secs(20);
@@ -55,7 +55,7 @@ struct Trial {
     setting: Setting,
     clusters: Vec<Members>,
     bank: Arc<Bank>,
-    /// Writes to keys that no transaction touches, in each cluster.
+    /// One load generator per cluster, which writes keys that no transaction touches.
     others: Vec<Load>,
     workers: JoinSet<Result<()>>,
     rows: Vec<ClassResult>,
@@ -307,7 +307,8 @@ impl Trial {
         Ok(())
     }
 
-    /// Checks that all members run, transfers commit, and no transaction from before the end of the fault is still in doubt.
+    /// Checks that all members are running, that transfers commit, and that no transaction that began before the end of the fault is
+    /// still in doubt.
     async fn healed(&mut self) -> Result<()> {
         let (healed, before) = (Instant::now(), self.bank.committed());
         tokio::time::sleep(DOUBT_LIMIT).await;
@@ -317,7 +318,8 @@ impl Trial {
                     bail!("{} of {name} exited unexpectedly ({status}): {}", member.name, member.log_tail(3));
                 }
             }
-            // Transactions that began just before the fault ended reach their vote timeout about now, so allow a grace period.
+            // Allow a grace period, because transactions that began just before the fault ended reach their vote timeout at about this
+            // time.
             poll::until("all in-doubt transactions to be resolved", DOUBT_GRACE, POLL, async || {
                 let old = in_doubt(members).await?.into_iter().find(|(_, age)| *age > healed.elapsed());
                 ensure!(old.is_none(), "{name}: {old:?}, {:?} after the fault", healed.elapsed());
@@ -337,7 +339,8 @@ impl Trial {
         self.clusters[at].list[leader].kill().await.map(drop)
     }
 
-    /// Kills the coordinator's leader. Returns how long its transactions stayed in doubt in the other clusters.
+    /// Kills the leader of the coordinating cluster `at`. Returns how long the transactions that this cluster coordinates stayed in
+    /// doubt in the other clusters.
     async fn kill_coordinator(&mut self, at: usize, rng: &mut Rng) -> Result<Duration> {
         let id = self.clusters[at].cluster_id().await?;
         self.kill_leader(at).await?;
@@ -364,7 +367,8 @@ impl Trial {
         Ok(time)
     }
 
-    /// Isolates a follower from its own cluster only. It must not vote with stale state, so coordinators must try another member.
+    /// Isolates a follower from its own cluster, but not from the other clusters. The follower must not vote on a transaction with
+    /// stale state, so coordinators must try another member.
     async fn cut_follower_off(&self, at: usize) -> Result<()> {
         let leader = self.clusters[at].led().await?;
         let follower = MEMBERS * at + (leader + 1) % MEMBERS;
@@ -398,7 +402,8 @@ impl Trial {
         Ok(kv.range(all).await?.into_inner().count)
     }
 
-    /// Isolates a coordinator during pre-commit. The other two participants must reach the outcome without it.
+    /// Isolates a coordinating cluster during the pre-commit phase. The other two participants must decide the transaction without the
+    /// coordinator.
     async fn cut_halves(&mut self, at: usize) -> Result<()> {
         let towards =
             others(at).flat_map(|other| (0..MEMBERS).map(move |n| Cut::from_cluster(at, MEMBERS * other + n)));
@@ -527,8 +532,8 @@ impl Trial {
     }
 }
 
-/// Isolates a leader temporarily. Only the leader's own followers are certain to exchange packets with it, so the firewall rules for
-/// other members may drop no packets.
+/// Isolates a leader temporarily. Only the rules that affect the leader's own followers must drop packets, because members of other
+/// clusters may not contact the leader during that time.
 async fn cut_leader_off(cuts: &[Cut]) -> Result<()> {
     let seen = cut_for(ONE_WAY_CUT, cuts, &[]).await?;
     ensure!(seen >= MEMBERS - 1, "only {seen} of these firewall rules dropped a packet: {cuts:?}");

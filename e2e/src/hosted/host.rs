@@ -1,5 +1,5 @@
-//! Runs many members as plain processes, each on its own IP address, controlled by JSON lines on standard input. This takes the place
-//! of a container runtime and avoids the overhead of pods.
+//! Runs many members as plain processes, each on its own IP address. The program is controlled by JSON lines on standard input. It
+//! takes the place of a container runtime and avoids the overhead of pods.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -43,7 +43,7 @@ pub enum Order {
     Stop {
         id: String,
     },
-    /// Sends SIGSTOP: the member's connections are still accepted, but never answered.
+    /// Sends SIGSTOP to a member. The kernel still accepts connections to the member, but the member never responds.
     Freeze {
         id: String,
     },

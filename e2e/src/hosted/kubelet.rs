@@ -1,4 +1,5 @@
-//! A fake kubelet for a virtual node. Pods that select the node run as processes in one host pod, and this module reports their status.
+//! A fake kubelet for a virtual node. Pods that select this node run as plain processes inside a single real pod, the host pod. This
+//! module reports their status.
 //!
 //! Everything else is real: the API server, controllers, Services, DNS, the operator and the members.
 
@@ -21,7 +22,8 @@ use crate::kubernetes::api::{KubeApi, is_code};
 use crate::kubernetes::cluster::text;
 
 pub const NODE: &str = "hosted";
-/// The members' address range. It is local to the node that runs the host pod, and the other nodes route the range to that node.
+/// The members' IP address range. The node that runs the host pod treats these addresses as local, and the other nodes route them to
+/// that node.
 pub const RANGE: &str = "10.99.0.0/16";
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// Interval for renewing the node's Lease. It is well below the time after which Kubernetes marks the node as not ready.
@@ -53,7 +55,7 @@ pub struct Kubelet {
     api: KubeApi,
     namespace: String,
     pods: BTreeMap<String, KnownPod>,
-    /// Pods whose handling failed and must be retried.
+    /// Pods that could not be processed and must be retried.
     late: BTreeMap<String, Value>,
     addresses: u16,
     /// The host process is killed when this handle is dropped.
@@ -137,7 +139,7 @@ impl Kubelet {
                     Ok(Event::Apply(pod) | Event::InitApply(pod)) => self.try_care(serde_json::to_value(pod)?).await,
                     Ok(Event::Delete(pod)) => self.stop(pod.metadata.uid.unwrap_or_default()).await?,
                     Ok(Event::Init | Event::InitDone) => {}
-                    // The watcher restarts automatically.
+                    // Only log the error, because the watcher restarts automatically.
                     Err(error) => eprintln!("[hosted] the pod watch failed: {error}"),
                 },
                 _ = ticker.tick() => {
@@ -364,7 +366,7 @@ fn micro_now() -> String {
     format!("{:.6}", Timestamp::now())
 }
 
-/// Treats the given HTTP status codes as success, because they mean that the desired state already holds.
+/// Treats the given HTTP status codes as success. Callers pass the codes that mean that the desired state already holds.
 fn unless(answer: Result<Value>, codes: &[u16]) -> Result<()> {
     match answer {
         Err(error) if !codes.iter().any(|code| is_code(&error, *code)) => Err(error),

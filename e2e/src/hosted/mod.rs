@@ -1,8 +1,8 @@
 //! Scale test with many clusters under one operator. Measures the operator's memory, the time until all clusters are ready, and whether one
 //! cluster with hung members delays the others.
 //!
-//! A small machine cannot start three hundred pods, so the members run as plain processes in one pod ([`host`]), and this program acts
-//! as the kubelet of their node ([`kubelet`]). To the operator these members are indistinguishable from real pods, so the measurements
+//! A small machine cannot start three hundred pods, so the members run as plain processes in one pod ([`host`]). This program acts as
+//! the kubelet of their virtual node ([`kubelet`]). The operator cannot distinguish these members from real pods, so the measurements
 //! of the operator remain valid.
 
 pub mod host;
@@ -56,7 +56,7 @@ pub struct HostedArgs {
 struct HostedSuite {
     args: HostedArgs,
     api: KubeApi,
-    /// The node of the host pod.
+    /// The node that runs the host pod, in which all members run as processes.
     node: String,
 }
 
@@ -93,7 +93,7 @@ impl HostedSuite {
         format!("/apis/quorate.dev/v1alpha1/namespaces/{}/consistentclusters", self.args.namespace)
     }
 
-    /// Creates the host pod and the routes to its members' addresses.
+    /// Creates the host pod, which runs all members as processes, and adds the routes to the members' addresses.
     async fn prepare(&mut self) -> Result<()> {
         let nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
@@ -272,7 +272,8 @@ fn tail(text: &str, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Returns a cluster whose members run on the virtual node. It has long Raft timeouts, because hundreds of members share a few cores.
+/// Returns the manifest of a cluster whose members run on the virtual node. The cluster has long Raft timeouts, because hundreds of
+/// members share a few cores.
 fn many(number: usize) -> Value {
     json!({
         "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": format!("many-{number}")},

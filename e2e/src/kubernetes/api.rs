@@ -1,4 +1,4 @@
-//! Direct API server requests for frequent operations, since starting kubectl costs more than the request itself.
+//! Sends frequent requests directly to the API server, because starting kubectl costs more than the request itself.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ impl KubeApi {
     /// Connects to the cluster that KUBECONFIG names.
     pub async fn connect() -> Result<KubeApi> {
         let mut config = Config::infer().await.context("cannot load a kubeconfig")?;
-        // Tests assert on rejections, so the client must not retry them.
+        // Disable automatic retries, because tests check the API server's rejections.
         config.default_retry = false;
         let client = Client::try_from(config).context("cannot create a client from KUBECONFIG")?;
         Ok(KubeApi { client })
@@ -60,7 +60,7 @@ impl KubeApi {
         }
     }
 
-    /// The items of a list.
+    /// Sends a list request and returns its items.
     pub async fn items(&self, path: &str) -> Result<Vec<Value>> {
         match self.get(path).await?["items"].take() {
             Value::Array(items) => Ok(items),

@@ -1,6 +1,6 @@
 //! Parses the API server's audit log, which has one JSON object per line.
 //!
-//! The checks on these requests are in other modules.
+//! This module only parses the log. Other modules check the parsed requests.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
@@ -10,10 +10,10 @@ use anyhow::{Context, Result};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-/// One request about a resource.
+/// One API request for a Kubernetes resource, as recorded in the audit log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AuditedRequest {
-    /// When the API server received the request, which precedes all of its effects.
+    /// The time at which the API server received the request. All effects of the request happen after this time.
     pub at: Timestamp,
     pub user: String,
     pub verb: String,
@@ -23,7 +23,7 @@ pub struct AuditedRequest {
     pub subresource: String,
     pub namespace: String,
     pub name: String,
-    /// Whether the response is complete. A watch is also logged when it starts.
+    /// Whether this entry records the completion of the response. A watch has an additional entry for its start.
     pub is_complete: bool,
     pub code: u64,
     /// The request body, if the audit policy records it.
@@ -58,7 +58,7 @@ pub fn parse(line: &str) -> Result<Option<AuditedRequest>> {
     }))
 }
 
-/// Returns the entries from byte `offset` onward whose lines contain one of `words`, in log order.
+/// Reads the audit log from byte `offset` onward. Returns the entries whose lines contain any of `words`, in log order.
 pub fn read(path: &Path, offset: u64, words: &[&str]) -> Result<Vec<AuditedRequest>> {
     let mut file = File::open(path).with_context(|| format!("cannot open the audit log {}", path.display()))?;
     file.seek(SeekFrom::Start(offset))?;

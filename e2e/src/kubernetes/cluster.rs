@@ -18,10 +18,11 @@ pub const POLL: Duration = Duration::from_millis(500);
 pub const WRITER: &str = "quorate-writer";
 /// The cluster under test.
 pub const NAME: &str = "orders";
-/// The pause of each of the writer's four workers after a write. This gives about 100 writes per second, which is enough to reveal any
-/// outage and few enough to verify after each scenario.
+/// How long each of the writer's four workers pauses after a write. This gives about 100 writes per second. That rate is high enough to
+/// reveal any outage, and low enough that all writes can be verified after each scenario.
 const WRITER_PAUSE_MS: u32 = 30;
-/// The writers' pause without `--all`. It is longer because members in a debug build need a whole CPU core for 100 writes per second.
+/// The pause that replaces `WRITER_PAUSE_MS` in a run without `--all`. It is longer because members in a debug build need a whole CPU
+/// core for 100 writes per second.
 const SLOW_WRITER_PAUSE_MS: u32 = 400;
 
 pub struct Cluster {
@@ -57,7 +58,7 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// `kubectl quorate`, in the namespace of the test.
+    /// Runs `kubectl quorate` in the namespace of the test.
     pub async fn plugin(&self, args: &[&str]) -> Result<String> {
         let program = self.args.plugin.clone().context("needs --plugin")?;
         let mut all = vec!["-n", self.args.namespace.as_str()];
@@ -120,7 +121,8 @@ impl Cluster {
         self.custom_resource().await?["spec"]["replicas"].as_u64().context("spec.replicas is not set")
     }
 
-    /// Objects of the cluster under test, by plural: `statefulsets`, `pods`, `persistentvolumeclaims`, `services`.
+    /// Lists the objects that belong to the cluster under test. `plural` is the resource name: `statefulsets`, `pods`,
+    /// `persistentvolumeclaims` or `services`.
     pub async fn owned(&self, plural: &str) -> Result<Vec<Value>> {
         let group = if plural == "statefulsets" { "/apis/apps/v1" } else { "/api/v1" };
         self.api.items(&self.path(group, &format!("{plural}?labelSelector=quorate.dev/cluster={NAME}"))).await
@@ -130,7 +132,7 @@ impl Cluster {
         self.api.get_opt(&self.path("/api/v1", &format!("pods/{name}"))).await
     }
 
-    /// Returns the status, or an error if it does not reflect the latest generation.
+    /// Returns the cluster's status, or an error if the status does not reflect the latest generation of the spec.
     pub async fn status(&self) -> Result<Value> {
         let object = self.custom_resource().await?;
         let (generation, observed) = (&object["metadata"]["generation"], &object["status"]["observedGeneration"]);
@@ -148,7 +150,7 @@ impl Cluster {
         .await
     }
 
-    /// Waits until a member is the leader of a term after `term`.
+    /// Waits until the cluster has a leader whose term is greater than `term`.
     pub async fn leader_after(&self, term: u64) -> Result<String> {
         poll::until("a leader in a later term", LIMIT, POLL, async || {
             let (name, now) = self.leader().await?;
@@ -182,7 +184,7 @@ impl Cluster {
         Ok(String::new())
     }
 
-    /// Starts the writer on a node that no scenario disrupts.
+    /// Starts the writer pod, which writes continuously during the scenarios, on a node that no scenario disrupts.
     pub async fn start_writer(&self) -> Result<()> {
         let secret = format!("{NAME}-client-tls");
         let pause = format!("--pause-ms={}", if self.args.all { WRITER_PAUSE_MS } else { SLOW_WRITER_PAUSE_MS });
@@ -229,7 +231,7 @@ impl Cluster {
         }
         self.apply(&pod).await?;
         self.mine(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=120s"]).await?;
-        // A Service routes to a newly ready member only after a short delay.
+        // Wait for the first successful write, because a Service routes to a newly ready member only after a short delay.
         poll::until("the first acknowledged write", LIMIT, POLL, async || {
             let logs = self.mine(&["logs", name, "--tail=5"]).await?;
             let newest = logs.lines().rev().find_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -244,7 +246,7 @@ impl Cluster {
         Summary::from_json(&self.stop_client(name, "\"acknowledged\"").await?)
     }
 
-    /// Stops a client and returns its final output line, which is recognized by containing `part`.
+    /// Stops a client pod and returns its final output line, which is the line that contains `part`.
     pub async fn stop_client(&self, name: &str, part: &str) -> Result<Value> {
         self.mine(&["exec", name, "--", "/quorate-e2e", "stop-writer", "/data/stop"]).await?;
         let line = poll::until(&format!("{name} to print its summary"), LIMIT, POLL, async || {
@@ -264,8 +266,8 @@ impl Cluster {
         self.exec(&["/quorate-e2e", "check", "--endpoints=https://orders:2379", "--dir=/data/acks"]).await.map(drop)
     }
 
-    /// Returns the node names. The last entry is the node that no scenario disrupts: the control plane node if there is one, and
-    /// otherwise the node whose name sorts last.
+    /// Returns the node names, with the node that no scenario disrupts at the end. That node is the control plane node if there is one,
+    /// and otherwise the node whose name sorts last.
     pub async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();

@@ -1,5 +1,6 @@
-//! Checks that the operator never takes down two voters of a cluster at once. It joins the operator's requests and the pods' readiness
-//! (from the audit log) with the restarts and committed configurations in the members' logs. No I/O.
+//! Checks that the operator never takes down two voters of a cluster at once. The check combines two sources. The audit log provides
+//! the operator's requests and the pods' readiness. The members' logs provide restarts and committed configurations. This module does
+//! no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ pub struct PodReadinessReport {
     pub at: Timestamp,
     /// The member, as `namespace/StatefulSet name`.
     pub member: String,
-    /// The pod's UID, which distinguishes it from its successor of the same name.
+    /// The pod's UID, which distinguishes the pod from a replacement with the same name.
     pub uid: String,
     pub is_ready: bool,
 }
@@ -44,14 +45,15 @@ pub fn heard(requests: &[AuditedRequest]) -> Vec<PodReadinessReport> {
 pub struct OutageReport {
     /// Number of disruptions of running voters.
     pub taken_down: usize,
-    /// Number of exempt disruptions: of non-voters, of members that were already down, or requested by a user.
+    /// The number of exempt disruptions. A disruption is exempt if the member is not a voter, if the member was already down, or if a
+    /// user requested it.
     pub others: usize,
     /// The longest downtime of a disrupted voter that came back.
     pub longest_ms: i64,
     pub violations: Vec<String>,
 }
 
-/// Clusters up to this size tolerate no failure, so an edit that restarts a member implies downtime.
+/// Clusters up to this size tolerate no member failure, so an edit that restarts a member necessarily causes downtime.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
 /// After a pod recovers, the kubelet keeps reporting it as unready until the next probe. For this long after a recovery, the member's
@@ -65,17 +67,18 @@ struct PodHistory<'a> {
     newest: Option<&'a str>,
     /// Whether the member's log shows that its process has started.
     has_started: bool,
-    /// The time since which the process has been a follower or the leader. The kubelet detects this only seconds later.
+    /// The time since which the process has been a follower or the leader, according to its log. The kubelet reports the pod as ready
+    /// only seconds later.
     serves: Option<Timestamp>,
     down: Option<Down<'a>>,
 }
 
-/// A disruption by the operator from which the member has not recovered yet.
+/// An outage that the operator caused and from which the member has not recovered yet.
 #[derive(Debug, Clone, Copy)]
 struct Down<'a> {
     since: Timestamp,
     what: DisruptionKind,
-    /// The UID of the disrupted pod, as opposed to its replacement.
+    /// The UID of the disrupted pod, used to distinguish that pod from its replacement.
     uid: Option<&'a str>,
     was_up: bool,
 }
@@ -91,7 +94,7 @@ impl<'a> PodHistory<'a> {
         (self.has_started, self.serves) = (false, None);
     }
 
-    /// Applies a readiness report. If it ends an outage, returns the time at which the outage began.
+    /// Updates the pod's state from a readiness report. If the report ends an outage, returns the time at which the outage began.
     fn hear(&mut self, heard: &'a PodReadinessReport) -> Option<Timestamp> {
         self.newest = Some(&heard.uid);
         if !heard.is_ready {
@@ -103,11 +106,12 @@ impl<'a> PodHistory<'a> {
             return None;
         }
         self.ready = Some(&heard.uid);
-        // A terminating pod may be reported as ready once more.
+        // Only a report for the replacement pod ends the outage, because the disrupted pod may be reported as ready again while it
+        // terminates.
         self.down.take_if(|down| down.uid != Some(&heard.uid)).filter(|down| down.was_up).map(|down| down.since)
     }
 
-    /// Applies a line of the member's log. If it ends an outage, returns the time at which the outage began.
+    /// Updates the pod's state from a line of the member's log. If the line ends an outage, returns the time at which the outage began.
     fn read(&mut self, line: &MemberLogLine) -> Option<Timestamp> {
         match line.event {
             MemberEvent::Started { .. } => (self.has_started, self.serves) = (true, None),
@@ -166,8 +170,9 @@ impl<'a> Pods<'a> {
     }
 }
 
-/// Checks every disruption of a running voter. No other voter may be down as a result of any operator action, and the remaining ready
-/// voters must form a quorum. Disruptions that a user requested (fencing, or stopping the whole cluster) are exempt.
+/// Checks every disruption of a running voter. At the time of the disruption, no other voter may be down because of an operator action,
+/// and the remaining ready voters must form a quorum. Disruptions that a user requested (fencing, or stopping the whole cluster) are
+/// exempt.
 pub fn check(
     heard: &[PodReadinessReport],
     lines: &[MemberLogLine],
@@ -258,7 +263,7 @@ mod tests {
         judge_by(&logs(&[(A, START), (B, SECOND), (C, THIRD)]), later, disruptions, edits)
     }
 
-    /// Counts the violations of each kind: overlapping disruptions, and loss of quorum.
+    /// Returns the number of violations of each kind: overlapping disruptions, and losses of quorum.
     fn faults(verdict: &OutageReport) -> (usize, usize) {
         let count = |words: &str| verdict.violations.iter().filter(|v| v.contains(words)).count();
         (count("while down by"), count("voters ready"))
@@ -277,7 +282,7 @@ mod tests {
         assert_eq!((faults(&verdict), verdict.longest_ms), ((0, 0), 9_000), "{verdict:?}");
         let late = [readiness("21", A, "a2", true)];
         assert_eq!(faults(&judge(&late, &two, &[])), (1, 1));
-        // The kubelet probes every few seconds, so the member's log shows recovery earlier.
+        // The member's log can show a recovery before the kubelet does, because the kubelet probes only every few seconds.
         let began = START.lines().next().expect("it starts").replace("07:00:00.000001", "07:00:12");
         let by_log = |second: &str| {
             let heard = format!(
@@ -302,7 +307,7 @@ mod tests {
         let gone = [readiness("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", A, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, faults(&verdict)), (1, (0, 1)), "{verdict:?}");
-        // The member recovers only briefly.
+        // Member A becomes ready again, but fails before member B is evicted.
         let crashing =
             [readiness("13", A, "a1", false), readiness("17", A, "a2", true), readiness("19", A, "a2", false)];
         let verdict = judge(&crashing, &[at("10", A, DisruptionKind::Evict), at("20", B, DisruptionKind::Evict)], &[]);
@@ -310,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn disrupting_a_member_that_is_already_down_is_allowed_and_it_still_counts_as_down() {
+    fn disrupting_a_member_that_is_already_down_is_allowed_and_the_member_still_counts_as_down() {
         let gone = [readiness("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", B, DisruptionKind::DeletePod), at("20", C, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, verdict.others, faults(&verdict)), (1, 1, (1, 1)), "{verdict:?}");
@@ -324,7 +329,7 @@ mod tests {
                    at=ConfigId { incarnation: 1, term: 2, index: 12 } voters={2b, 3c} joint=false";
         let logs_with = |last: &str| logs(&[(A, START), (B, SECOND), (C, THIRD), (A, last)]);
         let two = |first: &str| [at(first, A, DisruptionKind::DeleteRecord), at("20", B, DisruptionKind::Evict)];
-        // Two voters tolerate no failure, so downtime is expected.
+        // A cluster with two voters tolerates no failure, so the downtime is not a violation.
         assert_eq!(faults(&judge_by(&logs_with(out), &[], &two("16"), &[])), (0, 0));
         let four = out.replace("{2b, 3c}", "{2b, 3c, 4d}");
         // The first member was disrupted while it was a voter and was removed afterward. The fourth member never reports ready.

@@ -1,4 +1,4 @@
-//! Saves the complete logs of all pods that match a label, because a pod's log is deleted with it.
+//! Saves the complete logs of all pods that match a label, because Kubernetes deletes a pod's log together with the pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::api::{FROM_CACHE, KubeApi, is_code};
 use super::timeline::{self, LOG_ENDED, MemberEvent};
 
-/// Interval for discovering new pods. It is shorter than the time that a member needs to become leader.
+/// The interval between checks for new pods. It is shorter than the time that a new member needs to become leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 
@@ -28,7 +28,7 @@ pub struct Leading {
     pub term: u64,
     pub since: Timestamp,
     member: String,
-    /// False once the member has stepped down. The status need not report a leadership that has already ended.
+    /// False once the member has stepped down. The cluster's status is not required to report a leader that has already stepped down.
     pub still_leads: bool,
 }
 
@@ -141,7 +141,7 @@ async fn append(file: &Path, text: &str) -> Result<()> {
     Ok(file.flush().await?)
 }
 
-/// Reads a log stream to its end, using the server's timestamps to skip lines up to `last`.
+/// Reads a pod's log stream to its end. Lines with a server timestamp at or before `last` were read earlier and are skipped.
 async fn read_on(
     api: &KubeApi,
     pod: &FollowedPod,

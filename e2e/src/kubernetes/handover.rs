@@ -1,4 +1,4 @@
-//! Checks that a leader is never disrupted before it has transferred leadership. No I/O.
+//! Checks that the operator never disrupts a leader before the leader has transferred leadership. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,8 @@ use super::timeline::{
     voters_at,
 };
 
-/// A disruption counts as preceded by a leadership handover if the member was the leader within this many seconds before the
-/// disruption.
+/// If a member was the leader within this many seconds before it was disrupted, the report counts the disruption as following a
+/// leadership handover.
 const RECENTLY_SECONDS: i64 = 120;
 
 /// A member that was leader shortly before it was disrupted, with the timing of its leadership transfer.
@@ -32,7 +32,7 @@ pub struct HandOverReport {
     pub violations: Vec<String>,
 }
 
-/// Checks every disruption against the logs.
+/// Checks every disruption of a member against the leadership changes in the members' logs.
 pub fn check(lines: &[MemberLogLine], disruptions: &[MemberDisruption], asked: &[SpecEdit]) -> HandOverReport {
     let mut lines: Vec<&MemberLogLine> = lines.iter().collect();
     lines.sort_by_key(|line| line.at);
@@ -60,11 +60,11 @@ pub fn check(lines: &[MemberLogLine], disruptions: &[MemberDisruption], asked: &
     verdict
 }
 
-/// The leadership history of one cluster up to a disruption.
+/// The leadership changes in one cluster up to the time of a disruption.
 struct Leaderships<'a> {
-    /// The member, term and start time of each leadership, in order.
+    /// The leader, term and start time of each period of leadership, in chronological order.
     leaderships: Vec<(&'a str, u64, Timestamp)>,
-    /// When each member's latest leadership ended, according to its own log.
+    /// The time at which each member last stopped being the leader, according to the member's own log.
     ended: BTreeMap<&'a str, Timestamp>,
     /// Members whose process has exited.
     gone: BTreeSet<&'a str>,
@@ -117,8 +117,8 @@ impl<'a> Leaderships<'a> {
         }
     }
 
-    /// Returns the last term in which this member was the leader, and when that leadership ended. It ends when the member steps down or
-    /// another member becomes the leader of a higher term.
+    /// Returns the last term in which this member was the leader, and the time at which its leadership ended. Leadership ends when the
+    /// member steps down, or when another member becomes the leader of a higher term.
     fn last_leadership(&self, member: &str) -> Option<(u64, Option<Timestamp>)> {
         let (_, term, _) = self.leaderships.iter().rev().find(|(who, ..)| *who == member)?;
         let outvoted = self.leaderships.iter().find(|(who, t, _)| *who != member && t > term).map(|(.., at)| *at);
@@ -205,13 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn events_are_ordered_to_the_millisecond() {
+    fn disruptions_and_leadership_changes_are_compared_with_millisecond_precision() {
         let lines = logs(&[(A, START), (B, SECOND), (A, GIVEN), (B, TAKEN)]);
-        // No leader serves between the old leader stepping down and the new one becoming ready.
+        // A disruption is a violation if the old leader has stepped down but the new leader is not ready yet.
         assert_eq!(judge(&lines, at("09.020", A, DisruptionKind::DeletePod)).violations.len(), 1);
         assert_eq!(judge(&lines, at("09.005", A, DisruptionKind::DeletePod)).violations.len(), 1);
         assert_eq!(judge(&lines, at("09.031", A, DisruptionKind::DeletePod)).violations.len(), 0);
-        // The new leader needs its own handover before it is disrupted.
+        // The new leader must also transfer leadership before it is disrupted.
         assert_eq!(judge(&lines, at("10.0", B, DisruptionKind::DeletePod)).violations.len(), 1);
     }
 
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(verdict(std::slice::from_ref(&gone), "08.0"), 1, "not yet");
         assert_eq!(verdict(&[], "10.0"), 1);
         assert_eq!(verdict(&[audited("09.0", "delete", 404)], "10.0"), 1, "it was refused");
-        // The deletion does not affect an earlier or later cluster of the same name.
+        // Deleting a cluster does not affect the checks for an earlier or later cluster with the same name.
         let again = [audited("00.0", "create", 201), audited("20.0", "delete", 200)];
         assert_eq!(verdict(&again, "10.0"), 1);
         assert_eq!(verdict(&again, "21.0"), 0);

@@ -1,8 +1,9 @@
-//! Tests the operator on a real Kubernetes cluster. A table of scenarios runs while one client writes continuously with linearizable
-//! requests.
+//! Tests the operator on a real Kubernetes cluster. A list of scenarios runs while one client, the writer, writes continuously with
+//! linearizable requests.
 //!
-//! The writer runs as a pod, so any KUBECONFIG works. The members' complete logs are saved. At the end, those logs are compared with
-//! the API server's audit log, if available, to check that no leader was disrupted before it transferred leadership.
+//! The writer runs as a pod, so the suite works with any cluster that KUBECONFIG names. The members' complete logs are saved. At the
+//! end, those logs are compared with the API server's audit log, if available, to check that no leader was disrupted before it
+//! transferred leadership.
 
 pub mod api;
 mod audit;
@@ -57,7 +58,8 @@ const GUARANTEES: &str = include_str!("promises.md");
 pub struct KubernetesArgs {
     #[arg(long, default_value = "kubectl")]
     kubectl: PathBuf,
-    /// Image on the cluster's nodes with this program and etcdctl, and for --all also etcd's benchmark tool
+    /// Image, already on the cluster's nodes, that contains this program and etcdctl. With --all, it must also contain etcd's benchmark
+    /// tool
     #[arg(long)]
     image: String,
     /// The manifest to apply; it must name the cluster `orders` with three replicas
@@ -75,10 +77,11 @@ pub struct KubernetesArgs {
     /// Run only scenarios whose name contains one of these comma-separated words, plus setup and teardown
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Path of the API server's audit log on this machine. Without it, the checks that need it are reported as skipped
+    /// Path of the API server's audit log on this machine. Without this flag, the checks that need the audit log are reported as
+    /// skipped
     #[arg(long)]
     audit_log: Option<PathBuf>,
-    /// Offset in the audit log at which the operator was installed
+    /// Byte offset that the audit log had reached when the operator was installed
     #[arg(long, default_value_t = 0)]
     audit_from: u64,
     /// Where the members' logs are kept
@@ -93,7 +96,7 @@ pub struct KubernetesArgs {
     /// The directory of the chart
     #[arg(long)]
     chart: Option<PathBuf>,
-    /// The nodes are containers that `docker` can control. Without this flag, scenarios that stop nodes are skipped
+    /// Declare that the nodes are containers that `docker` can control. Without this flag, scenarios that stop nodes are skipped
     #[arg(long)]
     docker: bool,
     /// Writes the table of scenarios to this file
@@ -225,7 +228,8 @@ async fn one(
     tokio::time::sleep(LOG_DELAY).await;
     let lags = evidence.truth.take();
     report.measured(evidence.gap_ms.load(Ordering::SeqCst), lags.worst());
-    // The status cannot be current without an operator or an API server.
+    // Ignore the status delays of scenarios that stop the operator or the API server, because the status cannot be updated during that
+    // time.
     if !row.is_blind {
         delays.merge(&lags);
     }

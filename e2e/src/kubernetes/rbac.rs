@@ -1,4 +1,4 @@
-//! Compares the operator's RBAC permissions with those that it actually used. No I/O.
+//! Compares the RBAC permissions granted to the operator with the permissions that it actually used. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::audit::AuditedRequest;
 /// An RBAC permission: the API group, the resource or resource/subresource, and the verb.
 pub type Right = (String, String, String);
 
-/// Permissions that the suite cannot exercise, each with the reason.
+/// Permissions that the suite cannot exercise and that may therefore stay unused. Each entry includes the reason.
 pub const EXCUSED: [((&str, &str, &str), &str); 1] = [(
     ("discovery.k8s.io", "endpointslices/restricted", "create"),
     "required only on OpenShift, for an EndpointSlice that contains a pod address",
@@ -43,7 +43,7 @@ pub fn used(requests: &[AuditedRequest]) -> (BTreeMap<Right, usize>, BTreeSet<Ri
         let AuditedRequest { group, resource, subresource, verb, .. } = request;
         let target = if subresource.is_empty() { resource.clone() } else { format!("{resource}/{subresource}") };
         let right = (group.clone(), target, verb.clone());
-        // Admission control also returns 403, but only for requests that RBAC allowed.
+        // Record a 403 as a denied permission. Admission control can also return 403, but only for requests that RBAC has allowed.
         if request.code == 403 {
             refused.insert(right.clone());
         }
@@ -56,7 +56,8 @@ pub fn used(requests: &[AuditedRequest]) -> (BTreeMap<Right, usize>, BTreeSet<Ri
     (used, refused)
 }
 
-/// Lists wildcard, unused and missing permissions, and obsolete exemptions.
+/// Lists the problems with the operator's permissions: wildcards, unused permissions, missing permissions, and obsolete entries in
+/// `excused`.
 pub fn faults(
     granted: &BTreeSet<Right>,
     used: &BTreeMap<Right, usize>,

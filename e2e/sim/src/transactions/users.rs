@@ -1,4 +1,5 @@
-//! An administrator who enables authentication and changes permissions while clients run, and a model of what each caller may do.
+//! Simulates an administrator who enables authentication and changes permissions while clients run. Also defines a model of what each
+//! caller is permitted to do.
 //!
 //! The model is derived from the committed log. The decision to permit or deny a call must match the model at some log index between
 //! the call's invocation and its return. A write may be executed only if the model permits it at the write's own log index.
@@ -19,7 +20,7 @@ use crate::rng::Rng;
 
 const USER: &str = "ann";
 pub(super) const ROLE: &str = "teller";
-/// A member whose state has no users treats that state as current for this long after a linearizable read.
+/// After a linearizable read, a member whose state contains no users assumes for this long that the state is up to date.
 pub(super) const RECENT_US: u64 = 2_000_000;
 
 /// Returns the role that a participant cluster assigns to callers from the given coordinator cluster.
@@ -44,7 +45,7 @@ fn grant_permission(role: Bytes) -> AuthCommand {
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     pub caller: Caller,
-    /// For a token, the log index of the state that issued it.
+    /// If the caller uses a token, the log index of the state in which the token was issued.
     issued_at: Option<Index>,
 }
 
@@ -54,7 +55,7 @@ impl Default for Login {
     }
 }
 
-/// The result that a client received, and the committed log length at the call's invocation and at its return.
+/// The result that a client received, together with the length of the committed log when the call was invoked and when it returned.
 #[derive(Debug)]
 struct AccessResult {
     login: Login,
@@ -97,9 +98,9 @@ pub(super) struct SimUsers {
     token: Option<Login>,
     in_use_since: Option<u64>,
     results: Vec<AccessResult>,
-    /// The login of each write, by call number.
+    /// The credentials with which each write was sent, keyed by call number.
     writers: BTreeMap<u64, Login>,
-    /// The permission models, each valid from its log index onward. Filled when the log is replayed.
+    /// The permission models, each valid from its log index onward. The list is filled when the log is replayed.
     models: Vec<(Index, PermissionModel)>,
 }
 
@@ -125,7 +126,8 @@ impl SimUsers {
         missing
     }
 
-    /// Returns a client's certificate or token. Occasionally the client logs in again, at the member with the highest applied index.
+    /// Returns the credentials for a client's call, which are either a certificate or a token. Occasionally the client first obtains a
+    /// new token from the member with the highest applied index.
     pub(super) fn login(&mut self, newest: &View, rng: &mut Rng) -> Login {
         let store = newest.catalog().auth();
         if store.is_enabled() && rng.chance(200) {
@@ -212,7 +214,8 @@ fn missing_setup(store: &AuthStore) -> Vec<AuthCommand> {
     commands
 }
 
-/// Reverts the last permission change, or makes a new change if there is none to revert. Reverting keeps most calls permitted.
+/// Reverts the last permission change, or makes a new change if there is none to revert. Because changes are reverted, most calls stay
+/// permitted.
 fn change_permissions(store: &AuthStore, rng: &mut Rng) -> Vec<AuthCommand> {
     let user = Bytes::from(USER);
     let mut repairs = missing_setup(store);

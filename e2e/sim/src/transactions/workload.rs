@@ -1,4 +1,4 @@
-//! The workload of several clusters: transfers across clusters, reads, ordinary writes and changes of permissions.
+//! The workload of the multi-cluster scenario: transfers across clusters, reads, ordinary writes and permission changes.
 
 use bytes::Bytes;
 use quorate_member::ReadLevel;
@@ -24,8 +24,8 @@ const BETWEEN_ADMINISTRATION_US: (u64, u64) = (100_000, 700_000);
 const LINK_DELAYS_US: [u64; 4] = [0, 0, 40_000, 200_000];
 /// Number of extra keys that ordinary writes create and delete within the range of the accounts.
 const NOTES: u64 = 3;
-/// The number of keys and the number of concurrent readers in the contention workload. There are enough keys that no two open
-/// transactions share one.
+/// The number of keys in the contention workload. There are enough keys that no two open transactions write the same key.
+/// `BUSY_READERS` is the number of concurrent readers.
 const BUSY_KEYS: u64 = 1_000;
 const BUSY_READERS: usize = 4;
 
@@ -76,7 +76,7 @@ fn all_accounts() -> Range {
     get(KeyRange::prefix(ACCOUNT_PREFIX))
 }
 
-/// Whether the time `next` has been reached. If so, draws a new value for `next`.
+/// Returns whether the time `next` has been reached. If it has, sets `next` to a new random time in the future.
 fn is_due(next: &mut u64, now: u64, (shortest, longest): (u64, u64), rng: &mut Rng) -> bool {
     let is_due = now >= *next;
     if is_due {
@@ -169,7 +169,7 @@ impl Federation {
         }
     }
 
-    /// Begins one transaction in every tick, and replaces each read that has ended.
+    /// Runs one tick of the contention workload. It begins one transaction, and starts a new read if an earlier read has ended.
     fn contend(&mut self) -> Result<(), SimViolation> {
         let (protocol, clusters) = self.draw_participants();
         let share = Txn { success: vec![TxnOp::Put(put(note(self.begun % BUSY_KEYS)))], ..Txn::default() };
@@ -196,8 +196,8 @@ impl Federation {
         (Protocol::TwoPhase, (0..CLUSTERS).filter(|cluster| *cluster != omitted).collect())
     }
 
-    /// Builds the request that begins a transaction. Each participant's operations are stored in `self.shares` and sent as an index
-    /// into it.
+    /// Builds the request that begins a transaction. Each participant's operations are stored in `self.shares`, and the request
+    /// contains only their index in that list.
     fn enlist(&mut self, protocol: Protocol, lock_wait_ms: u64, shares: Vec<(usize, Txn)>) -> BeginTransaction {
         self.begun += 1;
         let invoked = self.history.now();

@@ -31,7 +31,7 @@ fn no_simulation_profile_violates_an_invariant() {
 }
 
 #[test]
-fn simulation_runs_are_identical_only_for_equal_seeds() {
+fn equal_seeds_give_identical_runs_and_different_seeds_give_different_runs() {
     let first = run(7, &options(None));
     assert_eq!(first.trace_hash, run(7, &options(None)).trace_hash);
     assert_ne!(first.trace_hash, run(8, &options(None)).trace_hash);

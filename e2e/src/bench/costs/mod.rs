@@ -44,7 +44,7 @@ pub struct CostArgs {
     /// With --policies: one-way delay between the slow member and the others
     #[arg(long, default_value_t = 20.0, value_name = "MS")]
     slow_delay: f64,
-    /// With --policies and --levels: number of concurrent clients, measured in addition to a single client
+    /// With --policies and --levels: number of clients in the concurrent measurement; a single client is always measured too
     #[arg(long, default_value_t = 32)]
     crowd: usize,
     /// The checkout whose docs/costs.md is updated
@@ -87,7 +87,7 @@ struct Costs {
     figures: Vec<Figure>,
 }
 
-/// The results of one choice on one cluster, for a single client and for concurrent clients.
+/// The results of one request option on one cluster, for a single client and for concurrent clients.
 #[derive(Serialize, Deserialize, Debug)]
 #[serde(rename_all = "camelCase")]
 struct Figure {
@@ -119,7 +119,7 @@ enum Circumstance {
     AtFollower,
 }
 
-/// A request option to measure. The first choice of each circumstance is the baseline.
+/// A request option to measure. Within each `Circumstance`, the first option is the baseline.
 struct Choice {
     /// The row label in the tables.
     name: String,
@@ -128,7 +128,7 @@ struct Choice {
     call: Vec<String>,
     /// Cluster settings, as NAME=VALUE.
     settings: Vec<String>,
-    /// Index into the list of clusters.
+    /// The index of the cluster on which this option is measured.
     cluster: usize,
 }
 
@@ -145,8 +145,8 @@ impl<'a> CostRunner<'a> {
         Ok(CostRunner { programs, args, cores_busy: Vec::new() })
     }
 
-    /// Starts a cluster with members named `zone-a`, `zone-b` and so on. The first member becomes leader. With `has_slow`, the second
-    /// has a slow link.
+    /// Starts a cluster with members named `zone-a`, `zone-b` and so on. The first member becomes the leader. If `has_slow` is set, the
+    /// second member has a slow link.
     fn cluster(
         &mut self,
         dir: &Path,
@@ -165,7 +165,8 @@ impl<'a> CostRunner<'a> {
         let delays_us: Vec<u64> = (0..members).map(delay_us).collect();
         let cluster =
             BenchCluster::in_zones(self.programs, &dir.join(format!("{members}-{number}")), &delays_us, flags)?;
-        // Registers become available last, because the leader must first choose their replicas.
+        // Wait for a register write to succeed. Registers are the last feature to become available, because the leader must first
+        // choose their replicas.
         wait_for(
             &self.programs.e2e(),
             &cluster,
@@ -243,7 +244,7 @@ impl<'a> CostRunner<'a> {
         last.with_context(|| format!("{} with {clients} clients", choice.name))
     }
 
-    /// Writes the results to `--out`, or else to `docs/costs` with the tables and charts.
+    /// Writes the results to `--out` if that flag is set. Otherwise writes them to `docs/costs` and regenerates the tables and charts.
     fn publish(self, list: &PriceList, figures: Vec<Figure>) -> Result<()> {
         let costs = Costs {
             zone_delay_ms: self.args.costs.zone_delay,

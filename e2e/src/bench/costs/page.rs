@@ -11,9 +11,9 @@ use super::{Circumstance, Costs, Figure, Price};
 /// The cluster size that the charts show.
 pub const MEMBERS_SHOWN: usize = 3;
 
-/// How one set of results, for writes or for reads, is presented.
+/// The presentation settings for one set of results, which covers either writes or reads.
 pub struct PriceList {
-    /// Names the result files and the generated section of the page.
+    /// The name of the result files and of the generated section of the page.
     name: &'static str,
     /// The kind of request, as shown in headings.
     call: &'static str,

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 pub struct Picture<'a> {
     pub title: &'a str,
-    /// The legend labels of the two points.
+    /// The legend labels for the two points of each row.
     pub circumstances: [&'a str; 2],
     /// The unit that is printed after the last number on the axis.
     pub unit: &'a str,
@@ -24,7 +24,7 @@ const MARGIN: f64 = 20.0;
 const HEAD: f64 = 74.0;
 const FOOT: f64 = 34.0;
 const ROW: f64 = 27.0;
-/// The horizontal extent of the plot. Names are to its left, and values to its right.
+/// The left and right edges of the plot area. Row labels are to the left of the plot, and values are to the right.
 const PLOT: (f64, f64) = (272.0, 610.0);
 /// The right edges of the two value columns.
 const NUMBERS: [f64; 2] = [672.0, 738.0];
@@ -165,7 +165,7 @@ fn point(svg: &mut String, (x, y): (f64, f64)) {
         .expect("writing to a String cannot fail");
 }
 
-/// Draws a ring. It is larger than a point, so that both are visible if they coincide.
+/// Draws a ring marker. The ring is larger than the point marker, so that both stay visible if they are at the same position.
 fn ring(svg: &mut String, (x, y): (f64, f64)) {
     writeln!(svg, "<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>")
         .expect("writing to a String cannot fail");

@@ -1,4 +1,4 @@
-//! The members of the benchmark: starting, replacing and observing them.
+//! Starts, replaces and inspects the members of the large-store benchmark.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub struct LargeCluster {
 }
 
 impl LargeCluster {
-    /// A cluster without members. Their data will be in `dir`.
+    /// Creates a cluster that has no members yet. Members will store their data under `dir`.
     pub fn new(program: PathBuf, dir: &Path, flags: Vec<String>) -> LargeCluster {
         LargeCluster { members: Vec::new(), program, dir: dir.to_owned(), flags }
     }
@@ -50,7 +50,7 @@ impl LargeCluster {
         Ok(())
     }
 
-    /// Starts a new cluster whose members are named `prefix` and a number.
+    /// Starts a new cluster. Each member's name is `prefix` followed by a number.
     pub async fn bootstrap(&mut self, prefix: &str, size: usize, extra: &[String]) -> Result<()> {
         self.members = (0..size).map(|number| self.member(&format!("{prefix}{number}"))).collect();
         (0..size).try_for_each(|at| self.spawn(at, extra))?;
@@ -74,7 +74,7 @@ impl LargeCluster {
         Ok(())
     }
 
-    /// The position of the leader in `members`, and its status.
+    /// Returns the index of the leader in `members`, and the leader's status.
     pub async fn leader(&self) -> Result<(usize, StatusResponse)> {
         let probe = async || -> Result<(usize, StatusResponse)> {
             for (at, member) in self.members.iter().enumerate() {
@@ -88,14 +88,14 @@ impl LargeCluster {
         until("a leader", CALL_TIMEOUT, POLL_INTERVAL, probe).await
     }
 
-    /// Removes the member at `at`, and adds a new member as a learner through the member at `via`. Returns once the new member is a
-    /// voter.
+    /// Removes the member at index `at`, and adds a new member as a learner by calling the member at index `via`. Returns once the new
+    /// member is a voter.
     pub async fn replace(&mut self, at: usize, via: usize) -> Result<()> {
         let mut client = ClusterClient::new(channel(&self.members[via].client_url, CALL_TIMEOUT).await?);
         let id = member_id(&status(&self.members[at].client_url).await?);
         client.member_remove(MemberRemoveRequest { id }).await?;
         let new = self.member("replacement");
-        // The old data stays until the end of the run, because deleting it would stall the disk that the other members use.
+        // Keep the removed member's data until the end of the run, because deleting it would stall the disk that the other members use.
         self.members[at] = new;
         let add = MemberAddRequest { peer_ur_ls: vec![self.members[at].peer_url.clone()], is_learner: true };
         let id = client.member_add(add).await?.into_inner().member.context("no member was added")?.id;
@@ -129,7 +129,7 @@ impl LargeCluster {
         paths.any(|path| path.to_string_lossy().contains(part))
     }
 
-    /// Waits until no member writes a checkpoint or frees an old one.
+    /// Waits until no member is writing a checkpoint or deleting an old checkpoint.
     pub async fn await_checkpoints(&self) -> Result<()> {
         let probe = async || -> Result<()> {
             ensure!(!self.has_open_file("checkpoint.tmp") && !self.has_open_file("(deleted)"), "a member is busy");
@@ -138,7 +138,7 @@ impl LargeCluster {
         until("checkpoints to finish", STEP_TIMEOUT, POLL_INTERVAL, probe).await
     }
 
-    /// For each member, the log index of its newest full checkpoint, which names the checkpoint's directory.
+    /// Returns the log index of each member's newest full checkpoint. The index is read from the name of the checkpoint's directory.
     pub fn full_checkpoints(&self) -> Vec<Option<u64>> {
         let newest = |member: &TestbedMember| {
             let entries = std::fs::read_dir(member.data_dir.join("snap")).ok()?;

@@ -14,17 +14,17 @@ use tonic::{Request, Status};
 use crate::chaos::members::channel;
 use crate::poll::until;
 
-/// Keys have the form `fill/BATCH/SLOT`, with eight and four digits.
+/// Keys have the form `fill/BATCH/SLOT`, where BATCH has eight digits and SLOT has four.
 pub const PREFIX: &str = "fill/";
 const KEY_BYTES: u64 = 18;
-/// The per-version overhead that a member includes in the reported size of the store.
+/// The overhead per key version that a member includes in the reported size of the store.
 const OVERHEAD_BYTES: u64 = 256;
 pub const BATCH_KEYS_MAX: u64 = 1_000;
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 const CONCURRENCY: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The keys of the store, in batches that one transaction writes.
+/// The layout of the store's keys. The keys are divided into batches, and each batch is written by one transaction.
 #[derive(Debug)]
 pub struct FillLayout {
     pub batches: u64,

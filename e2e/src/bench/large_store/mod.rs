@@ -25,7 +25,8 @@ pub struct LargeStoreOptions {
     keys: u32,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     members: u8,
-    /// The phases to run, always in the default order. `snapshot` and `replace` are skipped with fewer than three members
+    /// The phases to run. They always run in the default order. `snapshot` and `replace` are skipped if there are fewer than three
+    /// members
     #[arg(long, value_delimiter = ',', default_value = "restart,snapshot,checkpoint,replace,backup,restore")]
     phases: Vec<LargeStorePhase>,
     /// Concurrent clients that put small keys, with a pause of 2 ms after each put
@@ -43,9 +44,10 @@ pub struct LargeStoreOptions {
 enum LargeStorePhase {
     /// Restart a follower, or the only member
     Restart,
-    /// A follower misses the overwriting of a quarter of the keys, and receives a snapshot while it holds its old state
+    /// Overwrite a quarter of the keys while a follower is down, so that the follower receives a snapshot while it still holds its old
+    /// state
     Snapshot,
-    /// Compact the history of those overwrites, which causes a full checkpoint
+    /// Compact the overwritten revisions, which causes a full checkpoint
     Checkpoint,
     /// Replace a follower with a new member
     Replace,
@@ -76,7 +78,8 @@ pub fn run(options: &LargeStoreOptions, programs: &BenchPrograms) -> Result<()> 
     block_in_place(|| Handle::current().block_on(phases::run(options, programs, layout, dir.path())))
 }
 
-/// Each member needs memory for its data with history, and disk space for two checkpoints and the log.
+/// Checks that this machine has enough memory and disk space. Each member needs memory for its data and old revisions, and disk space
+/// for two checkpoints and the log.
 fn check_resources(options: &LargeStoreOptions, dir: &Path) -> Result<()> {
     let total_gib = (options.size_bytes() * u64::from(options.members)) as f64 / GIB;
     let volume = rustix::fs::statvfs(dir)?;

@@ -1,4 +1,4 @@
-//! The phases of the benchmark, and the row that each of them prints.
+//! The phases of the benchmark. Each phase prints its results as a table row.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,12 +23,12 @@ struct LargeStoreRun {
     cluster: LargeCluster,
     layout: FillLayout,
     writers: TimedWriters,
-    /// The member to which all clients connect. It was the first leader.
+    /// The index of the member to which all clients connect. This member was the cluster's first leader.
     serving: usize,
     normal_p99: Option<Duration>,
 }
 
-/// The measurements at the start of a row.
+/// The time and cluster status at the start of the measurement for one table row.
 struct RowStart {
     time: Instant,
     status: StatusResponse,
@@ -112,10 +112,10 @@ impl LargeStoreRun {
         Ok(RowStart { time: Instant::now(), status })
     }
 
-    /// Prints the row, and returns its p99 if any put completed.
+    /// Ends the measurement and prints its table row. Returns the p99 put latency, or `None` if no put completed.
     async fn end_row(&self, name: &str, start: RowStart) -> Result<Option<Duration>> {
         let seconds = start.time.elapsed().as_secs_f64();
-        // Wait briefly, so that puts that were delayed by an outage complete and are included.
+        // Wait briefly, so that any puts delayed by an outage can complete and be included in this row.
         tokio::time::sleep(POLL_INTERVAL).await;
         let (latencies, (_, status)) = (self.writers.take_latencies(), self.cluster.leader().await?);
         let p99 = latencies.get(latencies.len() * 99 / 100).copied();
@@ -181,7 +181,7 @@ impl LargeStoreRun {
         while !is_rewritten() {
             ensure!(began.elapsed() < STEP_TIMEOUT, "the members did not write a full checkpoint");
             if !self.cluster.has_open_file("whole.tmp") {
-                // A checkpoint is due only after enough writes.
+                // Write more keys, because a member starts a checkpoint only after enough writes.
                 self.layout.write(self.url(), 4).await?;
             } else if start.is_none() {
                 start = Some(self.begin_row().await?);

@@ -1,4 +1,5 @@
-//! The clients whose puts are timed. Each writes consecutively numbered keys, so a count shows whether all acknowledged puts exist.
+//! The clients whose puts are timed. Each client writes consecutively numbered keys, so counting its keys shows whether all of its
+//! acknowledged puts exist.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ struct PutHistory {
     latencies: Vec<Duration>,
 }
 
-/// Clients that write until this value is dropped.
+/// Clients that keep writing until this struct is dropped.
 #[derive(Debug)]
 pub struct TimedWriters {
     history: Arc<Mutex<PutHistory>>,

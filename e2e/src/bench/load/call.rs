@@ -40,7 +40,7 @@ enum BenchOperation {
 pub struct CallArgs {
     #[arg(long, value_enum, default_value = "put")]
     operation: BenchOperation,
-    /// NAME=VALUE, sent with each call as gRPC metadata
+    /// gRPC metadata to send with each call, as NAME=VALUE
     #[arg(long = "header", value_parser = header)]
     pub headers: Vec<(MetadataKey<Ascii>, MetadataValue<Ascii>)>,
     /// Set etcd's `serializable` flag on range requests
@@ -49,7 +49,7 @@ pub struct CallArgs {
     /// Send the session token of the previous response with each request
     #[arg(long)]
     session: bool,
-    /// Before each range, write its key through this member; only the range is measured
+    /// Before each range request, write its key through this member; only the range request is measured
     #[arg(long, value_name = "URL")]
     pub after_write_to: Option<String>,
 }

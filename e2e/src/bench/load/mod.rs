@@ -44,12 +44,12 @@ pub struct LoadArgs {
     until_eof: bool,
 }
 
-/// The results of one client.
+/// The measurements of one load client.
 #[derive(Debug, Default)]
 struct Worked {
     latencies_us: Vec<u32>,
     failed: u64,
-    /// The first error.
+    /// The first error that the client received.
     error: Option<String>,
 }
 
@@ -75,7 +75,7 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let started = Instant::now();
     let caller = |n: usize| LoadClient::new(&args.call, channels[n % connections].clone(), written.clone());
-    // Each client has its own offset within the period, so that the requests do not arrive in bursts.
+    // Give each client a different start offset within the pacing interval, so that the requests do not arrive in bursts.
     let pace = |n: usize| {
         let gap = Duration::from_secs(1) / args.rate?.get();
         Some(tokio::time::interval_at((started + gap * n as u32).into(), gap * args.clients as u32))
@@ -112,8 +112,8 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
     Ok(())
 }
 
-/// Moves the leader to the front. Followers forward requests, so a single client's results would otherwise depend on which member won the
-/// election.
+/// Moves the leader's endpoint to the front of the list. Followers forward requests to the leader, so a single client's results would
+/// otherwise depend on which member won the election.
 async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
     for at in 0..endpoints.len() {
         let leads = status(&endpoints[at]).await.is_ok_and(|s| s.header.is_some_and(|h| h.member_id == s.leader));

@@ -1,4 +1,5 @@
-//! Control-plane workloads: large lists, sorted scans and many watchers. Each returns one time, where lower is better.
+//! Control-plane workloads: large lists, sorted scans and many watchers. The result of each workload is a single duration, and lower is
+//! better.
 
 use std::time::{Duration, Instant};
 
@@ -95,7 +96,7 @@ async fn timed<T>(work: impl Future<Output = Result<T>>) -> Result<Duration> {
     Ok(started.elapsed())
 }
 
-/// The bounds of a prefix that ends with a slash.
+/// Returns the start key and range end for a prefix that ends with a slash.
 fn bounds(prefix: &str) -> (Bytes, Bytes) {
     (prefix.to_owned().into(), format!("{}0", prefix.trim_end_matches('/')).into())
 }
@@ -104,7 +105,8 @@ fn revision(header: Option<pb::ResponseHeader>) -> Result<i64> {
     Ok(header.context("the response has no header")?.revision)
 }
 
-/// Reads each stream until the values that `count` returns add up to that stream's share of `total`.
+/// Reads the watch streams until each stream has delivered an equal part of `total` items. `count` returns the number of items in one
+/// response.
 async fn receive(
     streams: &mut [Streaming<pb::WatchResponse>],
     total: usize,
@@ -157,7 +159,8 @@ impl ControlPlaneBench<'_> {
         stream::iter((0..self.keys).step_by(PUTS_PER_TXN).map(Ok)).try_for_each_concurrent(4, write).await
     }
 
-    /// Returns a percentile of the latency of sequential puts. The puts are sent from a separate task and connection while `load` runs.
+    /// Sends sequential puts while `load` runs, and returns the given percentile of their latency. The puts use a separate task and
+    /// connection.
     async fn put_latency<T>(&self, percentile: usize, load: impl Future<Output = Result<T>>) -> Result<Duration> {
         let (mut kv, request) = (KvClient::new(channel(self.url, TIMEOUT).await?), self.put_request("/lone"));
         let (running, stop) = tokio::sync::oneshot::channel::<()>();

@@ -16,7 +16,8 @@ pub async fn apply(cluster: &Cluster) -> Result<String> {
 
 pub async fn etcdctl(cluster: &Cluster) -> Result<String> {
     cluster.start_writer().await?;
-    // A new Service reaches the nodes only after a delay, and etcdctl retries for only five seconds.
+    // Retry, because a new Service's routing rules reach the nodes only after a delay, and etcdctl itself retries for only five
+    // seconds.
     poll::until("both Services to have endpoints", LIMIT, POLL, async || {
         let put = cluster.etcdctl(&["put", "from", "a pod"]).await?;
         ensure!(put.contains("OK"), "etcdctl put through the client Service: {put:?}");
@@ -56,7 +57,7 @@ pub async fn refused(cluster: &Cluster, bad: &Value, field: &str) -> Result<()> 
     }
 }
 
-/// Scales out to five members, and kills the operator and removes its Lease midway.
+/// Scales out to five members. Midway through the scale-out, kills the operator and deletes its Lease.
 pub async fn scale_out(cluster: &Cluster) -> Result<String> {
     cluster.scale(5).await?;
     cluster.voters_at_least(4).await?;
@@ -100,7 +101,7 @@ pub async fn deletion(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Restores the initial state after a failed scenario, so that the next one can run.
+/// Restores the initial state after a failed scenario, so that the next scenario can run.
 pub async fn recover(cluster: &Cluster) -> Result<()> {
     for node in cluster.nodes().await? {
         cluster.kubectl(&["uncordon", &node], None).await?;

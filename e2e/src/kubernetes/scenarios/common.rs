@@ -44,10 +44,10 @@ pub(super) async fn claims(cluster: &Cluster, name: &str) -> Result<Vec<Value>> 
     cluster.api.items(&path).await
 }
 
-/// The operator, as kubectl names it.
+/// The operator's Deployment, in kubectl's `KIND/NAME` form.
 pub(super) const OPERATOR: &str = "deployment/quorate-operator";
 
-/// Waits until the cluster has `count` PVCs and each has the value `wanted` at the JSON pointer.
+/// Waits until the cluster has `count` PVCs and each PVC has the value `wanted` at the JSON pointer `pointer`.
 pub(super) async fn all_claims(cluster: &Cluster, name: &str, count: usize, pointer: &str, wanted: &str) -> Result<()> {
     poll::until(&format!("{count} volumes with {wanted}"), LIMIT, POLL, async || {
         let found: Vec<String> = claims(cluster, name).await?.iter().map(|c| text(c, pointer)).collect();
@@ -59,7 +59,7 @@ pub(super) async fn all_claims(cluster: &Cluster, name: &str, count: usize, poin
 
 pub(super) const SIZE: &str = "/spec/resources/requests/storage";
 
-/// Acts as a storage driver's resizer: reports the requested capacity on each volume and claim.
+/// Acts as a storage driver's resizer, by setting the capacity of each of the cluster's volumes and claims to `size`.
 pub(super) async fn expanded(cluster: &Cluster, name: &str, size: &str) -> Result<()> {
     for claim in claims(cluster, name).await? {
         let (claim, volume) = (text(&claim, "/metadata/name"), text(&claim, "/spec/volumeName"));
@@ -95,7 +95,7 @@ pub(super) async fn pods(cluster: &Cluster) -> Result<Vec<MemberPod>> {
     Ok(pods.iter().map(pod).collect())
 }
 
-/// Waits until none of these pods is left and all members are ready.
+/// Waits until all pods in `before` have been replaced and all members are ready.
 pub(super) async fn rolled(cluster: &Cluster, before: &[MemberPod]) -> Result<()> {
     poll::until("every pod to be replaced", LIMIT, POLL, async || {
         let old = pods(cluster).await?.iter().filter(|pod| before.iter().any(|b| b.uid == pod.uid)).count();
@@ -175,7 +175,7 @@ pub(super) async fn kill_operator(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the condition Ready has this reason for the current spec, and returns its message.
+/// Waits until the `Ready` condition has this reason for the current spec, and returns the condition's message.
 pub(super) async fn ready_reason(cluster: &Cluster, name: &str, reason: &str) -> Result<String> {
     poll::until(reason, LIMIT, POLL, async || {
         let found = object(cluster, name).await?;

@@ -1,4 +1,4 @@
-//! Edits and requests that overlap with another operation, or must wait for one.
+//! Scenarios in which an edit or a request overlaps with another operation, or must wait for another operation to finish.
 
 use std::time::Duration;
 
@@ -36,7 +36,8 @@ pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     Ok("made two edits within a second".to_owned())
 }
 
-/// A cluster whose first member cannot start reports this after its progress deadline, and can be deleted.
+/// If a cluster's first member cannot start, the status reports the failure after the progress deadline, and the cluster can still be
+/// deleted.
 pub async fn bootstrap_failed(cluster: &Cluster) -> Result<String> {
     let name = "stillborn";
     let mut made = beside(name, 3, json!({"size": "64Mi"}));
@@ -51,7 +52,7 @@ pub async fn bootstrap_failed(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// If a scale-in removes the leader, it transfers leadership first.
+/// If a scale-in removes the leader, the leader first transfers leadership to another member.
 pub async fn leader_scaled_in(cluster: &Cluster) -> Result<String> {
     cluster.scale(5).await?;
     cluster.ready(5).await?;
@@ -86,7 +87,7 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
         cluster.etcdctl(&["member", "list"]).await
     })
     .await?;
-    // Check outside the polling loop, which would hide a transient violation.
+    // Check this outside the polling loop, because the loop would retry and so hide a transient violation.
     ensure!(
         !list.contains(down.as_str()),
         "{down} is down and was still a member when {wanted_gone} was stopped:\n{list}"
@@ -104,8 +105,8 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     Ok(format!("{down} was down and was removed first; {wanted_gone} was removed once another voter existed"))
 }
 
-/// An edit that both scales the cluster and changes its pod template is applied in a fixed order: a scale-out precedes the rolling
-/// update, and a scale-in follows it.
+/// If one edit both scales the cluster and changes its pod template, the steps run in a fixed order. A scale-out runs before the
+/// rolling update, and a scale-in runs after the rolling update.
 pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     let grown = json!({"replicas": 5, "resources": {"requests": {"cpu": "22m"}}});
     let old = pods(cluster).await?;

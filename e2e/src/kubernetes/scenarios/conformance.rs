@@ -1,4 +1,4 @@
-//! Behavior that depends on details of the real scheduler and API server.
+//! Scenarios that depend on details of the real scheduler and API server.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ async fn spec_of(cluster: &Cluster, object: &str) -> Result<Value> {
     Ok(serde_json::from_str(&cluster.mine(&["get", object, "-o", "jsonpath={.spec}"]).await?)?)
 }
 
-/// Tests a cluster with required anti-affinity when every node already runs a member.
+/// A member can be replaced in a cluster with required anti-affinity, even though every node already runs a member.
 pub async fn no_spare_node(cluster: &Cluster) -> Result<String> {
     let name = "apart";
     let mut manifest = beside(name, 3, json!({}));
@@ -45,7 +45,8 @@ pub async fn storage_corrected(cluster: &Cluster) -> Result<String> {
     delete(cluster, name).await
 }
 
-/// The operator recognizes the scheduler's message for a volume on a node that does not exist.
+/// If a volume is bound to a node that does not exist, the operator recognizes the scheduler's message and reports the conflict in the
+/// status.
 pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
     let name = "stranded";
     cluster.apply(&beside(name, 1, json!({"storageClassName": name}))).await?;
@@ -69,8 +70,8 @@ pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Replays an eviction that the operator sent earlier against the replacement pod of the same name. The UID precondition must reject
-/// it.
+/// Replays an earlier eviction request from the operator against the replacement pod, which has the same name. The request's UID
+/// precondition must make the API server reject the eviction.
 pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     let log = cluster.args.audit_log.as_deref().context("needs --audit-log")?;
     let from = std::fs::metadata(log)?.len();

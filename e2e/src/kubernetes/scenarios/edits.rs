@@ -29,7 +29,8 @@ pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     let (_, now) = cluster.leader().await?;
     let is_last = last.as_deref() == Some(&format!("{leader}-0"));
-    // A leadership handover advances the term by one. A larger increase means that an additional election changed the leader.
+    // The original leader must be restarted last, unless an extra election changed the leader. A leadership handover advances the term
+    // by one, so a larger increase indicates such an election.
     ensure!(is_last || now > term + 1, "{leader} led but {last:?} was rolled last");
     cluster.gone(&policy).await?;
     cluster.edit(json!({"disruption": {"podDisruptionBudget": "Enabled"}, "network": {"policy": null}})).await?;
@@ -77,7 +78,7 @@ pub async fn pause(cluster: &Cluster) -> Result<String> {
         "five are wanted, three are there, and Ready is True: {}",
         conditions(&latest)
     );
-    // Kubernetes recreates a deleted pod without the operator.
+    // Kubernetes recreates a deleted pod even while the operator is paused.
     cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
     cluster.edit(json!({"paused": false})).await?;
     cluster.ready(5).await?;
@@ -125,7 +126,7 @@ async fn records(cluster: &Cluster) -> Result<Vec<(String, Value)>> {
     Ok(sets.iter().map(|s| (text(s, "/metadata/name"), s["spec"].clone())).collect())
 }
 
-/// A nonexistent image affects only one member, and reverting the spec recovers it automatically.
+/// If the spec names a nonexistent image, only one member is affected. That member recovers automatically when the spec is reverted.
 pub async fn bad_image(cluster: &Cluster) -> Result<String> {
     let image = cluster.custom_resource().await?["spec"]["image"].clone();
     let before = pods(cluster).await?;
@@ -135,7 +136,7 @@ pub async fn bad_image(cluster: &Cluster) -> Result<String> {
 /// Like `bad_image`, with a pod that cannot be scheduled.
 pub async fn unschedulable(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
-    // If the field was unset, this is null, which removes it in a merge patch.
+    // If the field was unset, `good` is null, and a merge patch with null removes the field again.
     let good = cluster.custom_resource().await?["spec"]["resources"]["requests"]["cpu"].clone();
     let cpu = |cpu: Value| json!({"resources": {"requests": {"cpu": cpu}}});
     bad_template(cluster, &before, cpu(json!("500")), cpu(good)).await
@@ -169,7 +170,7 @@ async fn untouched(cluster: &Cluster, before: &[MemberPod]) -> Result<usize> {
     Ok(before.iter().filter(|b| now.iter().any(|n| n.uid == b.uid)).count())
 }
 
-/// A learner whose pod cannot start does not affect the voters, and joins once the spec is corrected.
+/// A learner whose pod cannot start does not affect the voters. The learner joins the cluster once the spec is corrected.
 pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     let image = cluster.custom_resource().await?["spec"]["image"].clone();
     let before = pods(cluster).await?;
@@ -216,7 +217,7 @@ pub async fn reapply(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// While idle, the operator writes only its Lease and, twice a minute, the volatile status values.
+/// While idle, the operator writes only its Lease and, twice a minute, the status fields whose values change continuously.
 pub async fn quiet(cluster: &Cluster) -> Result<String> {
     const STATUS_WRITES_MAX: usize = 2;
     let Some(path) = cluster.args.audit_log.as_deref() else { return Ok("not checked: needs --audit-log".to_owned()) };
@@ -238,7 +239,7 @@ pub async fn quiet(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} status writes and {} reads in 40 s", status.len(), requests.len() - status.len()))
 }
 
-/// Extreme specs are either rejected with a reason or handled, and crash neither the API server nor the operator.
+/// A spec with extreme values is either rejected with a reason or handled. It must not crash the API server or the operator.
 pub async fn hostile(cluster: &Cluster) -> Result<String> {
     let long = "x".repeat(70_000);
     let deep = (0..200).fold(json!(1), |inner, _| json!({ "a": inner }));
@@ -294,7 +295,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         cluster.mine(&delete).await?;
     }
     ensure!(refused > 0, "nothing was refused");
-    // Null is equivalent to an absent field, so the default applies.
+    // Do not list specs that were accepted with a null or empty value. Null is equivalent to an absent field, so the default applies.
     let odd: Vec<_> = taken.iter().filter(|(_, _, value)| !matches!(value.as_str(), "null" | "{}")).collect();
     Ok(format!(
         "{refused} specs rejected, {} accepted as null or empty, {} other values accepted {odd:?}, {strays} StatefulSets",

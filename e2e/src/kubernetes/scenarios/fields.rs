@@ -1,4 +1,4 @@
-//! Spec fields that integrate a cluster with its environment, and interactions with other tools.
+//! Scenarios for the spec fields that integrate a cluster with its environment, and for interactions with other tools.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use crate::poll;
 
 const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// Checks that PVCs do not have the instance label by which pruning tools select objects, and that the operator removes the label from
-/// older PVCs.
+/// GitOps tools select objects to prune by the instance label. Checks that new PVCs do not have that label, and that the operator
+/// removes it from existing PVCs.
 pub async fn pruned(cluster: &Cluster) -> Result<String> {
     let selector = format!("{INSTANCE}={NAME}");
     let found = async || cluster.mine(&["get", "pvc", "-l", &selector, "-o", "name"]).await;
@@ -26,7 +26,8 @@ pub async fn pruned(cluster: &Cluster) -> Result<String> {
     Ok(format!("{volume} is safe again"))
 }
 
-/// A manually set Service type survives a scale-out, which rewrites all Services. A type in the spec overrides it.
+/// A manually set Service type survives a scale-out, although the scale-out rewrites all Services. A Service type in the spec overrides
+/// the manual setting.
 pub async fn client_service(cluster: &Cluster) -> Result<String> {
     let kind = async || cluster.mine(&["get", "service", NAME, "-o", "jsonpath={.spec.type}"]).await;
     cluster.mine(&["patch", "service", NAME, "-p", r#"{"spec":{"type":"NodePort"}}"#]).await?;

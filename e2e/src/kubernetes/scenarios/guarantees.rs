@@ -11,10 +11,10 @@ use crate::poll;
 
 const LEDGER: &str = "ledger";
 
-/// The expected result of a put while one of three zones is partitioned.
+/// The expected result of a put while one of the three zones is partitioned from the others.
 enum PutOutcome {
     Success,
-    /// The put fails with this text. The second field says whether the write took effect.
+    /// The put fails with this error text. The second field states whether the write took effect despite the error.
     Refusal(&'static str, IsThere),
 }
 
@@ -24,7 +24,8 @@ enum IsThere {
     No,
 }
 
-/// Each case has a spec, the expected put result, and the status of `ReplicationSatisfied`. ZONE stands for the partitioned zone.
+/// Returns the test cases. Each case has a spec, the expected put result, and the expected status of the `ReplicationSatisfied`
+/// condition. In error texts, ZONE stands for the partitioned zone.
 fn policies() -> [(Value, PutOutcome, &'static str); 7] {
     let spec = |synchronous: &str, then: &str, unavailable: &str| {
         json!({
@@ -125,7 +126,7 @@ async fn follower(cluster: &Cluster) -> Result<LostFollower> {
     bail!("every follower runs on {quiet}, which must not be disrupted: {status}")
 }
 
-/// Adds or removes the firewall rules that block this member's peer traffic. Clients and the operator can still reach it.
+/// Adds or removes the firewall rules that block this member's peer traffic. Clients and the operator can still reach the member.
 async fn cut(cluster: &Cluster, member: &LostFollower, verb: &str) -> Result<()> {
     for side in ["-s", "-d"] {
         let rule = ["iptables", verb, "FORWARD", side, &member.ip, "-p", "tcp", "--dport", "2380", "-j", "DROP"];

@@ -1,4 +1,4 @@
-//! A minimal stand-in for cert-manager: the relevant part of its Certificate CRD, and a CA.
+//! A minimal substitute for cert-manager. It consists of the relevant part of the Certificate CRD and a CA.
 
 use std::sync::LazyLock;
 
@@ -9,7 +9,8 @@ use rcgen::{
 };
 use serde_json::{Value, json};
 
-/// The fields of cert-manager.io/v1 that the operator uses. With strict validation, the API server rejects any others.
+/// A Certificate CRD with the cert-manager.io/v1 fields that the operator uses. With strict validation, the API server rejects any
+/// other field.
 pub static DEFINITION: LazyLock<Value> = LazyLock::new(|| {
     let text = json!({"type": "string"});
     let texts = json!({"type": "array", "items": text, "x-kubernetes-list-type": "atomic"});

@@ -1,4 +1,4 @@
-//! Manual deletion of objects and members, and external obstacles such as finalizers and quotas.
+//! Scenarios in which a user deletes objects or members manually, or in which finalizers and quotas block the operator.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
-/// Deleting a member's StatefulSet requests its replacement. A leader transfers leadership first.
+/// Deleting a member's StatefulSet makes the operator replace that member. If the member is the leader, it transfers leadership first.
 pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
     let (leader, term) = cluster.leader().await?;
     cluster.mine(&["delete", "statefulset", &leader, "--wait=false"]).await?;
@@ -51,7 +51,8 @@ pub(super) async fn replaced(cluster: &Cluster, before: &[String], victim: &str,
     Ok(format!("{victim} replaced by {new} in {:.1} s", since.elapsed().as_secs_f64()))
 }
 
-/// If a member's volume and pod are both lost, the member is replaced under a new ID. It must never start on an empty disk.
+/// If a member's volume and pod are both lost, the member is replaced by a member with a new ID. The old member must never start on an
+/// empty disk.
 pub async fn volume_lost(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -61,7 +62,8 @@ pub async fn volume_lost(cluster: &Cluster) -> Result<String> {
     replaced(cluster, &before, &victim, since).await
 }
 
-/// Only the PVC is deleted. Kubernetes keeps it while the pod runs, and the member stays until its replacement has caught up.
+/// Only a member's PVC is deleted. Kubernetes keeps the PVC while the pod runs, and the member keeps running until its replacement has
+/// caught up.
 pub async fn claim_deleted(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -89,7 +91,7 @@ pub async fn leader_volume_lost(cluster: &Cluster) -> Result<String> {
     replaced(cluster, &before, &victim, since).await
 }
 
-/// A member removed with `etcdctl member remove` is replaced by a new one instead of being added again.
+/// A member that was removed with `etcdctl member remove` is not added again. The operator replaces it with a new member.
 pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let set = follower(cluster).await?;
@@ -103,7 +105,8 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     Ok(remark)
 }
 
-/// A member that was added outside the operator is reported but not modified. It blocks only the operations that conflict with it.
+/// A member that was added outside the operator is reported in the status but not modified. Such a member blocks only the operations
+/// that conflict with it.
 pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
     let id = add_absent_learner(cluster).await?;
     poll::until("the unmanaged member to be reported", LIMIT, POLL, async || {
@@ -121,7 +124,7 @@ async fn member_list(cluster: &Cluster) -> Result<String> {
     cluster.etcdctl(&["member", "list"]).await
 }
 
-/// Adds a learner without a process, and returns its ID.
+/// Adds a learner to the Raft configuration without starting a process for it, and returns the learner's ID.
 async fn add_absent_learner(cluster: &Cluster) -> Result<String> {
     cluster.etcdctl(&["member", "add", "stranger", "--learner", "--peer-urls=https://stranger.invalid:2380"]).await?;
     id_of(&member_list(cluster).await?, |line| line.contains("stranger")).context("the unmanaged member is not listed")
@@ -132,7 +135,8 @@ fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
     line.split(',').next().map(|id| id.trim().to_owned())
 }
 
-/// Only one learner is allowed at a time, so an unmanaged learner blocks a scale-out until it is removed.
+/// Only one learner is allowed at a time, so a learner that was added outside the operator blocks a scale-out until that learner is
+/// removed.
 pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     let unmanaged = add_absent_learner(cluster).await?;
     cluster.scale(5).await?;
@@ -173,7 +177,7 @@ pub async fn learner_removed(cluster: &Cluster) -> Result<String> {
     Ok(format!("{id} was taken out, another came"))
 }
 
-/// Deleted Services, the disruption budget and the leader's endpoints are recreated.
+/// The operator recreates the Services, the disruption budget, the NetworkPolicy and the leader's EndpointSlice after they are deleted.
 pub async fn shared_objects(cluster: &Cluster) -> Result<String> {
     let member = text(&follower(cluster).await?, "/metadata/name");
     let slice = format!("endpointslice/{NAME}-leader");
@@ -232,7 +236,8 @@ fn pods_at_most(count: u64) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": NO_MORE}, "spec": {"hard": {"pods": count.to_string()}}})
 }
 
-/// While the pod quota is exhausted, the learner waits and the voters serve. The scale-out resumes once the quota is lifted.
+/// While the pod quota is exhausted, the new learner cannot start and the voters keep serving. The scale-out resumes once the quota is
+/// removed.
 pub async fn quota(cluster: &Cluster) -> Result<String> {
     cluster.apply(&pods_at_most(4)).await?;
     cluster.scale(5).await?;
@@ -269,7 +274,7 @@ pub async fn deleted_midway(cluster: &Cluster) -> Result<String> {
     Ok("after 0, 0.7, 2.5 and 6 s".to_owned())
 }
 
-/// A cluster that has lost two of its three volumes and pods, and so its quorum, can still be deleted.
+/// A cluster can still be deleted after it has lost its quorum through the loss of two of its three volumes and pods.
 pub async fn deleted_without_quorum(cluster: &Cluster) -> Result<String> {
     let name = "doomed";
     cluster.apply(&small(name, 3)).await?;

@@ -1,4 +1,4 @@
-//! The table of scenarios. Each must leave the cluster healthy and with no data lost.
+//! The table of scenarios. Each scenario must leave the cluster healthy and must not lose data.
 
 mod backups;
 mod basic;
@@ -40,7 +40,7 @@ type ScenarioRun<'a> = Pin<Box<dyn Future<Output = Result<String>> + 'a>>;
 pub struct Scenario {
     pub name: &'static str,
     pub run: for<'a> fn(&'a Cluster) -> ScenarioRun<'a>,
-    /// Whether the scenario runs by default. The others run only with `--all`.
+    /// Whether the scenario runs by default. If this is false, the scenario runs only with `--all`.
     pub is_required: bool,
     /// Whether the scenario stops or partitions nodes.
     pub needs_docker: bool,

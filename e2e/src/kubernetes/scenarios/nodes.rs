@@ -125,7 +125,8 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
             let drain = ["drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=140s"];
             cluster.kubectl(&drain, None).await?;
             cluster.kubectl(&["delete", "node", node], None).await?;
-            // The replacement node has the same name and disks, because the volumes are host directories.
+            // Restart the kubelet to register the node again. The new node must have the same name and disks, because the volumes are
+            // host directories.
             cluster.node(&["exec", node, "systemctl", "restart", "kubelet"]).await?;
             node_ready(cluster, node).await?;
             if let Some(zone) = zone {
@@ -144,8 +145,8 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} nodes, never fewer than {least} ready", workers.len()))
 }
 
-/// Losing a zone has the effect that the status predicted: a cluster of three members in three zones keeps serving, and a cluster of
-/// two members in two zones does not.
+/// Losing a zone has the effect that the status predicted. A cluster of three members in three zones keeps serving, and a cluster of
+/// two members in two zones becomes unavailable.
 pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
     let name = "pair";
     cluster.apply(&beside(name, 2, json!({"size": "64Mi"}))).await?;
@@ -193,7 +194,7 @@ pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
     Ok(format!("three in {spread} zones: {three}, two in two: {two}"))
 }
 
-/// Moves the operator off the node that is about to fail, so that it can report the failure.
+/// Moves the operator off the node that is about to fail, so that the operator can report the failure.
 async fn operator_elsewhere(cluster: &Cluster, node: &str) -> Result<()> {
     let namespace = &cluster.args.operator_namespace;
     cluster.kubectl(&["cordon", node], None).await?;

@@ -1,5 +1,5 @@
-//! Scenarios in which the cluster or the operator cannot make progress. The status must report this, and no healthy member may be
-//! stopped or kept down.
+//! Scenarios in which the cluster or the operator cannot make progress. The status must report the obstacle, and the operator must
+//! neither stop a healthy member nor keep one from restarting.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ async fn followers(cluster: &Cluster, name: &str) -> Result<[String; 2]> {
     names.try_into().ok().with_context(|| format!("expected two followers: {status}"))
 }
 
-/// The data reaches its quota, so that every put is refused while reads work.
+/// The stored data reaches its size quota, so every put is refused while reads still succeed.
 pub async fn space_alarm(cluster: &Cluster) -> Result<String> {
     let (name, writer) = ("filled", "filled-writer");
     let mut manifest = beside(name, 1, json!({}));
@@ -75,8 +75,8 @@ pub async fn space_alarm(cluster: &Cluster) -> Result<String> {
     Ok(format!("reported after {seconds} s; {writes}"))
 }
 
-/// Every node runs a member. While one member is being replaced, another voter's pod restarts, and the learner is scheduled on that
-/// voter's node.
+/// Every node already runs a member, and anti-affinity is required. While one member is being replaced, another voter's pod restarts,
+/// and the new learner takes that voter's place on its node. The operator must not remove the displaced voter.
 pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
     let name = "crowded";
     let mut manifest = beside(name, 3, json!({}));
@@ -89,7 +89,8 @@ pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    // Pause the operator, which would otherwise free the node of the member being replaced before the scenario is set up.
+    // Pause the operator. Otherwise it would remove the member that is being replaced, and so free a node, before the scenario is set
+    // up.
     edit(cluster, name, json!({"paused": true})).await?;
     let pod = format!("{displaced}-0");
     poll::until("the learner to be scheduled on the voter's node", LIMIT, POLL, async || {
@@ -151,13 +152,14 @@ pub async fn scale_out_without_quota(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// The only volume is lost while no operator is running, so the status still says Ready. The plugin must not report that stale status
-/// as current.
+/// A cluster's only volume is lost while no operator is running, so the status still reports Ready. The kubectl plugin must not present
+/// that stale status as current.
 pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     let name = "unattended";
     start(cluster, &beside(name, 1, json!({}))).await?;
     operator_replicas(cluster, 0).await?;
-    // The rollout is reported as complete while the operator's pod is still terminating, and that pod may still write the status.
+    // Wait until the operator's pod is gone. Kubernetes reports the rollout as complete while the pod is still terminating, and the pod
+    // may write the status during that time.
     let namespace = &cluster.args.operator_namespace;
     let operators =
         format!("/api/v1/namespaces/{namespace}/pods?labelSelector=app.kubernetes.io/name=quorate-operator");

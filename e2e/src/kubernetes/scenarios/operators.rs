@@ -44,8 +44,8 @@ pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} replaced, {other} gone"))
 }
 
-/// Clusters with hung members do not delay fifty other clusters. The fifty clusters are scaled to zero, so that they need
-/// reconciliation but no pods.
+/// Clusters with hung members do not delay the reconciliation of fifty other clusters. Those fifty clusters are scaled to zero, so they
+/// need to be reconciled but run no pods.
 pub async fn crowd(cluster: &Cluster) -> Result<String> {
     const OTHERS: usize = 50;
     const WEDGED: usize = 3;
@@ -167,7 +167,7 @@ impl Scoped<'_> {
         operator_replicas(self.cluster, 0).await?;
         let outcome = body.await;
         operator_replicas(self.cluster, 1).await?;
-        // The cluster-wide operator finalizes any remaining clusters.
+        // Delete any remaining clusters. The cluster-wide operator is running again and removes their finalizers.
         self.here(&["delete", "consistentcluster", "--all", "--timeout=120s"]).await?;
         let _ = self.uninstall().await;
         self.cluster.kubectl(&["delete", "namespace", SCOPED, "--timeout=120s"], None).await?;
@@ -254,8 +254,8 @@ pub async fn chart_lifecycle(cluster: &Cluster) -> Result<String> {
     Ok(remark)
 }
 
-/// Deleting a namespace that contains clusters and their operator must finish without manual help, although the operator's permissions
-/// are deleted too.
+/// Deleting a namespace that contains both clusters and their operator must finish without manual intervention, even though the
+/// operator's permissions are deleted too.
 pub async fn namespace_ends(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     operator_replicas(cluster, 0).await?;
@@ -268,7 +268,7 @@ pub async fn namespace_ends(cluster: &Cluster) -> Result<String> {
         Ok(format!("gone in {} s", since.elapsed().as_secs()))
     };
     let outcome = outcome.await;
-    // The cluster-wide operator cleans up anything that remains.
+    // Start the cluster-wide operator again, so that it cleans up any objects that remain.
     operator_replicas(cluster, 1).await?;
     cluster.kubectl(&["delete", "namespace", SCOPED, "--ignore-not-found", "--timeout=120s"], None).await?;
     outcome

@@ -24,7 +24,7 @@ async fn class(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.apply(&made).await.map(drop)
 }
 
-/// A larger size updates every PVC without restarting a member. The suite acts as the volume resizer.
+/// Increasing the volume size in the spec updates every PVC without restarting a member. The test acts as the volume resizer.
 pub async fn expand(cluster: &Cluster) -> Result<String> {
     let (name, grows) = ("grown", "quorate-e2e-grows");
     class(cluster, grows).await?;
@@ -91,7 +91,8 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     }
     let stalled = ["wait", "--for=condition=Stalled", &format!("qcc/{name}"), "--timeout=120s"];
     cluster.mine(&stalled).await?;
-    // The operator may start replacing the first lost member while a quorum still exists.
+    // Take the baseline list of StatefulSets only now, because the operator may have started to replace the first lost member while a
+    // quorum still existed.
     let at_once = records().await?;
     tokio::time::sleep(QUIET_PERIOD).await;
     let after = object(cluster, name).await?["status"].clone();
@@ -104,7 +105,8 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     Ok("QuorumLost was reported and the StatefulSets were kept".to_owned())
 }
 
-/// Computes the status as kstatus does, which many deployment tools use. A resource without conditions counts as ready.
+/// Computes a resource's status with the rules of the kstatus library, which many deployment tools use. A resource without conditions
+/// counts as ready.
 fn kstatus(object: &Value) -> &'static str {
     let status = &object["status"];
     let observed = &status["observedGeneration"];
@@ -169,7 +171,7 @@ pub async fn namesake(cluster: &Cluster) -> Result<String> {
     Ok(format!("{old} went, {} stays", left[0]))
 }
 
-/// With `spec.approval`, a rolling update waits until the user approves the hash of the displayed plan.
+/// With `spec.approval`, a rolling update waits until the user approves the displayed plan by supplying its hash.
 pub async fn approval(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
     let cpu = cluster.custom_resource().await?["spec"]["resources"]["requests"]["cpu"].clone();

@@ -1,4 +1,4 @@
-//! Tests `kubectl quorate` on a real cluster: its output, and the requests that it makes of the operator.
+//! Tests `kubectl quorate` on a real cluster, including its output and the actions that it requests from the operator.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -44,7 +44,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     ensure!(all.contains(&leader), "{leader} is missing from the all-namespaces listing:\n{all}");
     let json: Value = serde_json::from_str(&cluster.plugin(&["status", NAME, "-o", "json"]).await?)?;
     ensure!(json["leader"]["name"] == leader.as_str(), "status -o json names {}", json["leader"]["name"]);
-    // `kubectl quorate plan` must use the members' live reports, and must not apply the edit.
+    // `kubectl quorate plan` must use the state that the running members report, and must not apply the edit.
     let manifest = std::fs::read_to_string(&cluster.args.manifest)?.replace("replicas: 3", "replicas: 5");
     let file = std::env::temp_dir().join(format!("quorate-plan-{}.yaml", std::process::id()));
     std::fs::write(&file, manifest)?;
@@ -59,7 +59,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The plugin works from this machine through port-forwards, and from inside the operator's pod.
+/// Checks that the plugin can reach the cluster both from this machine, through port-forwards, and from inside the operator's pod.
 async fn reaches(cluster: &Cluster) -> Result<()> {
     let program = cluster.args.kubectl.with_file_name("etcdctl").display().to_string();
     let etcdctl = async |args: &[&str]| {

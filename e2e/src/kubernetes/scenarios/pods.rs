@@ -42,7 +42,8 @@ pub async fn follower_deleted(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} deleted, {} leads on", leads.0))
 }
 
-/// Two of three members are temporarily unschedulable. The quorum loss is reported, no member is recreated, and the same cluster resumes.
+/// Two of three members are temporarily unschedulable. The status reports the loss of quorum, and no member is recreated. The cluster
+/// resumes with the same members once they can be scheduled again.
 pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
     let members = async || -> Result<(Vec<String>, [Value; 2])> {
         let status = cluster.status().await?;
@@ -71,7 +72,7 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
     Ok(reported.split(", ").find(|c| c.starts_with("Available=")).unwrap_or_default().to_owned())
 }
 
-/// Force-deletes the leader's pod ten times. Each time, a leader of a later term must serve.
+/// Force-deletes the leader's pod ten times. After each deletion, a leader with a higher term must serve requests.
 pub async fn leader_ten_times(cluster: &Cluster) -> Result<String> {
     for _ in 0..10 {
         let (leader, term) = cluster.leader().await?;
@@ -86,7 +87,7 @@ pub async fn operator_absent(cluster: &Cluster) -> Result<String> {
     operator_replicas(cluster, 0).await?;
     let (leader, _) = cluster.leader().await?;
     cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
-    // The Services route to the members without the operator.
+    // The Services must keep routing to the members while the operator is down.
     poll::until("a write to succeed while the operator is down", LIMIT, POLL, async || {
         cluster.etcdctl(&["put", "from", "nobody"]).await.map(drop)
     })
@@ -219,10 +220,10 @@ async fn evict(cluster: &Cluster, pod: &str) -> Result<Value> {
     cluster.api.post(&format!("/api/v1/namespaces/{namespace}/pods/{pod}/eviction"), &body).await
 }
 
-/// Of several concurrent evictions, the disruption budget allows only one.
+/// When several evictions are requested concurrently, the disruption budget allows only one of them.
 pub async fn evictions(cluster: &Cluster) -> Result<String> {
     let all = pods(cluster).await?;
-    // The evictions must be concurrent. Otherwise the first pod could be back before the second request.
+    // Send the evictions concurrently. Otherwise the first evicted pod could be ready again before the second request arrives.
     let (mut evicted, mut refused) = (Vec::new(), 0);
     for (pod, answer) in all.iter().zip(join_all(all.iter().map(|pod| evict(cluster, &pod.name))).await) {
         match answer {
@@ -237,7 +238,7 @@ pub async fn evictions(cluster: &Cluster) -> Result<String> {
     Ok(format!("1 evicted, {refused} refused"))
 }
 
-/// Drains two nodes in succession. The second drain waits until the first member is back.
+/// Drains two nodes, one after the other. The second drain waits until the member from the first node is ready again.
 pub async fn drain_two(cluster: &Cluster) -> Result<String> {
     let nodes = cluster.nodes().await?;
     let mut remarks = Vec::new();
