@@ -52,6 +52,8 @@ pub struct SourceSummary {
     /// The cluster that the source itself follows, or 0.
     source_cluster_id: u64,
     predecessor_cluster_id: u64,
+    /// The source's own lag as a replica, but at least its delay. A delayed replica of an idle primary has no lag, but it would hold
+    /// back the demotion of a switchover, and no cluster would accept writes meanwhile.
     lag_ms: Option<u64>,
     halted: bool,
     #[serde(skip)]
@@ -70,7 +72,7 @@ impl From<&ReplicaStatus> for SourceSummary {
             revision: status.revision,
             source_cluster_id: status.source.unwrap_or_default().cluster_id,
             predecessor_cluster_id: status.predecessor_cluster_id,
-            lag_ms: status.lag_ms,
+            lag_ms: status.lag_ms.map(|lag_ms| lag_ms.max(status.delay_ms)),
             halted: status.halt() != Halt::None,
             read_at: Instant::now(),
         }
@@ -162,5 +164,19 @@ impl FollowerStatus {
             Some(format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name}{labels} {}\n", value?))
         };
         gauges.into_iter().filter_map(render).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_that_decides_a_switchover_is_at_least_the_delay() {
+        let reported =
+            |lag_ms, delay_ms| SourceSummary::from(&ReplicaStatus { lag_ms, delay_ms, ..Default::default() }).lag_ms;
+        assert_eq!(reported(Some(40), 60_000), Some(60_000));
+        assert_eq!(reported(Some(40), 0), Some(40));
+        assert_eq!(reported(None, 60_000), None);
     }
 }

@@ -66,6 +66,7 @@ pub(super) fn report(status: wire::ReplicaStatus) -> ReplicaReport {
         lag_ms: status.lag_ms,
         delay_ms: status.delay_ms,
         complete_us: status.complete_us,
+        contact_us: status.contact_us,
         halt,
         problem: status.problem,
         token: Some(status.token).filter(|token| is_own_token && !token.is_empty()),

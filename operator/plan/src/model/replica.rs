@@ -76,6 +76,8 @@ pub struct ReplicaReport {
     /// The time at which the replica last had every write of its source, in microseconds since the Unix epoch, or 0. `lag_ms` is
     /// measured from this time. It advances only while the source responds.
     pub complete_us: u64,
+    /// The time at which a follower pod last reached the source, in microseconds since the Unix epoch, or 0.
+    pub contact_us: u64,
     pub halt: Option<HaltCause>,
     /// The explanation of `halt`, or the follower pod's latest error. Empty while replication works.
     pub problem: String,
@@ -85,9 +87,11 @@ pub struct ReplicaReport {
 }
 
 impl ReplicaReport {
-    /// Returns the part of the lag that exceeds the configured replication delay.
+    /// Returns the part of the lag that the configured replication delay does not explain. The delay never explains the time since the
+    /// last contact with the source. Otherwise, the loss of an idle source would go unnoticed for the whole delay.
     pub fn excess_lag_ms(&self) -> Option<u64> {
-        self.lag_ms.map(|lag_ms| lag_ms.saturating_sub(self.delay_ms))
+        let lag_at_contact_ms = self.contact_us.saturating_sub(self.complete_us) / 1_000;
+        self.lag_ms.map(|lag_ms| lag_ms.saturating_sub(self.delay_ms.min(lag_at_contact_ms)))
     }
 
     pub(crate) fn awaits_copy(&self) -> bool {

@@ -25,7 +25,11 @@ impl DataRequest {
             DataRequest::Reseed => ("Reseed", ReplicaRole::Replica),
         };
         let demotion = state.token.as_deref().unwrap_or_default();
-        let data = format!("{}/{}/{}/{demotion}", leader.incarnation, state.revision, state.complete_us);
+        // While a delayed replica holds back a write, only the time of contact shows that the source has responded. That time is not
+        // used for a repository, which keeps responding after its cluster is lost.
+        let has_cluster_source = wanted.source.as_ref().is_some_and(|source| source.can_switch_over());
+        let contact_us = if role == ReplicaRole::Primary && has_cluster_source { state.contact_us } else { 0 };
+        let data = format!("{}/{}/{}/{contact_us}/{demotion}", leader.incarnation, state.revision, state.complete_us);
         (wanted.role == role).then(|| cluster.plan_hash(name, &data))
     }
 

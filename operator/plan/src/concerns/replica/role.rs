@@ -19,7 +19,9 @@ use crate::concerns::rollout::fix_template;
 use crate::model::intent::ValidatedCluster;
 use crate::model::member_report::MemberReport;
 use crate::model::observation::Observation;
-use crate::model::replica::{HaltCause, ReplicaIntent, ReplicaReport, RoleChange, SourceReport, SourceRole};
+use crate::model::replica::{
+    HaltCause, ReplicaIntent, ReplicaReport, RoleChange, SourceIntent, SourceReport, SourceRole,
+};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::MemberStep;
 use crate::pass::{Next, Pass};
@@ -315,6 +317,10 @@ impl<'a> RoleFacts<'a> {
         match (self.may_fail_over(), self.is_source_alive()) {
             (true, _) if state.has_data() => RoleVerdict::Change(RoleChange::Failover { revision: state.revision }),
             (true, _) => RoleVerdict::Change(RoleChange::Resume { token: None }),
+            (false, true) if matches!(self.wanted.source, Some(SourceIntent::Etcd(_))) => RoleVerdict::Wait(format!(
+                "this replica takes over from etcd at {other} when you run `kubectl quorate migrate {} --source-endpoints URLS`",
+                self.cluster.identity.name
+            )),
             (false, true) => RoleVerdict::Wait(format!(
                 "this replica takes over once {other} has handed over: set spec.replica.role to Replica there. No failover is possible \
                  while that source responds, unless you remove spec.replica.source"

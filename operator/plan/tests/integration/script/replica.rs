@@ -19,9 +19,11 @@ impl Stage {
                 let source = (!words.contains(&"no-source")).then(|| json!({kind: {"endpoints": ["https://west"]}}));
                 self.spec.replica = from_value(json!({"role": role, "source": source})).ok()?;
             }
-            // Set the cluster role that the members have stored. Lag options are given in seconds.
+            // Set the cluster role that the members have stored. Lag options are given in seconds. The option `silent` is the time since
+            // the last contact with the source, and defaults to the lag beyond the delay.
             ["role", role, ..] => {
                 let halt = words.contains(&"diverged").then_some(HaltCause::Diverged);
+                let excess = number("lag").map(|seconds| seconds.saturating_sub(number("delay").unwrap_or(0)));
                 let state = ReplicaReport {
                     role: from_value(json!(role)).ok()?,
                     revision: number("revision").unwrap_or(900).cast_signed(),
@@ -32,6 +34,7 @@ impl Stage {
                     lag_ms: number("lag").map(|seconds| seconds * 1_000),
                     delay_ms: number("delay").unwrap_or(0) * 1_000,
                     complete_us: number("lag").map_or(0, |seconds| (NOW_MS - seconds * 1_000) * 1_000),
+                    contact_us: number("silent").or(excess).map_or(0, |seconds| (NOW_MS - seconds * 1_000) * 1_000),
                     halt,
                     problem: halt.map_or_else(String::new, |_| "the hashes differ".to_owned()),
                     token: value(words, "token").map(str::to_owned),
