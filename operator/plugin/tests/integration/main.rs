@@ -2,6 +2,7 @@
 
 mod ask;
 mod docs;
+mod follower;
 mod reference;
 mod requests;
 mod screens;
