@@ -152,7 +152,7 @@ impl HoldArgs {
             None => hold(invocation, &held, &mut signals).await,
         };
         if let Err(error) = held.release().await {
-            note(&format!("warning: {name} may stay held until its TTL passes: {error}"));
+            note(&format!("warning: cannot release {name}, so it may stay held until its lease expires: {error}"));
         }
         result
     }

@@ -122,11 +122,11 @@ fn clauses(words: &mut &[String], ends: fn(&str) -> bool, allows_call: bool) -> 
                 let word = argument(verb, words)?;
                 let (statement, parameters) = word.split_once('=').unwrap_or((word, "[]"));
                 serde_json::from_str::<Vec<serde_json::Value>>(parameters)
-                    .with_context(|| format!("call {word}: write the parameters as a JSON array"))?;
+                    .with_context(|| format!("call {word}: specify the parameters as a JSON array"))?;
                 txn.call(statement, parameters)
             }
             _ if allows_call => bail!(
-                "{verb}: use if, unless, unchanged, get, put, del or call, or end a participant's name with a colon"
+                "{verb}: use if, unless, unchanged, get, put, del or call; to name a participant, add a colon after its name"
             ),
             _ => bail!("{verb}: use if, unless, unchanged, get, put, del or one else"),
         };

@@ -145,7 +145,7 @@ pub(crate) fn lease_id(text: &str) -> Result<i64> {
 /// Parses a TTL, given either in seconds, as in etcdctl, or as a duration.
 pub(crate) fn ttl(text: &str) -> Result<Duration> {
     let ttl = text.parse().map(Duration::from_secs).or_else(|_| quorate_duration::parse(text))?;
-    ensure!(ttl >= Duration::from_secs(1), "use at least one second");
+    ensure!(ttl >= Duration::from_secs(1), "the TTL must be at least one second");
     Ok(ttl)
 }
 
@@ -160,8 +160,8 @@ pub(crate) fn value_or_stdin(value: Option<OsString>) -> Result<Vec<u8>> {
     // Reject an empty input, so that an unset shell variable or a failed pipeline does not erase the stored value.
     ensure!(
         !value.is_empty(),
-        UsageError::new("VALUE is missing: pass it as an argument or on standard input, or '' for an empty value")
+        UsageError::new("VALUE is missing: pass it as an argument or on standard input; for an empty value, pass ''")
     );
-    ensure!((value.len() as u64) < STDIN_BYTES_MAX, "standard input is too large for a value");
+    ensure!((value.len() as u64) < STDIN_BYTES_MAX, "standard input is too large to store as a value");
     Ok(value)
 }

@@ -167,7 +167,7 @@ impl QuotaCommand {
             QuotaCommand::List { name } => {
                 let listed = list(client, name.clone().unwrap_or_default()).await?;
                 if let Some(name) = name.filter(|_| listed.quotas.is_empty()) {
-                    bail!("there is no quota {name:?} that this user may see");
+                    bail!("there is no quota {name:?}, or this user lacks permission to see it");
                 }
                 let quotas: Vec<_> = listed.quotas.iter().map(status_json).collect();
                 let lines = listed.quotas.iter().flat_map(status_lines);
@@ -187,7 +187,7 @@ impl QuotaCommand {
 fn explain<T>(result: quorate_client::Result<T>) -> Result<T> {
     match result {
         Err(error) if error.status().code() == tonic::Code::Unimplemented => {
-            Err(anyhow::Error::new(error).context("quotas need members of release 0.4 or later"))
+            Err(anyhow::Error::new(error).context("quotas require all members to run release 0.4 or later"))
         }
         result => Ok(result?),
     }

@@ -204,10 +204,14 @@ async fn invalid_edit(local: &LocalCluster, writer: &Writer) -> Result<String> {
     let message = poll::until("the invalid edit to be reported", READY_LIMIT, POLL, async || {
         let log = std::fs::read_to_string(local.dir.join("operator.log"))?;
         let line = log.lines().rev().find(|l| l.contains("replicas") && l.contains("4000"));
-        line.map(str::to_owned).context("no line in the operator's log names the field and the value")
+        line.map(str::to_owned).context("no line in the operator's log names the invalid field and its value")
     })
     .await?;
-    ensure!(local.status()?["replicas"] == 3, "the invalid edit had an effect: {}", local.status()?["replicas"]);
+    ensure!(
+        local.status()?["replicas"] == 3,
+        "the invalid edit changed status.replicas to {}",
+        local.status()?["replicas"]
+    );
     writer.progress(20, READY_LIMIT).await?;
     std::fs::write(local.manifest(), good)?;
     local.ready(3).await?;

@@ -179,7 +179,10 @@ async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<String> {
         for side in sides.iter_mut() {
             if side.disturbed > 0 {
                 let times = std::mem::take(&mut side.disturbed);
-                eprintln!("    {}: {times} events discarded, because the leader changed before the event", side.name);
+                eprintln!(
+                    "{}: {times} measurements discarded, because the leader changed before the planned disruption",
+                    side.name
+                );
             }
             let row = row(kind, side.name, &std::mem::take(&mut side.samples));
             print!("{row}");
@@ -323,8 +326,9 @@ fn sample(name: &str, shared: &ProberState, event: Instant, watched: Duration) -
         let pairs = answered.windows(2).filter(|two| is_meant(two[1]));
         pairs.map(|two| two[1] - two[0]).max()
     };
-    let gap = longest(&|at| at >= event).context("no write was answered after the event")?;
-    let quiet = longest(&|at| at < event && at + watched >= event).context("no write was answered before the event")?;
+    let gap = longest(&|at| at >= event).context("no write was acknowledged after the disruption")?;
+    let quiet = longest(&|at| at < event && at + watched >= event)
+        .context("no write was acknowledged before the disruption")?;
     for reason in shared.reasons.lock().expect("the lock is not poisoned").iter().take(3) {
         eprintln!("    {name}: {reason}");
     }

@@ -73,7 +73,7 @@ pub async fn run(args: SwitchoverLoadArgs) -> Result<()> {
     };
     let outcome = tokio::select! {
         outcome = work => outcome,
-        () = load.watch() => unreachable!("the watch is restarted forever"),
+        () = load.watch() => unreachable!("the watch loop never returns"),
         () = load.report_progress() => unreachable!("progress is reported forever"),
     };
     println!("{}", outcome.unwrap_or_else(|error| json!({"verdict": format!("{error:#}")})));

@@ -141,9 +141,10 @@ fn member_step_note(step: &MemberStep, member: &str) -> Option<EventDraft> {
         MemberStep::SetAuthentication { enabled: true, .. } => {
             EventDraft::new(EventReason::AuthenticationEnabled, "clients must authenticate".to_owned())
         }
-        MemberStep::SetAuthentication { enabled: false, .. } => {
-            EventDraft::new(EventReason::AuthenticationDisabled, "every client has full access".to_owned())
-        }
+        MemberStep::SetAuthentication { enabled: false, .. } => EventDraft::new(
+            EventReason::AuthenticationDisabled,
+            "authentication is disabled, so every client has full access".to_owned(),
+        ),
         MemberStep::Activate { .. } => return None,
         MemberStep::ChangeRole { change, .. } => replica::role_changed(change),
     })
@@ -188,7 +189,7 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         ObjectStep::Recovery(RecoveryStep::SetIdentity(identity)) => match &identity.origin {
             DataOrigin::Spec => EventDraft::new(
                 EventReason::NoVolumesRetained,
-                "no volumes remain from an earlier cluster with this name; a new cluster is created with that cluster's CA",
+                "no volumes remain from an earlier cluster with this name; a new cluster is created with the earlier cluster's CA",
             ),
             DataOrigin::Empty => EventDraft::new(
                 EventReason::NoBackupFound,
@@ -202,7 +203,7 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
             }
             DataOrigin::Copies => EventDraft::new(
                 EventReason::VolumesFound,
-                "the retained volumes may be copies, so the cluster is rebuilt from them",
+                "the retained volumes may be copies of the original volumes, so the cluster is rebuilt from their data",
             ),
             DataOrigin::Restore(source) => EventDraft::new(
                 EventReason::RecoveryStarted,
@@ -362,13 +363,15 @@ fn upgrade_note(emitted: &LastPublished, found: &LastPublished, pass: &PassResul
     match (emitted.upgrading, found.upgrading) {
         (Some(false), Some(true)) => Some(EventDraft::new(
             EventReason::UpgradeStarted,
-            "members are being restarted with the changed spec, one at a time, the leader last",
+            "members are being restarted one at a time to apply the changed spec; the leader is restarted last",
         )),
         (Some(true), Some(false)) => Some(EventDraft::new(
             EventReason::UpgradeFinished,
             match last_member(pass)? {
                 None => "all members run with the changed spec".to_owned(),
-                Some(member) => format!("all members have the changed spec; {member}, the last one, is starting"),
+                Some(member) => {
+                    format!("all members have the changed spec; {member}, the last member to be updated, is starting")
+                }
             },
         )),
         _ => None,
@@ -528,7 +531,11 @@ mod tests {
         let mut tracker = Published::default();
         let (old, new) = (led("a", 4), found(led("b", 5), Decision::Steady));
         tracker.events_of(Some(&old), &new);
-        assert_eq!(published(&mut tracker, &old, &new), ["LeaderChanged"], "the Event was not published yet");
+        assert_eq!(
+            published(&mut tracker, &old, &new),
+            ["LeaderChanged"],
+            "an Event that was drafted but not published must be drafted again"
+        );
         assert_eq!(
             published(&mut tracker, &old, &new),
             NOTHING,
@@ -554,7 +561,7 @@ mod tests {
         assert_eq!(
             published(&mut tracker, &leaderless, &led_by_b),
             ["LeaderChanged"],
-            "neither the Event nor the status was written"
+            "the Event must be drafted again if neither it nor the status was written"
         );
         assert_eq!(published(&mut tracker, &leaderless, &led_by_b), NOTHING);
     }
@@ -588,7 +595,11 @@ mod tests {
             ["UpgradeFinished"]
         );
         let end = found(steady.clone(), Decision::Steady);
-        assert_eq!(published(&mut after_a_restart, &upgrading, &end), NOTHING, "the status was not written in between");
+        assert_eq!(
+            published(&mut after_a_restart, &upgrading, &end),
+            NOTHING,
+            "the Event must not be repeated, even if the status was not written in between"
+        );
         let mut asleep = found(steady, Decision::Steady);
         asleep.plan.report.operation = Some(Operation::ScaleToZero);
         assert_eq!(

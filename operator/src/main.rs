@@ -49,7 +49,7 @@ fn run_command(command: Command, log: &Log) -> Result<()> {
 #[cfg(not(feature = "kubernetes"))]
 fn run(_: RunArgs, _: &Log) -> Result<()> {
     anyhow::bail!(
-        "this build has only local mode; build quorate-operator with its default features to run on Kubernetes"
+        "this build supports only local mode; build quorate-operator with its default features to run on Kubernetes"
     )
 }
 

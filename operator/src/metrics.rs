@@ -547,7 +547,10 @@ mod tests {
         ] {
             assert!(text.contains(&line), "no {line} in\n{text}");
         }
-        assert!(!text.contains("quorate_operator_failover_duration_seconds{"), "there was no failover yet");
+        assert!(
+            !text.contains("quorate_operator_failover_duration_seconds{"),
+            "the metric must be absent before the first failover"
+        );
         let blocked = pass(Decision::Blocked(Blocked::Paused { step: quorate_plan::StepName::Promote }), Vec::new());
         metrics.observe(&intent(), &blocked, Duration::from_millis(5));
         let text = metrics.text();
@@ -594,10 +597,14 @@ mod tests {
         assert!(text.contains("quorate_operator_available{name=\"orders\",namespace=\"shop\"} 0"), "{text}");
         let mut clusters = metrics.clusters.lock().unwrap();
         let known = clusters.values_mut().next().unwrap();
-        known.last_pass =
-            Instant::now().checked_sub(HEALTH_KEPT * 2).expect("the monotonic clock reaches back far enough");
+        known.last_pass = Instant::now()
+            .checked_sub(HEALTH_KEPT * 2)
+            .expect("the monotonic clock is far enough from its origin for this subtraction");
         drop(clusters);
-        assert!(!metrics.text().contains("quorate_operator_available{"), "no pass has run recently");
+        assert!(
+            !metrics.text().contains("quorate_operator_available{"),
+            "health metrics must be absent without a recent reconcile pass"
+        );
     }
 
     #[test]

@@ -123,7 +123,10 @@ fn other_server(words: &mut Vec<String>) -> Result<(&'static str, PathBuf)> {
 
 fn other_member(name: &str) -> Result<PathBuf> {
     let program = baseline::optimized_member(name)?.unwrap_or_else(|| name.into());
-    ensure!(program.is_file(), "--against {name}: give a release, such as 0.3, or the path of a built quorate-node");
+    ensure!(
+        program.is_file(),
+        "--against {name}: specify a release, such as 0.3, or the path of a quorate-node binary"
+    );
     Ok(std::path::absolute(program)?)
 }
 

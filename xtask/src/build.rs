@@ -134,7 +134,9 @@ impl Programs {
             return Ok(None);
         };
         if !dir.is_dir() {
-            bail!("{variable} is {dir:?}: name a directory of built programs, or unset it to build them");
+            bail!(
+                "{variable} is {dir:?}, which is not a directory; set it to a directory of binaries, or unset it to build them"
+            );
         }
         eprintln!("[build] using the programs in {} ({variable})", dir.display());
         Ok(Some(Programs { dir: std::path::absolute(dir)?, is_static: false }))
@@ -205,7 +207,7 @@ mod tests {
             assert!(build.len() > 20, "cargo tree printed {build:?}");
             assert!(
                 different.is_empty(),
-                "{selection:?} and the tests would each compile these crates; enable the same features for both: {different:?}"
+                "the build with {selection:?} and the test build would compile these crates separately; enable the same features for both: {different:?}"
             );
         }
     }

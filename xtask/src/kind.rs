@@ -59,7 +59,7 @@ pub fn up() -> Result<KindCluster> {
         KindCluster { kubeconfig: kubeconfig(), audit_log: audit_dir().join("audit.log"), engine, kubectl, kind };
     let (config, identity) = configuration(&image)?;
     if fs::read_to_string(identity_file()).is_ok_and(|found| found == identity) && is_up() {
-        eprintln!("[kind] reusing the cluster that is up ({:.1} s)", started.elapsed().as_secs_f64());
+        eprintln!("[kind] reusing the running cluster ({:.1} s)", started.elapsed().as_secs_f64());
         return Ok(cluster);
     }
     cluster.delete()?;
@@ -68,7 +68,7 @@ pub fn up() -> Result<KindCluster> {
     node_image::remove_others(&cluster.engine, &image)?;
     eprintln!("[kind] up after {:.1} s; KUBECONFIG={}", started.elapsed().as_secs_f64(), cluster.kubeconfig.display());
     if let Some(host) = cluster.engine.host() {
-        eprintln!("[kind] the nodes are containers of DOCKER_HOST={host}");
+        eprintln!("[kind] the nodes run as containers on the Docker engine at DOCKER_HOST={host}");
     }
     Ok(cluster)
 }
@@ -353,7 +353,7 @@ impl KindCluster {
                 eprintln!("--- pods\n{}{}", pods.stdout, pods.stderr);
             }
         }
-        eprintln!("--- the nodes are kept as they are; `cargo xtask down` removes them");
+        eprintln!("--- the kind nodes are kept for inspection; `cargo xtask down` removes them");
     }
 }
 
@@ -431,7 +431,7 @@ pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Resu
         copy_stripped(driver, &tree.join("quorate-e2e"))?;
         copy_libraries(driver, &tree)?;
         for tool in tools {
-            copy(tool, &tree.join(tool.file_name().context("a tool has a name")?))?;
+            copy(tool, &tree.join(tool.file_name().context("the tool's path has no file name")?))?;
         }
         let changes = ["ENV PATH=/", "USER 65532:65532", r#"ENTRYPOINT ["/quorate-e2e"]"#].map(str::to_owned);
         engine.import(image, &tree, &changes)?;

@@ -212,7 +212,7 @@ impl TestCluster {
     /// Installs the chart with the test image and these additional values.
     pub fn install_chart(&self, values: &[&str]) -> Result<()> {
         eprintln!("[helm] installing charts/quorate …");
-        let (repository, tag) = IMAGE.split_once(':').expect("the image constant has a tag");
+        let (repository, tag) = IMAGE.split_once(':').expect("the IMAGE constant includes a tag");
         let mut command = Command::new(&self.helm);
         command.env("KUBECONFIG", &self.kubeconfig).current_dir(cmd::root());
         command.args([

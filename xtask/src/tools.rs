@@ -351,7 +351,9 @@ pub fn apt(wanted: &[(&str, &str)]) -> Result<()> {
     }
     let list = packages.join(" ");
     if found("apt-get").is_none() {
-        bail!("missing on this machine: {list} (the names Debian gives them); no apt-get to install them with");
+        bail!(
+            "missing on this machine: {list} (Debian package names); apt-get is not available, so install them manually"
+        );
     }
     if !is_root() && found("sudo").is_none() {
         bail!("missing on this machine: {list}; neither root nor sudo: run `apt-get install {list}` as root");

@@ -84,7 +84,11 @@ fn show(example: Example, args: &UpArgs) -> Result<()> {
 
 fn local(args: &UpArgs) -> Result<()> {
     let manifest = cmd::root().join(&args.file);
-    ensure!(manifest.is_file(), "--file {}: no such file; the path is relative to the repository", args.file.display());
+    ensure!(
+        manifest.is_file(),
+        "--file {}: no such file; the path is relative to the repository root",
+        args.file.display()
+    );
     let programs = args.profile(BuildProfile::Quick).build(&["quorate-node", "quorate-operator"], &[])?;
     let data = cmd::cache_dir().join("local");
     eprintln!("[up] starting the members of {}; their data is in {}", args.file.display(), data.display());

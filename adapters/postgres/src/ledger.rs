@@ -300,7 +300,7 @@ fn cannot_finish(error: tokio_postgres::Error) -> AdapterError {
     if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
         return retry(error);
     }
-    let remedy = "the adapter's role needs access to its tables, and must be a member of the role that owns the prepared transaction";
+    let remedy = "the adapter's role needs access to the adapter's tables, and must be a member of the role that owns the prepared transaction";
     Unavailable(format!("{}: {remedy}", retry(error)))
 }
 
@@ -314,7 +314,7 @@ fn confirm(id: TransactionId, stored: StoredOutcome, commit: bool) -> Result<()>
         StoredOutcome::Pruned => return Ok(()),
     };
     let why = format!(
-        "transaction {id} cannot be {}: in this database it is {found}: compare the data, then resolve it with --gone",
+        "transaction {id} cannot be {}: in this database it is {found}: compare the participants' data, then resolve the transaction with --gone",
         outcome_name(commit)
     );
     Err(AdapterError::rejected(AbortKind::Unspecified, why))
@@ -325,7 +325,7 @@ fn check_addressee(session: &DatabaseSession, to: pb::ClusterHistory) -> Result<
         return Ok(());
     }
     let (own, other) = (session.identity.cluster_id, to.cluster_id);
-    let why = format!("the request is for participant {other:x}, but this database is {own:x}");
+    let why = format!("the request is for participant {other:x}, but this database is participant {own:x}");
     Err(AdapterError::rejected(AbortKind::Unavailable, why))
 }
 

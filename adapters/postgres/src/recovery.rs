@@ -43,7 +43,9 @@ impl OutcomeReports {
 
     fn permit(&self, commit: bool, coordinator_is_gone: bool) -> Result<()> {
         match (self.decision(), self.fate, &self.failure) {
-            (Some(decided), ..) => ensure!(decided == commit, "a cluster recorded it as {}", outcome_name(decided)),
+            (Some(decided), ..) => {
+                ensure!(decided == commit, "a cluster recorded the transaction as {}", outcome_name(decided))
+            }
             (None, Some(Fate::Undecided), _) => {
                 bail!("the coordinator has not decided yet: wait, or abort the transaction on the coordinator")
             }
@@ -51,7 +53,7 @@ impl OutcomeReports {
             (None, Some(_), None) => {}
             (None, None, None) => ensure!(
                 coordinator_is_gone,
-                "the coordinator did not respond: list it under clusters, or pass --coordinator-is-gone if it was destroyed"
+                "the coordinator did not respond: add it to `clusters` in the configuration, or pass --coordinator-is-gone if it was destroyed"
             ),
         }
         Ok(())
@@ -112,7 +114,7 @@ async fn connect_clusters(config: &AdapterConfig) -> Vec<ClusterConnection> {
         // Shuffle the endpoints, so that recovery does not query the same partitioned member in every round.
         fastrand::shuffle(&mut client.endpoints);
         let opened = Connection::open(client).await;
-        opened.inspect_err(|error| tracing::warn!("cannot ask a cluster for outcomes: {error}"))
+        opened.inspect_err(|error| tracing::warn!("cannot connect to a cluster to query transaction outcomes: {error}"))
     };
     join_all(config.clusters.iter().map(open)).await
 }

@@ -20,8 +20,7 @@ use crate::parameters;
 
 /// The size limit for statement results. The coordinator stores the results of all participants in one log entry.
 const RESULT_BYTES_MAX: usize = 256 << 10;
-const USAGE: &str =
-    "a PostgreSQL share can only call statements: put a statement name as the key and a JSON array as the value";
+const USAGE: &str = "a PostgreSQL participant accepts only puts that call statements: use a statement name as the key and a JSON array of parameters as the value";
 
 pub struct StatementCall {
     key: Bytes,

@@ -65,7 +65,7 @@ pub fn authorize(tls: &ListenerTls, certificate: &CertificateDer<'_>) -> Result<
     }
     ensure!(
         tls.allowed_names.iter().any(|allowed| names.contains(&allowed.as_str())),
-        "tls.allowedNames of the PostgreSQL adapter has none of the client certificate's names {names:?}"
+        "none of the client certificate's names {names:?} is in tls.allowedNames of the PostgreSQL adapter"
     );
     Ok(())
 }

@@ -200,7 +200,7 @@ impl Client {
             client.send_put(PutRequest { key: marker.clone(), lease, ignore_value: true, ..PutRequest::default() })
         };
         if let Err(error) = client.with_marker_lease(key, attach).await {
-            tracing::warn!(?marker, %error, "cannot attach a lease to the marker of an idempotency key, so the marker may never expire");
+            tracing::warn!(?marker, %error, "cannot attach a lease to the marker key that records an idempotency key, so the marker key may never expire");
         }
     }
 

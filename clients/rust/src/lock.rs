@@ -131,7 +131,7 @@ impl Client {
         if !options.is_exclusive() {
             return Err(Error::new(
                 Reason::InvalidArgument,
-                "an election has one leader: remove `shared` and `permits`",
+                "an election has only one leader: remove `shared` and `permits` from the lock options",
             ));
         }
         self.contend(CampaignRequest { name: bytes(name), value: bytes(value), lease: 0 }, options)
@@ -177,7 +177,7 @@ impl Client {
             .ok_or_else(|| Error::new(Reason::LeaseNotFound, "the lease expired while waiting for the lock"))?;
         self.record_session(response.metadata());
         let Some((fence, holder)) = trailer(&response, FENCE).zip(response.into_inner().leader) else {
-            let message = "the server issued no fence; connect to Quorate, and use a lock name shorter than 1 KiB";
+            let message = "the server issued no fencing token; connect to a Quorate server, and use a lock name shorter than 1 KiB";
             return Err(Error::new(Reason::Unsupported, message));
         };
         let monitor = KeyMonitor::start(self.clone(), &holder, options.ttl);

@@ -53,7 +53,7 @@ pub fn mapping(text: &str) -> Result<Map<String, Value>, Error> {
         Value::Object(keys) => Ok(keys),
         _ => Err(Error(
             likely_cause(text, usize::MAX)
-                .unwrap_or_else(|| "the file is not a mapping: write `KEY: VALUE` lines".into()),
+                .unwrap_or_else(|| "the file is not a YAML mapping: use lines of the form `KEY: VALUE`".into()),
         )),
     }
 }
@@ -69,7 +69,9 @@ struct Document {
 fn only(text: &str) -> Result<Document, Error> {
     let mut documents = parse(text)?;
     if documents.len() > 1 {
-        return Err(Error("the file has more than one YAML document: remove the `---` between them".to_owned()));
+        return Err(Error(
+            "the file has more than one YAML document: remove the `---` between the documents".to_owned(),
+        ));
     }
     Ok(documents.pop().unwrap_or(Document { position: None, value: Map::new().into(), has_merge_keys: false }))
 }

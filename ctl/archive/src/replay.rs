@@ -36,7 +36,7 @@ pub(crate) fn check_mark(machine: &Machine, mark: &LogMark) -> Result<(), Archiv
         return Ok(());
     }
     Err(damaged(format!(
-        "log entry {index} gives revision {revision} with hash {hash:x}, but the cluster recorded revision {} with hash {:x}",
+        "replaying log entry {index} gives revision {revision} with hash {hash:x}, but the cluster recorded revision {} with hash {:x}",
         mark.revision, mark.state_hash
     )))
 }
@@ -194,7 +194,7 @@ impl LogReplay {
                         let remedy = "choose a time outside that range, or use --to-revision";
                         return Err(ArchiveError::OutsideWindow(format!("{why}: {remedy}")));
                     }
-                    state.warnings.push(format!("{why}, so they are not included"));
+                    state.warnings.push(format!("{why}, so those writes are not included"));
                 }
             }
             RestoreTarget::Latest | RestoreTarget::Revision(_) => {}

@@ -33,7 +33,7 @@ pub enum AckProblem {
         "{ack:?} was acknowledged, but the key is at the later revision {mod_revision}: a single put was applied twice"
     )]
     WrittenAgain { ack: Ack, mod_revision: i64 },
-    #[error("{ack:?} was acknowledged after revision {before}: the revision did not increase")]
+    #[error("{ack:?} was acknowledged after a write at revision {before}, but the revision did not increase")]
     RevisionWentBack { ack: Ack, before: i64 },
 }
 

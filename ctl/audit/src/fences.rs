@@ -65,7 +65,7 @@ pub fn require_tokens(changes: &[KeyChange], key: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "--fenced {key}: no value has a fencing token (the first is {first:?}); begin each with the token and a space"
+        "--fenced {key}: no value has a fencing token (the first value is {first:?}); begin each value with the token and a space"
     ))
 }
 

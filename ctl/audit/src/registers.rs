@@ -149,11 +149,11 @@ mod tests {
         let misordered = check(&calls).expect_err("b was read before");
         assert_eq!(*misordered.violation, Violation::RealTime { earlier: 3, later: 4 });
         calls[3].end = RegisterEnd::Read(None);
-        assert!(check(&calls).is_err(), "the register has been written");
+        assert!(check(&calls).is_err(), "an empty read must be rejected after the register has been written");
         calls[3].end = read(second, "c");
         assert!(check(&calls).is_err(), "c was never written");
         calls[3].end = read(second, "b");
         calls[1].end = RegisterEnd::Refused;
-        assert!(check(&calls).is_err(), "the write of b was reported as refused");
+        assert!(check(&calls).is_err(), "a read of b must be rejected if the write of b was reported as refused");
     }
 }

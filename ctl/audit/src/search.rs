@@ -16,9 +16,11 @@ pub const STATES_MAX: usize = 500_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Verdict {
-    #[error("an order of calls explains every answer")]
+    #[error("a sequential order of the calls explains every response")]
     Linearizable,
-    #[error("no order of the calls explains every answer; at best {explained} of {returned} are explained")]
+    #[error(
+        "no sequential order of the calls explains every response; at best {explained} of {returned} responses are explained"
+    )]
     Impossible { explained: usize, returned: usize },
     #[error("the history has {calls} calls, but the search supports at most {CALLS_MAX}")]
     TooLarge { calls: usize },

@@ -19,13 +19,15 @@ use crate::model::{Evaluated, Model};
 /// Why a history fails the check. Calls are identified by their IDs.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Violation {
-    #[error("the history has no final revision, so unknown outcomes cannot be settled (record a `final` line)")]
+    #[error(
+        "the history has no final revision, so calls with unknown outcomes cannot be checked (record a `final` line)"
+    )]
     NoFinal,
     #[error("call {id} reads an old revision inside a transaction, which this checker does not support")]
     NotJudgeable { id: u64 },
     #[error("revision {revision} is missing from the full history, or has changes out of order")]
     Gap { revision: i64 },
-    #[error("the full history has a change at {revision}, above the final revision {final_revision}")]
+    #[error("the full history has a change at revision {revision}, above the final revision {final_revision}")]
     BeyondFinal { revision: i64, final_revision: i64 },
     #[error("calls {first} and {second} both got revision {revision} for their write")]
     TwoWriters { revision: i64, first: u64, second: u64 },
@@ -42,7 +44,7 @@ pub enum Violation {
     OtherWrite { id: u64, revision: i64, wanted: Vec<KeyChange>, found: Vec<KeyChange> },
     #[error("call {id} returned {got:?}, but the correct result at revision {revision} is {wanted:?}")]
     WrongAnswer { id: u64, revision: i64, wanted: Answer, got: Answer },
-    #[error("call {id} got revision {revision}, outside of the history from {first} to {last}")]
+    #[error("call {id} returned revision {revision}, outside of the history, which covers revisions {first} to {last}")]
     OutsideHistory { id: u64, revision: i64, first: i64, last: i64 },
     #[error(
         "call {later} began after call {earlier} had ended, but comes before it in the order of revisions: stale, or \

@@ -74,7 +74,9 @@ fn link(address: &str, token: &str) -> String {
 
 fn new_secret() -> io::Result<String> {
     let mut bytes = [0; 16];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the system provides no random numbers"))?;
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .map_err(|_| io::Error::other("the operating system's random number generator failed"))?;
     Ok(format!("{:032x}", u128::from_ne_bytes(bytes)))
 }
 
@@ -94,7 +96,9 @@ pub(crate) fn check_host_and_origin(headers: &HeaderMap) -> Result<(), &'static 
         return Err("the Host header is not allowed: open the console as 127.0.0.1 or localhost");
     }
     match headers.get(header::ORIGIN) {
-        Some(origin) if *origin != format!("http://{host}") => Err("pages of other origins may not use the console"),
+        Some(origin) if *origin != format!("http://{host}") => {
+            Err("the console does not accept requests from web pages of other origins")
+        }
         _ => Ok(()),
     }
 }

@@ -138,5 +138,5 @@ fn unauthorized(message: &str) -> Response {
 }
 
 fn not_found() -> Response {
-    failure(StatusCode::NOT_FOUND, &Status::not_found("the console has no such path for this HTTP method"))
+    failure(StatusCode::NOT_FOUND, &Status::not_found("the console has no route for this path and HTTP method"))
 }

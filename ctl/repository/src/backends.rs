@@ -79,8 +79,9 @@ fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<S
         "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
     )?;
     if [AccessKeyId, Token].into_iter().filter_map(value).any(|text| text.contains(|c: char| !c.is_ascii_graphic())) {
-        return Err(InvalidConfiguration
-            .error("AWS_ACCESS_KEY_ID and AWS_SESSION_TOKEN must each be one word of ASCII characters"));
+        return Err(InvalidConfiguration.error(
+            "AWS_ACCESS_KEY_ID and AWS_SESSION_TOKEN must contain only printable ASCII characters, without spaces",
+        ));
     }
     let region = given(&options.storage_region).map(str::to_owned).or(value(Region));
     let (region, unusual_modes) =

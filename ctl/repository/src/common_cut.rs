@@ -38,7 +38,7 @@ impl Repository {
             let theirs = self.sibling(&partner).inventory().await?;
             let unreadable = theirs.ensure_readable_since(Timestamp::MIN, None);
             unreadable.map_err(|error| {
-                error.about(format!("this cluster has no backup, but its partner {partner} may have a consistent cut"))
+                error.about(format!("this cluster has no backup, but its partner cluster {partner} may have a backup from a consistent cut"))
             })?;
             if let Some(cut) = theirs.backups.iter().rfind(|backup| !backup.manifest.cut.is_empty()) {
                 return Err(BackupNotFound.error(format!(

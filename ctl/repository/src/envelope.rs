@@ -52,13 +52,16 @@ impl Keyring {
         let is_option = |line: &String| line == ALLOW_PLAIN || line == ALLOW_LOST_KEYS;
         let (options, keys): (Vec<_>, Vec<_>) = lines.map(str::to_owned).partition(is_option);
         if keys.is_empty() {
-            return Err(invalid("the file has no key"));
+            return Err(invalid("the file has no encryption key"));
         }
         // Reject comments and PEM headers, which would otherwise be used as easily guessed encryption keys.
         if let Some(bad) =
             keys.iter().position(|key| key.len() < KEY_CHARS_MIN || key.starts_with("# ") || key.starts_with("-----"))
         {
-            return Err(invalid(&format!("key {} is a comment or has fewer than {KEY_CHARS_MIN} characters", bad + 1)));
+            return Err(invalid(&format!(
+                "key number {} in the file is a comment or has fewer than {KEY_CHARS_MIN} characters",
+                bad + 1
+            )));
         }
         let has = |option: &str| options.iter().any(|line| line == option);
         let used = keys.iter().map(|_| AtomicBool::new(false)).collect();
@@ -119,7 +122,7 @@ impl Keyring {
                     decrypt(key, path, sealed).inspect(|_| used.store(true, Ordering::Relaxed))
                 };
                 self.keys.iter().zip(&self.used).find_map(attempt).ok_or_else(|| {
-                    WrongKey.error("no key decrypts the object; add the key that encrypted it to the key file")
+                    WrongKey.error("no key decrypts the object; add the object's encryption key to the key file")
                 })
             }
             Some(_) => Err(UnsupportedFormat.error("a newer release wrote the object; use that release")),

@@ -51,6 +51,6 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
 fn random<const N: usize>() -> [u8; N] {
     use ring::rand::{SecureRandom, SystemRandom};
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("the system provides random numbers");
+    SystemRandom::new().fill(&mut bytes).expect("the operating system's random number generator is available");
     bytes
 }

@@ -168,7 +168,7 @@ impl Repository {
                 let own = *history.insert(backup.manifest.history);
                 if !force && inventory.last_verified(own).is_some_and(|last| last.manifest.name == name) {
                     return Err(LastVerifiedBackup.error(format!(
-                        "{name} is the last verified backup of history {own}: create a newer one, or use --force"
+                        "{name} is the last verified backup with history ID {own}: create a newer backup, or use --force"
                     )));
                 }
                 let same_name = inventory.of_history(own).filter(|backup| backup.manifest.name == name);

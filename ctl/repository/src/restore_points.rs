@@ -139,8 +139,10 @@ impl RestorePoints {
             cautions.push(format!("the newer backup {} was not used, because {why}", newer.manifest.name));
         }
         if let Some(window) = self.archived(manifest.history).filter(|window| window.to_revision > manifest.revision) {
-            cautions
-                .push(format!("the log archive has later writes: --to-revision {} includes them", window.to_revision));
+            cautions.push(format!(
+                "the log archive has writes that are newer than this backup: use --to-revision {} to include them",
+                window.to_revision
+            ));
         }
         cautions
     }
@@ -150,7 +152,7 @@ impl RestorePoints {
         let reachable = self.archived(history).map_or(revision, |window| window.to_revision.max(revision));
         let last = self.listings.get(&history)?.last_revision().filter(|last| *last > reachable)?;
         Some(format!(
-            "the archived writes after revision {reachable}, up to revision {last}, cannot be restored, because a base or a segment is missing"
+            "the archived writes after revision {reachable}, up to revision {last}, cannot be restored, because a base snapshot or a log segment is missing"
         ))
     }
 
@@ -213,7 +215,7 @@ impl RestorePoints {
             let history = newest.filter(|history| self.archived(*history).is_some());
             return history.map(|history| RestorePoint::Archive(history, target)).ok_or_else(|| {
                 TargetOutsideWindow
-                    .error(format!("{target} is in no backup or archived log: see `quoratectl backup list`"))
+                    .error(format!("{target} is not in any backup or archived log: see `quoratectl backup list`"))
             });
         };
         matching.find(|(other, _)| other.history != best.history).map_or(Ok(point), |(other, _)| {

@@ -112,11 +112,13 @@ impl Verifier {
         run(&mut restore, &member, limit).await?;
         tokio::fs::remove_file(&file).await?;
         let unreadable = |why: String| {
-            VerificationFailed.error(format!("cannot read the scratch member's data: {why}; {REQUIREMENTS}"))
+            VerificationFailed.error(format!(
+                "cannot read the data of the temporary member used for verification: {why}; {REQUIREMENTS}"
+            ))
         };
         let export = crate::blocking(move || export(&member, &file).map_err(|error| unreadable(format!("{error:#}"))));
         let restored = tokio::time::timeout(limit, export).await;
-        restored.map_err(|_| unreadable(format!("it did not finish in {limit:?}")))??.ensure_equal(&expected)
+        restored.map_err(|_| unreadable(format!("the read did not finish in {limit:?}")))??.ensure_equal(&expected)
     }
 }
 

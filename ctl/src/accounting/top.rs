@@ -171,8 +171,9 @@ impl TopArgs {
             ));
         }
         if response.is_restricted {
-            notes
-                .push("only the keys that you may read, and your own user, addresses and totals, are shown".to_owned());
+            notes.push(
+                "the report shows only the keys that you may read and your own user, addresses and totals".to_owned(),
+            );
         }
         Printout { lines: aligned(&rows), json: response_json(response), notes }
     }

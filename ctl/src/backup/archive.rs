@@ -56,7 +56,7 @@ impl ArchiveLogArgs {
         let status = archiver.status();
         let Some(window) = status.window.filter(|_| is_complete) else {
             let error = status.error.unwrap_or_else(|| Interrupted.error("start the archiver again to continue"));
-            return Err(error.about("stopped before the latest writes were archived").into());
+            return Err(error.about("the archiver stopped before the latest writes were archived").into());
         };
         let text = format!("archived up to revision {}", window.to_revision);
         Ok(CommandReport { text, window: Some(window), ..CommandReport::default() })

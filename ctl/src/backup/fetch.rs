@@ -167,8 +167,7 @@ async fn download(
     if let Some((revision, file)) = selector.to_revision.zip(file.as_ref())
         && !prepared_transactions(&file.extension().transactions).is_empty()
     {
-        let effect =
-            "they may be the only copy of committed writes, so they are kept and can change keys after the restore";
+        let effect = "these transactions may hold the only copy of committed writes, so they are kept and can change keys after the restore";
         report.warnings.push(format!("prepared transactions are still open at revision {revision}: {effect}"));
     }
     let cluster_version = file.as_ref().and_then(files::cluster_version);

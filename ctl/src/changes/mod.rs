@@ -98,8 +98,9 @@ impl LiveChanges {
                 Err(error) if error.reason() != Reason::Unsupported => return Err(error.into()),
                 Err(_) if tried < MEMBERS_TRIED_MAX => self.client.connection().fail_over(),
                 result => {
-                    break result
-                        .context("history and undo need a member of release 0.4 or later: upgrade the cluster")?;
+                    break result.context(
+                        "the `history` and `undo` commands need a member of release 0.4 or later: upgrade the cluster",
+                    )?;
                 }
             }
         };
@@ -107,7 +108,7 @@ impl LiveChanges {
         let identity = |response: &ChangesResponse| response.history.map(|id| (id.cluster_id, id.incarnation));
         ensure!(
             identity(&self.head).is_none_or(|known| Some(known) == identity(&response)),
-            "the cluster was restored or replaced while this command ran: check its history again"
+            "the cluster was restored or replaced while this command ran: run `quoratectl history` again to check the revisions"
         );
         Ok(response)
     }
@@ -187,7 +188,7 @@ impl<'a> ChangeReader<'a> {
         let (history, last_revision) = (args.history.unwrap_or(current), live.head.revision);
         let mut reader = ChangeReader { live, archive, history, is_earlier_history: history != current, last_revision };
         if history.dataset_id != current.dataset_id {
-            note(&format!("warning: --history {history} has the data of an unrelated cluster"));
+            note(&format!("warning: --history {history} selects the data of an unrelated cluster"));
         }
         if reader.is_earlier_history {
             reader.last_revision = reader.describe_archive(0).await?.last_revision;
@@ -287,8 +288,11 @@ impl<'a> ChangeReader<'a> {
         let missing = format!("the changes of {} are not available", text::named_revisions(gap));
         let was_restored = self.history.incarnation > 1;
         if self.archive.is_none() {
-            let cause = if was_restored { "was restored or has compacted them" } else { "has compacted them" };
-            return Ok(format!("{missing}: the cluster {cause}; if it has a log archive, name it with --repository"));
+            let cause =
+                if was_restored { "was restored or has compacted those revisions" } else { "has compacted them" };
+            return Ok(format!(
+                "{missing}: the cluster {cause}; if the cluster has a log archive, specify its location with --repository"
+            ));
         }
         let earlier = if was_restored { self.describe_archive(0).await?.earlier_histories } else { Vec::new() };
         let remedy = if earlier.is_empty() {
@@ -296,7 +300,7 @@ impl<'a> ChangeReader<'a> {
         } else {
             format!("for revisions from before a restore, add --history {}", earlier.join(" or --history "))
         };
-        Ok(format!("{missing} in the cluster or in the archive of history {}: {remedy}", self.history))
+        Ok(format!("{missing} in the cluster or in the log archive with history ID {}: {remedy}", self.history))
     }
 }
 

@@ -221,7 +221,7 @@ mod tests {
             summary(&rows),
             [(40_000..=40_000, 1, "k".into()), (39_900..=39_900, 1, "k".into()), (2..=2, 2, "a/".into())]
         );
-        assert!(rows.newest_first().1, "the omitted rows are not reported");
+        assert!(rows.newest_first().1, "the result must report that rows were omitted");
     }
 
     #[test]

@@ -33,7 +33,7 @@ fn with_remedy(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref() {
         Some(FollowError { reason: FollowReason::LogGap | FollowReason::Diverged, message }) => {
             anyhow::anyhow!(
-                "{message}. To go back, restore a snapshot of Quorate into a new etcd, and use that etcd as the source"
+                "{message}. To migrate back, restore a snapshot of Quorate into a new etcd, and use that etcd as the source"
             )
         }
         _ => error,
@@ -146,7 +146,7 @@ async fn step(sync: &mut EtcdSync<'_>, guard: &mut Guard, notes: &mut ProgressNo
             Ok(Some(latest)) => {
                 let (revision, backlog) = (sync.revision(), (latest - sync.revision()).max(0));
                 let remedy = if backlog > BACKLOG_HIGH {
-                    ". If this number does not fall, reduce the rate of writes"
+                    ". If this lag does not decrease, reduce the rate of writes"
                 } else {
                     ""
                 };

@@ -56,7 +56,7 @@ pub(super) async fn ensure_can_replace(clusters: &Clusters, empty: &ReplicaStatu
     }
     let is_enabled = |auth_version: u64| auth_version % 2 == 1;
     if is_enabled(quorate.auth_version().await?) && !is_enabled(etcd.auth_version().await?) {
-        let problem = "a copy of etcd would disable the Quorate cluster's authentication: enable it in etcd, or disable it in Quorate";
+        let problem = "a copy of etcd would disable the Quorate cluster's authentication: enable authentication in etcd, or disable it in Quorate";
         return Err(FollowReason::InvalidConfiguration.error(problem));
     }
     Ok(())

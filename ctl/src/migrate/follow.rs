@@ -66,7 +66,7 @@ async fn follow(clusters: &Clusters, reseed: bool, progress: &FollowerProgress) 
         if seen_at.elapsed() >= FENCE_AGE_MAX {
             let fences = fence::fences(clusters).await?;
             if fences.iter().any(|fence| seen.contains(fence)) && fence::cancel_cutovers(clusters).await? {
-                quorate_process::note("lifted the fence that an unfinished migration had left on etcd");
+                quorate_process::note("lifted the write fence that an unfinished migration had left on etcd");
             }
             (seen, seen_at) = (fences, Instant::now());
         }

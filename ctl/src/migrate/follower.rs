@@ -161,7 +161,7 @@ impl<'a> EtcdFollower<'a> {
         self.source_revision = target;
         if target < self.status.revision {
             return Err(FollowReason::Diverged.error(format!(
-                "etcd is at revision {target}, below the replica's revision {}: it was restored or re-created",
+                "etcd is at revision {target}, below the replica's revision {}: etcd was restored or re-created",
                 self.status.revision
             )));
         }
@@ -192,7 +192,9 @@ impl<'a> EtcdFollower<'a> {
             // Another follower may have applied some of the revisions.
             batch.retain(|revision| revision.number > self.status.revision);
             if batch.first().is_some_and(|first| first.number != self.status.revision + 1) {
-                return Err(ClusterKind::Quorate.unavailable("another follower has replaced the replica's data"));
+                return Err(
+                    ClusterKind::Quorate.unavailable("another replication process has replaced the replica's data")
+                );
             }
             if let Some(large) = batch.iter().find(|revision| revision.size_bytes() > REVISION_BYTES_MAX) {
                 let problem =

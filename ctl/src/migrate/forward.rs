@@ -110,7 +110,7 @@ impl Migration {
             report = MigrationResult::new("Quorate is already the primary.");
         } else {
             if checked.relation == Relation::Following && fence::cancel_cutovers(clusters).await? {
-                note("lifted the fence that an earlier attempt had left on etcd");
+                note("lifted the write fence that an earlier migration attempt had left on etcd");
             }
             self.ensure_can_copy(&checked).await?;
             note(&format!("copying {} from etcd {}", megabytes(checked.etcd_bytes), checked.etcd_version));
@@ -139,7 +139,7 @@ impl Migration {
             return Box::pin(self.keep_in_step(guard, Some(monitor), checked.relation != Relation::Promoted)).await;
         }
         self.wait_for_clients_to_leave(&mut monitor).await;
-        report.text += "etcd is fenced, but still serves reads: stop it, or run `migrate sync` so that you can migrate back later.";
+        report.text += "etcd is fenced, but still serves reads: stop etcd, or run `migrate sync` so that you can migrate back later.";
         Ok(report)
     }
 

@@ -314,8 +314,7 @@ fn ending(unfinished: Unfinished, recovered: Result<Recovered>, has_moved: bool)
     match recovered {
         Err(error) if error.is::<SwitchFailed>() => (EXIT_APPLIED, format!("{error}.")),
         Err(error) => {
-            let remedy =
-                "A background process keeps retrying. If that also fails, run the command again or run `migrate abort`";
+            let remedy = "A background process keeps retrying the recovery. If those retries also fail, run the command again or run `migrate abort`";
             (EXIT_UNKNOWN, format!("Recovery failed: {error:#}. {remedy}."))
         }
         Ok(recovered @ Recovered::Completed(_)) => (EXIT_APPLIED, unfinished.describe(recovered).to_owned()),

@@ -123,7 +123,7 @@ impl RenewalMonitor {
         let is_over = |observed: &Observed| observed.error.is_some() || observed.is_quiet(start, limit);
         let observed = self.observed.wait_for(is_over).await.expect("the monitor runs until it is dropped");
         let unchecked = observed.of_clients().filter(|lease| seconds(lease.ttl) / 2 > limit).count();
-        let reason = || format!("the TTL of {unchecked} leases is too long for --drain-timeout");
+        let reason = || format!("{unchecked} leases have a TTL that is too long to check within --drain-timeout");
         observed.error.clone().or_else(|| (unchecked > 0).then(reason))
     }
 }
@@ -255,6 +255,9 @@ mod tests {
         assert!(!is_quiet(29, 3_600, None) && is_quiet(30, 3_600, None));
         assert!(!is_quiet(100, 5, Some(98)) && is_quiet(103, 5, Some(98)));
         assert!(!is_quiet(100, 300, Some(20)) && is_quiet(170, 300, Some(20)));
-        assert!(!Observed::default().is_quiet(start, Duration::ZERO), "etcd has not been read yet");
+        assert!(
+            !Observed::default().is_quiet(start, Duration::ZERO),
+            "the leases must not count as quiet before etcd has been read"
+        );
     }
 }

@@ -28,8 +28,10 @@ async fn download(store: &ClusterConnection) -> Result<BackupFile> {
     let side = store.side;
     let unwritable = |error: std::io::Error| {
         let directory = std::env::temp_dir();
-        FollowReason::Failed
-            .error(format!("cannot store the snapshot of {side} in {}: {error}; set TMPDIR", directory.display()))
+        FollowReason::Failed.error(format!(
+            "cannot store the snapshot of {side} in {}: {error}; set TMPDIR to another directory",
+            directory.display()
+        ))
     };
     let stalled = |_| side.unavailable("the snapshot download stalled");
     let mut file = tempfile::tempfile().map_err(unwritable)?;

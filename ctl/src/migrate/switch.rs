@@ -37,8 +37,9 @@ pub(super) async fn switch_clients(command: Option<&str>, to: ClusterKind) -> Re
         shell.args(["-c", command]).env("QUORATE_MIGRATE_TO", to.to_string().to_lowercase()).env_remove(GUARD_VARIABLE);
         // Send the command's output to standard error, because standard output is reserved for the migration's result.
         let status = shell.stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true).status();
-        let status =
-            timeout(TIME_LIMIT, status).await.with_context(|| format!("it did not finish within {TIME_LIMIT:?}"))??;
+        let status = timeout(TIME_LIMIT, status)
+            .await
+            .with_context(|| format!("the command did not finish within {TIME_LIMIT:?}"))??;
         ensure!(status.success(), "it ended with {status}");
         Ok(())
     };

@@ -277,7 +277,7 @@ impl<'a> EtcdSync<'a> {
                 changes = users::changes(&snapshot::users(etcd).await?, &wanted);
                 ensure!(
                     changes.is_empty(),
-                    "etcd did not store the users of Quorate. These changes remain: {changes:?}"
+                    "etcd's users still differ from Quorate's after the copy. These changes remain: {changes:?}"
                 );
             }
             if changes.is_empty() {

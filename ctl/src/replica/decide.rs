@@ -73,7 +73,7 @@ pub(super) fn halt_error(reason: FollowReason, cause: &str, revision: i64) -> Fo
     );
     reason.error(match reason {
         FollowReason::LogGap => {
-            format!("{cause}; run `replica follow` with --reseed to take a new copy, or add the source's --repository")
+            format!("{cause}; run `replica follow` with --reseed to take a new copy, or with --repository set to the source's backup repository")
         }
         FollowReason::Diverged | FollowReason::SourceChanged | FollowReason::TargetNotEmpty => {
             format!("{cause}; {discard}")
@@ -157,7 +157,7 @@ pub(super) fn switchover_step(source: &ReplicaStatus, successor: &ReplicaStatus)
         )),
         (Role::Replica, _) => Err(format!("cluster {old:x} is no longer the primary")),
         (Role::Fenced, _) if source.successor != successor.replica_id => Err(format!(
-            "cluster {old:x} was demoted for the replica {:x}, not for {:x}: finish or cancel that switchover first",
+            "cluster {old:x} was demoted in a switchover to the replica {:x}, not to {:x}: finish or cancel that switchover first",
             source.successor, successor.replica_id
         )),
         _ if successor.halt() == Halt::Diverged => Err(format!("the replica has diverged: {}", successor.problem)),

@@ -64,8 +64,7 @@ impl FollowError {
     }
 
     pub fn of_replica(error: &quorate_client::Error) -> FollowError {
-        let login =
-            "connect to the admin port, or as a user with the root role; a seeded replica has the users of its source";
+        let login = "connect to the admin port, or log in as a user with the root role; after the initial copy, a replica has the users of its source";
         FollowError::of_call(error, "replica", FollowReason::ReplicaUnavailable, login)
     }
 

@@ -77,7 +77,8 @@ impl PendingLog {
             if entry.index > end.index + 1 {
                 return Err(FollowReason::LogGap.error(format!("the source did not send log entry {}", end.index + 1)));
             } else if entry.index == end.index && entry.term != end.term {
-                return Err(FollowReason::Diverged.error(format!("the source's log differs at entry {}", end.index)));
+                return Err(FollowReason::Diverged
+                    .error(format!("the source's log differs from the replica's at entry {}", end.index)));
             } else if entry.index > end.index {
                 self.bytes += memory_of(&entry);
                 self.entries.push_back(entry);
@@ -188,7 +189,10 @@ mod tests {
     fn batches_and_the_buffer_of_pending_entries_are_bounded() {
         let mut log = log();
         log.push(entries(11..=266, BATCH_BYTES / 2), &[]).unwrap();
-        assert!(!log.is_full(), "a delayed follower could never empty a full buffer without a mark");
+        assert!(
+            !log.is_full(),
+            "the buffer must not be full before a mark arrives, or a delayed follower could never drain it"
+        );
         log.push(Vec::new(), &[mark(266, 1)]).unwrap();
         assert!(log.is_full());
         assert_eq!(apply(&mut log, None), (2, None));

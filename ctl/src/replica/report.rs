@@ -89,20 +89,20 @@ pub(super) fn possible_loss(status: &ReplicaStatus, now_us: u64) -> Vec<String> 
     }
     if status.has_earlier_data {
         lines
-            .push("warning: no copy of the source was installed, so the cluster's own earlier data returns".to_owned());
+            .push("warning: no copy of the source was installed, so the cluster will serve the data that it had before it became a replica".to_owned());
     }
-    lines.push("locks and leases are lost, and watches must read their keys again".to_owned());
+    lines.push("locks and leases are lost, and clients with watches must read their keys again".to_owned());
     if status.halt() == Halt::Diverged {
         lines.push(format!("warning: the replica's data differs from the source's: {}", status.problem));
     }
     if !status.token.is_empty() && status.successor == status.replica_id {
         lines.push(
-            "warning: the source was demoted for this replica, so `quoratectl replica promote` loses nothing"
+            "warning: the source was demoted in a switchover to this replica; use `quoratectl replica promote` instead, which loses nothing"
                 .to_owned(),
         );
     } else if now_us.saturating_sub(status.contact_us) < RECENT_CONTACT_US {
         lines.push(
-            "warning: a follower has just reached the source; if the primary still runs, use a switchover".to_owned(),
+            "warning: `replica follow` reached the source moments ago; if the primary is still running, use a switchover instead".to_owned(),
         );
     }
     lines

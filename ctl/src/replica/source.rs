@@ -135,7 +135,7 @@ async fn usable_base(
     let base = repository.archived_base(history, before_us).await?;
     if base.mark.data_hash == 0 {
         return Err(FollowReason::Unsupported.error(format!(
-            "source: the base at revision {} was archived before release 0.4: upgrade the source and its archiver, and wait for a new base",
+            "source: the base backup at revision {} was archived before release 0.4: upgrade the source and its archiver, and wait for a new base backup",
             base.mark.revision
         )));
     }

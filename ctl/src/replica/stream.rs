@@ -350,7 +350,7 @@ impl<'a> LogStream<'a> {
 }
 
 fn changed(followed: HistoryId, found: HistoryId) -> (FollowError, Halt) {
-    let message = format!("the source was restored or replaced: its history is now {found}, not {followed}");
+    let message = format!("the source was restored or replaced: its history ID is now {found}, not {followed}");
     (
         FollowReason::SourceChanged.error(message),
         if is_restored(followed, found) { Halt::SourceChanged } else { Halt::None },

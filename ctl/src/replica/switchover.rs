@@ -89,7 +89,7 @@ impl SwitchoverArgs {
                     pause = Box::pin(switchover.hand_over(&old, &new, position)).await?
                 }
                 SwitchoverStep::Rejoin => attach(&switchover.source, &new, display_name(&config)).await.context(
-                    "the new primary is serving, but the former primary does not follow it yet: run this command again",
+                    "the new primary is serving, but the former primary does not follow the new primary yet: run this command again",
                 )?,
                 SwitchoverStep::Done => return print_result(invocation, &old, &new, pause),
             }
@@ -158,7 +158,7 @@ impl Switchover<'_> {
         }
         match self.cancel(new).await {
             Ok(()) if self.is_demotion_in_doubt.load(Ordering::Relaxed) => Err(error.context(
-                "the switchover failed, and its demotion of the source may still take effect; run this command again, with or without --cancel",
+                "the switchover failed, and the source may still be demoted; run this command again to finish the switchover, or add --cancel to cancel it",
             )),
             Ok(()) => Err(error.context("the switchover was cancelled, and the source is still the primary")),
             Err(_) if replica_status(&self.successor).await.is_ok_and(|status| status.role() == Role::Primary) => Ok(None),

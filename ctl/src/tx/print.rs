@@ -44,7 +44,11 @@ fn lines(transaction: &pb::Transaction) -> Vec<String> {
     let text = String::from_utf8_lossy;
     for one in &transaction.participants {
         let at = if one.revision > 0 { format!(" at revision {}", one.revision) } else { String::new() };
-        let abandoned = if one.abandoned { " (abandoned: it may not have applied the decision)" } else { "" };
+        let abandoned = if one.abandoned {
+            "(abandoned: this participant may not have applied the commit or abort decision)"
+        } else {
+            ""
+        };
         lines.push(format!("  {}{at}{abandoned}", one.participant));
         lines.extend(operations(one).map(|operation| format!("    {operation}")));
         lines.extend(one.kvs.iter().map(|kv| format!("    {}={}", text(&kv.key), text(&kv.value))));

@@ -90,7 +90,7 @@ pub struct UndoArgs {
 
 /// Error context that indicates that the undo failed after writing some of its keys.
 #[derive(Debug, thiserror::Error)]
-#[error("the undo did not finish; remove the cause, then run the command again")]
+#[error("the undo did not finish; fix the cause of the error, then run the command again")]
 pub(crate) struct PartlyUndone;
 
 impl UndoArgs {
@@ -218,7 +218,11 @@ impl UndoArgs {
         let loaded = self.changes_file.as_ref().map(|path| saved::load(path, &query)).transpose()?.flatten();
         let (first, last) =
             (loaded.as_ref().map_or(query.first_revision, |page| page.last_revision + 1), reader.last_revision);
-        ensure!(first - 1 <= last, "--changes-file has revision {}, which this cluster has not reached", first - 1);
+        ensure!(
+            first - 1 <= last,
+            "--changes-file contains revision {}, which this cluster has not reached",
+            first - 1
+        );
         loaded.iter().flat_map(|page| &page.revisions).for_each(|changes| search.apply(changes));
 
         let (new_file, mut read) = (self.changes_file.as_ref().filter(|_| loaded.is_none()), Vec::new());
@@ -279,7 +283,7 @@ impl UndoArgs {
         if self.overwrite.is_some() {
             flags += &format!(" --overwrite={}", run.choices.overwrite_until);
         }
-        format!("writing; if this is interrupted, resume by running the command with {flags}")
+        format!("writing the keys; if the undo is interrupted, resume by running the command with {flags}")
     }
 
     /// Prints what was written. If there is an error, adds the context that determines the exit status.
@@ -298,7 +302,7 @@ impl UndoArgs {
         }
         if reason == Some(Reason::NoSpace) {
             note(
-                "raise the quota to continue; without an archive or --changes-file, a compaction would discard the earlier values",
+                "raise the quota to continue; do not compact first, because without a log archive or --changes-file the values to restore would be lost",
             );
         }
         let has_written = run.transactions > 0 || run.has_uncounted_writes;
@@ -320,8 +324,9 @@ async fn revision_at(reader: &ChangeReader<'_>, flag: &str, time: Timestamp) -> 
     }
     let remedy = "find the revision with `history`, and use --revision";
     let known = reader.revision_at(text::unix_us(time)).await?;
-    let at = known
-        .with_context(|| format!("{flag} {time}: neither the member nor a log archive has times that old: {remedy}"))?;
+    let at = known.with_context(|| {
+        format!("{flag} {time}: neither the member nor a log archive has revision timestamps that old: {remedy}")
+    })?;
     ensure!(
         at.uncertainty_us <= UNCERTAINTY_MAX_US,
         "{flag} {time}: the time of the writes after revision {} is not known: {remedy}",
@@ -330,7 +335,7 @@ async fn revision_at(reader: &ChangeReader<'_>, flag: &str, time: Timestamp) -> 
     if at.uncertainty_us > UNCERTAINTY_WARNING_US {
         let (revision, seconds) = (at.revision, at.uncertainty_us.div_ceil(1_000_000));
         note(&format!(
-            "warning: {flag} {time}: the writes after revision {revision} may have begun up to {seconds}s earlier"
+            "warning: {flag} {time}: the writes after revision {revision} may have begun up to {seconds}s before this time"
         ));
     }
     Ok(at.revision)

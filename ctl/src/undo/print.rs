@@ -94,7 +94,7 @@ pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) 
     }));
     if run.ledger.newer_values > 0 {
         lines.push(format!(
-            "For {}, the deleted value was written after the last good point. That value will be restored unless you add --until.",
+            "For {}, the value was updated after the last good revision and then deleted. The updated value will be restored unless you add --until.",
             text::count(run.ledger.newer_values, "key")
         ));
     }
@@ -151,7 +151,7 @@ pub(super) fn result(
         before.decision == Decision::Write && KEPT.iter().any(|(decision, ..)| *decision == after.decision)
     });
     let mut lines = section(
-        "Kept because they or their lease changed after the preview",
+        "Kept because these keys or their leases changed after the preview",
         overtaken.map(|(_, after)| after),
         lists_all,
     );

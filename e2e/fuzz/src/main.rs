@@ -61,5 +61,5 @@ fn start() {
 }
 
 fuzz_target!(init: start(), |data: &[u8]| {
-    (CHOSEN.get().expect("the target is chosen before the first input").run)(data);
+    (CHOSEN.get().expect("the fuzz target is chosen before the first input is run").run)(data);
 });

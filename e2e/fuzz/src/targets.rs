@@ -184,7 +184,10 @@ fn register_file(data: &[u8]) {
 fn log_directory(data: &[u8]) {
     BASE.with(|(disk, held)| {
         if let Ok((_, found)) = Log::open(damaged(disk, data), options(3), Some(&ID)) {
-            assert_eq!(found, *held, "a damaged log opened with different contents");
+            assert_eq!(
+                found, *held,
+                "a damaged log opened without an error, but its contents differ from the original"
+            );
         }
     });
 }
@@ -200,7 +203,7 @@ fn log_repair(data: &[u8]) {
                 Ok(RepairStatus::Repairable(_)) => {
                     repair.write(&mut copy).expect("the in-memory disk does not fail");
                     if let Ok((_, found)) = Log::open(copy, options(3), Some(&ID)) {
-                        assert_eq!(found, *held, "a repaired log has different contents");
+                        assert_eq!(found, *held, "the contents of a repaired log differ from the original");
                     }
                     return;
                 }

@@ -372,7 +372,7 @@ impl World {
                 Ok(())
             }
             Err(StateError::AttemptPending) => {
-                self.count("retries dropped while another attempt waits");
+                self.count("retries dropped while another attempt awaits replication");
                 self.client_unknown(ticket);
                 Ok(())
             }

@@ -75,7 +75,7 @@ impl World {
         let status = process.member.node().status();
         hold!(
             status.has_failed || status.last_index >= held,
-            "I14 {id} keeps running after learning that it acknowledged {held} but its log ends at {}",
+            "I14 {id} keeps running after learning that it acknowledged entry {held} but its log ends at entry {}",
             status.last_index
         );
         Ok(())

@@ -32,7 +32,10 @@ impl World {
         let is_current = sender.process.as_ref().is_some_and(|process| process.boot == boot);
         let is_impostor = is_current && sender.lost.is_some();
         let Err(why) = verdict else {
-            hold!(!is_impostor, "I14 {to} accepts {from}, which runs on a stale copy of its volume: {boot:?}");
+            hold!(
+                !is_impostor,
+                "I14 {to} accepts {from} as a peer, although that peer runs on a stale copy of its own volume: {boot:?}"
+            );
             let member = self.members.get_mut(&to).expect("it was there");
             member.seen.insert(from, boot);
             if let Some(process) = member.process.as_mut() {

@@ -206,7 +206,7 @@ impl World {
         let is_refused = matches!((locker.stage, outcome), (LockStage::Holding { .. }, Outcome::Refused));
         locker.stage = stage;
         if is_refused {
-            self.count("writes of former holders refused");
+            self.count("writes of former lock holders refused");
         }
     }
 
@@ -272,7 +272,7 @@ impl World {
                     locker.stage = LockStage::Holding { token };
                     self.count("locks taken");
                     if !older.is_empty() {
-                        self.count("locks acquired while others hold them");
+                        self.count("shared locks acquired alongside other holders");
                     }
                 }
             }

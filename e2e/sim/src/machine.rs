@@ -215,7 +215,7 @@ fn answer(response: Response) -> Answer {
             succeeded: txn.succeeded,
             responses: txn.responses.into_iter().map(answer).collect(),
         },
-        Response::Decided(_) => unreachable!("the caller unwraps the outcome of a decided write"),
+        Response::Decided(_) => unreachable!("the caller has already unwrapped Response::Decided"),
         // The call history omits these responses, because their commands change nothing that a client sees.
         Response::Compact { revision }
         | Response::Transaction { revision, .. }

@@ -316,7 +316,8 @@ fn enter(file: &Path, sum: &Sum, first: u64, count: u64, seconds: f64) -> Result
 fn core_and_log_commit() -> Result<String, String> {
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).args(["--", "node/raft", "node/log"]).output();
-        let output = output.map_err(|error| format!("cannot run git to find the commit for the ledger: {error}"))?;
+        let output = output
+            .map_err(|error| format!("cannot run git to find the commit to record in the seed ledger: {error}"))?;
         if !output.status.success() {
             return Err(format!("git: {}", String::from_utf8_lossy(&output.stderr).trim()));
         }

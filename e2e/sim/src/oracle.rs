@@ -122,7 +122,7 @@ impl DurableRecords {
         self.follow_all(who, under_way)?;
         hold!(
             self.equals(found),
-            "I1 the disk of {who} recovered {}; expected {}, or {} with the batch in flight",
+            "I1 the disk of {who} recovered {}; expected {}, or {} if the in-flight batch was written",
             summary(found.hard, &found.snapshot, &found.entries),
             summary(before.hard, &before.snapshot, &before.entries),
             summary(self.hard, &self.snapshot, &self.entries)

@@ -230,7 +230,7 @@ impl World {
                 if let Record::SnapshotMark(meta) = &record {
                     hold!(
                         meta.index <= persisted,
-                        "I1 {id} compacts its log to {}, but its checkpoint is at {persisted}",
+                        "I1 {id} compacts its log up to index {}, but its checkpoint is only at index {persisted}",
                         meta.index
                     );
                 }
@@ -322,7 +322,7 @@ impl World {
                 let is_true = member.lost.is_some() || member.is_corrupt || member.is_lying || member.forgot.is_some();
                 hold!(
                     is_true,
-                    "I1 {id} is falsely reported to have lost entries: its log ends at {last_index}, and it acknowledged {held}"
+                    "I1 {id} is falsely reported to have lost entries: its log ends at entry {last_index}, and it acknowledged entry {held}"
                 );
                 self.count("reverted member stopped");
                 self.at(self.now, WorldEvent::Halt { member: id });
@@ -815,7 +815,7 @@ impl World {
                 let Some(committed) = committed else { return self.answer_reads(id) };
                 hold!(
                     index >= committed,
-                    "I2 {id} reads at {index} in term {term}, but {committed} was committed before the request"
+                    "I2 {id} reads at index {index} in term {term}, but entry {committed} was committed before the request"
                 );
             }
             Some((_, TokenPurpose::Leader(word))) => process.queries_ready.push((index, word)),

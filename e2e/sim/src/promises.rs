@@ -17,16 +17,20 @@ pub const INVARIANTS: [(&str, &str, &str); 19] = [
     (
         "I8",
         "ReadsKeepTheirLevel",
-        "a read reflects every write that its client has seen and every write older than its staleness limit",
+        "a read reflects every write that its client has seen and every write older than the read's staleness limit",
     ),
     ("I9", "LocksHold", "no lease expires early, and a former lock holder cannot write after the next holder"),
     (
         "I10",
         "AcknowledgementsAreTrue",
-        "a replication report lists only replicas that have the write, and names any that are missing",
+        "a replication report lists only replicas that have the write, and names any required replicas that lack it",
     ),
     ("I13", "DamageIsNoticed", "corrupt data is never accepted, and valid data is never reported as corrupt"),
-    ("I14", "OnlyTheMemberItselfSpeaks", "no stale copy, duplicate or empty disk is accepted as the original member"),
+    (
+        "I14",
+        "OnlyTheMemberItselfSpeaks",
+        "no stale copy of a volume, duplicate member or empty disk is accepted as the original member",
+    ),
     ("I17", "ResourcesAreBounded", "memory, disk, messages and terms stay within their limits"),
     ("I19", "TransactionsAreWhole", "every transaction finishes, and commits in all of its clusters or in none"),
     (
@@ -39,7 +43,7 @@ pub const INVARIANTS: [(&str, &str, &str); 19] = [
         "PermissionsHold",
         "a call is permitted or denied according to the permissions at some instant during the call",
     ),
-    ("I22", "OnePrimary", "of the clusters that share their data, at most one accepts writes"),
+    ("I22", "OnePrimary", "among a primary and its replica clusters, at most one cluster accepts writes"),
     (
         "I23",
         "ReplicasCopyExactly",

@@ -62,7 +62,7 @@ impl World {
         );
         let recovered = keys_at(view, expected.revision());
         let is_intact = recovered == Err(StateError::Compacted) || recovered == keys_at(&expected.view(), 0);
-        hold!(is_intact, "I1 the recovered keys differ from those committed up to {held}");
+        hold!(is_intact, "I1 the recovered keys differ from those committed up to log index {held}");
 
         let plan = RestorePlan { source: view.image_source(), ..RestorePlan::default() };
         let restored = Machine::restored(view.image(owner.cluster_id), &plan, salvaged.last_term + 1);
@@ -70,7 +70,7 @@ impl World {
         hold!(keys_at(&restored, 0) == keys_at(view, 0), "I1 the restore changed keys or their revisions");
         let is_new =
             restored.compact_revision() > view.revision() && restored.catalog().incarnation() > owner.incarnation;
-        hold!(is_new, "I1 the restore did not start a new incarnation");
+        hold!(is_new, "I1 the restore did not advance both the incarnation number and the compaction revision");
         Ok(())
     }
 }

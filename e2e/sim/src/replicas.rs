@@ -66,7 +66,7 @@ fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) ->
     };
     hold!(
         is_true,
-        "I10 a client received {outcome:?} for a write whose actual result was {result:?}; policy met: {is_met}"
+        "I10 a client received {outcome:?} for a write whose actual result was {result:?}; replication policy met: {is_met}"
     );
     Ok(())
 }

@@ -253,7 +253,7 @@ impl Watch {
             let stalled_us = now.since(stalled.max(since));
             hold!(
                 stalled_us <= limit_us,
-                "I18 {id} is still leader although its disk has hung for {stalled_us} µs beyond the limit"
+                "I18 {id} is still leader {stalled_us} µs after its disk exceeded the stall limit"
             );
         }
         Ok(())

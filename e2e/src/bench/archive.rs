@@ -141,7 +141,7 @@ fn largest_lag(archiver: Option<&BenchArchiver>, period: Duration) -> Result<f64
     while started.elapsed() < period {
         std::thread::sleep(SAMPLE_INTERVAL);
         if let Some(status) = archiver.map(BenchArchiver::status).transpose()? {
-            ensure!(status["gaps"] == 0, "the archiver did not keep up: {status}");
+            ensure!(status["gaps"] == 0, "the archiver reported a gap in the log archive: {status}");
             lag = number(&status, "lagSeconds")?.max(lag);
         }
     }

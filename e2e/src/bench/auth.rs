@@ -84,7 +84,7 @@ pub fn run(options: &AuthBenchOptions, programs: &BenchPrograms) -> Result<()> {
         println!("{name:<16}{}{}", columns(&samples, |one| one.rate), columns(&samples, |one| one.p99));
     }
     println!(
-        "Targets: a rate ratio of at least 0.90 with authentication, and a p99 ratio of at most 2.00 with logins."
+        "Targets: authentication keeps at least 0.90 of the baseline throughput, and logins raise p99 latency by a factor of at most 2.00."
     );
     drop((open, secured));
     Ok(std::fs::remove_dir_all(dir)?)

@@ -98,7 +98,7 @@ async fn measure(options: &ContentionOptions, clusters: &[BenchCluster; 2], adap
         let [postgres, cluster, ratio] = [0, 1, 2].map(|at| median(rounds.iter().map(|round| round[at]).collect()));
         println!("{lock_wait_ms:<14}{postgres:>12.1}{cluster:>14.1}{ratio:>8.2}");
     }
-    println!("Target: a ratio of at least 0.5.");
+    println!("Target: a commit rate ratio (PostgreSQL / two clusters) of at least 0.5.");
     Ok(())
 }
 

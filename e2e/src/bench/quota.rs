@@ -105,7 +105,7 @@ impl BenchUser {
         let results = calls.join_all().await;
         let errors: Vec<&Status> = results.iter().filter_map(|result| result.as_ref().err()).collect();
         let unexpected = errors.iter().find(|status| status.code() != Code::ResourceExhausted);
-        ensure!(unexpected.is_none(), "a put of the noisy user failed: {unexpected:?}");
+        ensure!(unexpected.is_none(), "a put by the flooding user failed with an unexpected error: {unexpected:?}");
         Ok(errors.len() as f64 / results.len() as f64)
     }
 }
@@ -199,7 +199,9 @@ async fn measure(options: &QuotaBenchOptions, cluster: &BenchCluster) -> Result<
     println!("{:<48}{}", "puts/s with limits on bytes, history and rates", columns(rates));
     println!("{:<48}{}", "p99 µs while another user floods the cluster", columns(latencies));
     println!("The noisy user sent {offered} puts/s, of which {:.0}% were refused.", median(refused) * 100.0);
-    println!("Targets: a rate ratio of at least 0.97, and a p99 ratio of at most 1.50.");
+    println!(
+        "Targets: a throughput ratio of at least 0.97 with limits, and a p99 latency ratio of at most 1.50 during the flood."
+    );
     Ok(())
 }
 

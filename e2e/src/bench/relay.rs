@@ -141,7 +141,7 @@ struct FineAlarm(AsyncFd<OwnedFd>);
 impl FineAlarm {
     #[allow(
         deprecated,
-        reason = "the suggested replacement is unsafe because it accepts borrowed descriptors; this descriptor is owned"
+        reason = "the suggested replacement is an unsafe fn because it accepts borrowed descriptors; this descriptor is owned, so the deprecated call is sound"
     )]
     fn new() -> io::Result<FineAlarm> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
@@ -224,7 +224,7 @@ mod tests {
         // Transferring 16 MiB takes at least 256 reads. If the relay delayed them one after another, they would need 50 s in each
         // direction.
         let both = tokio::time::timeout(Duration::from_secs(40), async { tokio::join!(sent, received) }).await;
-        assert!(both.is_ok(), "the relay does not pipeline reads");
+        assert!(both.is_ok(), "the transfer timed out: the relay may be delaying reads one after another");
     }
 
     #[test]

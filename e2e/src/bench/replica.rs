@@ -101,7 +101,10 @@ impl RemoteSite {
 
     fn lag(&self) -> Result<f64> {
         let status = fetch_status(&self.status_address)?;
-        ensure!(status["phase"] == "Following", "the follower is not following: {status}");
+        ensure!(
+            status["phase"] == "Following",
+            "the replica's follower process is not in the Following phase: {status}"
+        );
         number(&status, "lagSeconds")
     }
 

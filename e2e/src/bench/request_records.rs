@@ -54,7 +54,7 @@ pub fn run(options: &RecordBenchOptions, programs: &BenchPrograms) -> Result<()>
     compare("every write logged", &logged, options, programs)?;
     println!("The audit log received {} records and dropped none.", count_records(&logged[0])?);
     println!(
-        "Targets: a rate ratio of at least 0.97 with accounting and limits, and at least 0.90 with every write logged."
+        "Targets: at least 0.97 of the baseline throughput with load accounting and limits, and at least 0.90 with every write in the audit log."
     );
     Ok(())
 }

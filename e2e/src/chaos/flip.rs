@@ -178,7 +178,11 @@ async fn serves(campaign: &Campaign, victim: usize) -> Result<i64> {
     let leader = campaign.members.leader().await?;
     let status = campaign.members.list[victim].status().await?;
     let reference = campaign.members.list[leader].status().await?;
-    ensure!(status.leader == reference.leader, "the member follows a different leader, {:x}", status.leader);
+    ensure!(
+        status.leader == reference.leader,
+        "the member follows {:x}, which is not the cluster's leader",
+        status.leader
+    );
     let revision = |s: &quorate_proto::etcdserverpb::StatusResponse| s.header.as_ref().map_or(0, |h| h.revision);
     // The leader's status was fetched later than the member's, so allow some lag.
     ensure!(
@@ -194,19 +198,24 @@ async fn same_everywhere(campaign: &Campaign, victim: usize, revision: i64) -> R
     let other = campaign.members.list[(victim + 1) % 3].client_url();
     for prefix in [ONCE_PREFIX, "r/"] {
         let own = read_all(&url, prefix, Some(revision)).await?.1;
-        let right =
-            poll::until("the other members to reach that revision", END_LIMIT, Duration::from_millis(20), async || {
-                Ok(read_all(&other, prefix, Some(revision)).await?.1)
-            });
+        let right = poll::until(
+            "the other members to reach the tested member's revision",
+            END_LIMIT,
+            Duration::from_millis(20),
+            async || Ok(read_all(&other, prefix, Some(revision)).await?.1),
+        );
         let right = right.await?;
         if let Some((got, want)) = own.iter().zip(&right).find(|(got, want)| got != want) {
             bail!("WRONG BYTES at revision {revision}: {got:?} instead of {want:?}");
         }
         ensure!(own.len() == right.len(), "WRONG BYTES: {} keys under {prefix}, not {}", own.len(), right.len());
     }
-    poll::until("all members to have that revision", END_LIMIT, Duration::from_millis(20), async || {
-        judge::same_hashes(&campaign.members, revision).await
-    })
+    poll::until(
+        "all members to have the same hash at the tested revision",
+        END_LIMIT,
+        Duration::from_millis(20),
+        async || judge::same_hashes(&campaign.members, revision).await,
+    )
     .await
 }
 

@@ -97,7 +97,7 @@ fn no_second_try(lines: &[String]) -> Result<()> {
         ensure!(
             again.is_none(),
             "the thread flushed again after a failed flush: {}",
-            again.expect("the assertion fails only if a trace line matched")
+            again.expect("this argument is evaluated only if a trace line matched")
         );
     }
     Ok(())

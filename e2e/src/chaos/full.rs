@@ -127,7 +127,7 @@ async fn shows(campaign: &mut Campaign, victims: &[usize], log_from: &[u64]) -> 
         }
         tokio::time::sleep(POLL).await;
     }
-    bail!("after {} s on a full disk no member has exited and no write was rejected", FILL_LIMIT.as_secs())
+    bail!("after {} s on a full disk, no member has exited and no write was rejected", FILL_LIMIT.as_secs())
 }
 
 /// Checks that writes continue while one member's disk is full.
@@ -163,7 +163,7 @@ async fn reads_go_on(campaign: &mut Campaign, victims: &[usize]) -> Result<()> {
 async fn ballast(image: &Image) -> Result<PathBuf> {
     let path = image.mount.join("ballast");
     let shown = path.to_string_lossy().into_owned();
-    poll::until("the ballast file to be allocated", BALLAST_LIMIT, POLL, async || {
+    poll::until("the file that fills the disk to be allocated", BALLAST_LIMIT, POLL, async || {
         let bytes = image.free_bytes()?.saturating_sub(LEFT_BYTES).to_string();
         tool("fallocate", ["-l", bytes.as_str(), shown.as_str()]).await
     })

@@ -72,7 +72,8 @@ pub async fn judge(recorder: &Arc<ChaosRecorder>, members: &Members, dir: &Path)
     members.settled(AGREE_LIMIT).await?;
     let leader = members.list[members.led().await?].client_url();
     let revision = current_revision(&leader).await?;
-    let changes = full_history(&leader, revision).await.context("cannot read the full history back")?;
+    let changes =
+        full_history(&leader, revision).await.context("cannot read the full change history from the leader")?;
     lines.extend(changes.iter().cloned().map(Line::Change));
     lines.push(Line::Final { revision });
     written.and(write_lines(dir, &lines))?;

@@ -193,7 +193,10 @@ pub async fn build(members: usize) -> Result<()> {
 pub async fn self_test() -> Result<()> {
     // `reaches` connects to a closed port, so a delivered packet causes an immediate reset. The command's exit code distinguishes a
     // reset from a timeout.
-    ensure!(reaches(0, 1).await? && reaches(1, 0).await?, "the namespaces do not reach each other without a fault");
+    ensure!(
+        reaches(0, 1).await? && reaches(1, 0).await?,
+        "the network namespaces cannot reach each other, although no fault is active"
+    );
     let cut = Cut::between(0, 1);
     rule("-A", &cut, &[]).await?;
     let (through, others) = (reaches(0, 1).await?, reaches(2, 1).await?);

@@ -72,9 +72,10 @@ async fn lying_disks_lose(setting: &Setting) -> Result<()> {
     for image in &mut images {
         image.unmount().await?;
     }
-    let lost =
-        lost.with_context(|| format!("{LYING_CUTS_MAX} power cuts lost no data although flushes were disabled"))?;
-    eprintln!("    self-test: with flushes disabled, a power cut is detected: {lost:#}");
+    let lost = lost.with_context(|| {
+        format!("{LYING_CUTS_MAX} power cuts lost no data, although flushes were disabled to provoke data loss")
+    })?;
+    eprintln!("self-test: with flushes disabled, the data loss from a power cut is detected: {lost:#}");
     Ok(())
 }
 
@@ -121,7 +122,7 @@ async fn self_test(dir: &Path) -> Result<()> {
     image.unmount().await?;
     ensure!(
         left == [b'a'; SELF_TEST_BYTES],
-        "{} bytes survived a power cut, but {SELF_TEST_BYTES} were flushed",
+        "the file ({} bytes) differs from the {SELF_TEST_BYTES} bytes flushed before the power cut",
         left.len()
     );
     eprintln!("    self-test: of {} bytes written, the {} flushed are left", 2 * SELF_TEST_BYTES, left.len());

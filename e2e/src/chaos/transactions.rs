@@ -245,12 +245,17 @@ impl Trial {
         self.class("kill participant's leader after its vote", rounds, async |trial, at| {
             let coordinators = others(at).map(|other| trial.clusters[other].cluster_id());
             let coordinators = try_join_all(coordinators).await?;
-            poll::until("a vote in another cluster's transaction", HEAL_LIMIT, POLL, async || {
-                let ids = in_doubt(&trial.clusters[at]).await?;
-                let is_vote = |id: &String| coordinators.iter().any(|coordinator| id.starts_with(coordinator));
-                ensure!(ids.keys().any(is_vote), "none of {ids:?}");
-                Ok(())
-            })
+            poll::until(
+                "the participant to vote in a transaction coordinated by another cluster",
+                HEAL_LIMIT,
+                POLL,
+                async || {
+                    let ids = in_doubt(&trial.clusters[at]).await?;
+                    let is_vote = |id: &String| coordinators.iter().any(|coordinator| id.starts_with(coordinator));
+                    ensure!(ids.keys().any(is_vote), "none of {ids:?}");
+                    Ok(())
+                },
+            )
             .await?;
             trial.kill_leader(at).await?;
             tokio::time::sleep(Duration::from_millis(rng.u64(..AWAY_MS_MAX))).await;
@@ -440,7 +445,7 @@ impl Trial {
             network::mend(&cuts, &[]).await?;
             return decided;
         }
-        bail!("none of {CUTS_MAX} partitions interrupted a transaction between its phases")
+        bail!("none of {CUTS_MAX} network partitions interrupted a transaction between pre-commit and commit")
     }
 
     async fn finish(mut self, body: Result<()>) -> Result<Vec<ClassResult>> {

@@ -74,8 +74,9 @@ impl Kubelet {
     /// Starts the fake kubelet. `host` is the command that runs the host program.
     pub async fn start(api: KubeApi, namespace: String, mut host: Command) -> Result<Kubelet> {
         let mut host = host.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let orders = host.stdin.take().context("the host's stdin is not piped")?;
-        let host_reports = BufReader::new(host.stdout.take().context("the host's stdout is not piped")?).lines();
+        let orders = host.stdin.take().context("the stdin of the host process is not piped")?;
+        let host_reports =
+            BufReader::new(host.stdout.take().context("the stdout of the host process is not piped")?).lines();
         let kubelet = Kubelet {
             api,
             namespace,

@@ -156,7 +156,7 @@ impl HostedSuite {
         let beside = self.edits(count, "12m").await?;
         ask.send(KubeletRequest::Thaw { cluster: WEDGED.to_owned() }).ok().context("the fake kubelet stopped")?;
         println!(
-            "edits of the {} other clusters were observed after {} ms; with one hung cluster, after {} ms",
+            "the operator observed edits to {} clusters in {} ms normally, and in {} ms while one other cluster was hung",
             count - 1,
             before.as_millis(),
             beside.as_millis()
@@ -197,7 +197,7 @@ impl HostedSuite {
         let edited = futures::stream::iter(1..count)
             .map(|n| async move { self.api.merge(&format!("{}/many-{n}", self.path()), edit).await });
         edited.buffer_unordered(AT_ONCE).try_collect::<Vec<_>>().await?;
-        poll::until("every edit to be observed", Duration::from_secs(120), POLL, async || {
+        poll::until("the operator to observe every edit", Duration::from_secs(120), POLL, async || {
             let all = self.api.items(&self.path()).await?;
             let others = all.iter().filter(|c| c["metadata"]["name"] != WEDGED);
             let late = others.filter(|c| c["metadata"]["generation"] != c["status"]["observedGeneration"]).count();

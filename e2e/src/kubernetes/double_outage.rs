@@ -298,7 +298,7 @@ mod tests {
         let lines = logs(&[(A, START), (B, SECOND), (C, THIRD), (A, &began), (A, heard)]);
         let slow = [readiness("12", A, "a2", false), readiness("19.5", A, "a2", false), readiness("21", A, "a2", true)];
         assert_eq!(faults(&judge_by(&lines, &slow, &two, &[])), (0, 0));
-        assert_eq!(by_log("11.5"), (1, 1), "the log line came from the old process");
+        assert_eq!(by_log("11.5"), (1, 1), "a log line from the old process must not end the outage");
         assert_eq!(by_log("21"), (1, 1));
     }
 

@@ -72,7 +72,9 @@ fn unreported_losses(samples: &[RestoreSample]) -> impl Iterator<Item = String> 
         failures.find_map(|run| {
             let RestoreSample { at_ms, claim, limit_ms, failure } = run.last()?;
             let (length_ms, failure) = (at_ms - run[0].at_ms, failure.as_ref()?);
-            (length_ms > *limit_ms).then(|| format!("{claim} could not be restored for {length_ms} ms: {failure}"))
+            (length_ms > *limit_ms).then(|| {
+                format!("{claim} was reported as restorable, but restores failed for {length_ms} ms: {failure}")
+            })
         })
     })
 }

@@ -135,7 +135,9 @@ impl<'a> Leaderships<'a> {
             && votes(voters)
             && !(is_fenced && *what == DisruptionKind::Stop)
         {
-            return Some(format!("{at}: {what:?} of {member} while it is a voter in the committed configuration"));
+            return Some(format!(
+                "{at}: disruption {what:?} hit {member} while that member was a voter in the committed configuration"
+            ));
         }
         // A sole voter cannot transfer leadership, so an edit that restarts it necessarily causes downtime.
         if self.voters.is_some_and(|(_, voters)| voters.len() == 1 && votes(voters)) {
@@ -144,7 +146,7 @@ impl<'a> Leaderships<'a> {
         let (term, ended) = self.last_leadership(member)?;
         if ended.is_none() {
             return Some(format!(
-                "{at}: {what:?} of {member}, which is leader of term {term} and did not transfer leadership"
+                "{at}: disruption {what:?} hit {member}, which is leader of term {term} and did not transfer leadership"
             ));
         }
         // A former leader that is still running may be disrupted only after another leader has served.
@@ -241,7 +243,11 @@ mod tests {
         let verdict = |disruption| check(&lines, &[disruption], &asked(&edits)).violations;
         assert_eq!(verdict(at("10.0", B, DisruptionKind::Stop)), Vec::<String>::new());
         assert!(verdict(at("10.0", A, DisruptionKind::Stop))[0].contains("is leader of term 2"));
-        assert_eq!(verdict(at("09.0", B, DisruptionKind::Stop)).len(), 1, "the fence was not set yet");
+        assert_eq!(
+            verdict(at("09.0", B, DisruptionKind::Stop)).len(),
+            1,
+            "the member was stopped before the fence annotation was set"
+        );
         assert_eq!(verdict(at("12.0", B, DisruptionKind::Stop)).len(), 1, "the fence was removed");
         assert_eq!(verdict(at("10.0", B, DisruptionKind::DeleteRecord)).len(), 1, "a fence deletes nothing");
     }
@@ -293,7 +299,7 @@ mod tests {
         assert_eq!(
             verdict(&[gone, audited("11.0", "patch", 201)], "12.0"),
             0,
-            "earlier leader terms belong to the previous cluster"
+            "the leader terms logged before the deletion belong to the deleted cluster"
         );
     }
 }

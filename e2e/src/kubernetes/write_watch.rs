@@ -74,7 +74,7 @@ async fn sample(api: &KubeApi, pod: &Value, origin: Instant, has_operator: bool)
     };
     tokio::time::timeout(LOG_TIMEOUT, read).await??;
     let progress: Value = serde_json::from_str(&line)?;
-    let count = |field: &str| progress[field].as_u64().context("the line is not a progress report");
+    let count = |field: &str| progress[field].as_u64().context("the writer's log line is not a progress report");
     let path = format!("/apis/quorate.dev/v1alpha1/namespaces/{namespace}/consistentclusters/{cluster}");
     let status = api.get_once(&path).await?["status"].take();
     Ok(WriteSample {

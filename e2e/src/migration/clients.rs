@@ -108,7 +108,8 @@ impl AddressClients {
         let client = connect(url).await?;
         let mut holder = rig.start_etcdctl(url, &["lock", "/lock", "--ttl", lock_ttl])?;
         holder.prints("/lock/").await?;
-        let lock = client.range(Keys::prefix("/lock/")).await?.kvs.pop().context("the lock has no key")?;
+        let lock =
+            client.range(Keys::prefix("/lock/")).await?.kvs.pop().context("the key of the lock does not exist")?;
         let watch = rig.start_etcdctl(url, &["watch", "--prefix", "/w/", "--rev", &lock.mod_revision.to_string()])?;
         let writing = client.clone();
         let writer = SequenceWriter::start(move |number| {

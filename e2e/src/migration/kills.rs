@@ -92,7 +92,9 @@ impl KillRun {
         );
         if victim != KillVictim::CommandAndGuard {
             let progress = self.clients.writer.makes_progress().await;
-            progress.with_context(|| format!("writes did not resume automatically:\n{}", command.output()))?;
+            progress.with_context(|| {
+                format!("writes did not resume automatically after the process was killed:\n{}", command.output())
+            })?;
         }
         self.finish_move(words, &command).await?;
         if matches!(victim, KillVictim::Etcd | KillVictim::QuorateLeader) {
@@ -118,7 +120,11 @@ impl KillRun {
         let switch =
             format!("if mkdir '{}'; then kill -9 $PPID; else {}; fi", first.display(), self.rig.switch_command());
         let mut command = self.rig.migrate(&[words, &["--switch-command", &switch]].concat())?;
-        ensure!(command.wait().await?.code().is_none(), "the command was not killed:\n{}", command.output());
+        ensure!(
+            command.wait().await?.code().is_none(),
+            "quoratectl migrate was not killed by its switch command:\n{}",
+            command.output()
+        );
         self.clients.writer.makes_progress().await.with_context(|| command.output())
     }
 }

@@ -137,7 +137,7 @@ pub async fn left_behind(args: &MigrationArgs) -> Result<String> {
     let mut migrate = rig.migrate(&["--drain-timeout", "10s"])?;
     migrate.prints(&format!("({key}) on etcd")).await?;
     sleep(TTL + Duration::from_secs(3)).await;
-    ensure!(migrate.is_running(), "the command exited although a client still uses etcd:\n{}", migrate.output());
+    ensure!(migrate.is_running(), "quoratectl migrate exited although a client still uses etcd:\n{}", migrate.output());
     let client = connect(quorate).await?;
     ensure!(client.get(&key).await?.is_some(), "Quorate released a lock whose holder still renews it on etcd");
     drop(holder);

@@ -68,7 +68,10 @@ impl<'a> AuthenticatedUpgrade<'a> {
             let token = users::login(&self.cluster.connect(follower).await?, users::ROOT).await?;
             let before = self.cluster.status(leader).await?.revision;
             self.cluster.backup(self.programs, &["restore", "--overwrite", "--add-users"], &file).await?;
-            ensure!(contents::of_cluster(&self.cluster).await? == saved, "the restored keys or users differ");
+            ensure!(
+                contents::of_cluster(&self.cluster).await? == saved,
+                "the restored keys or users differ from those that were backed up"
+            );
             ensure!(self.cluster.status(leader).await?.revision > before, "the restore did not raise the revision");
             self.expect_everywhere(&token, ALLOWED_KEY, Code::Unauthenticated).await?;
             self.expect_everywhere(&self.login(leader).await?, ALLOWED_KEY, Code::Ok).await?;

@@ -50,7 +50,7 @@ pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held:
     let restored = contents::after_start_from(&args.previous, &second, args.work.join("restored")).await?;
     ensure!(
         restored == expected,
-        "the previous release restored different keys from a backup made at the pinned cluster version"
+        "the previous release restored the wrong keys from a backup taken while the cluster was held at that release's version"
     );
     Ok(format!("{} keys", restored.len()))
 }

@@ -156,8 +156,10 @@ impl InstallSuite {
             self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;
         }
         let probe = ["annotate", "--dry-run=server", "crd/consistentclusters.quorate.dev", "quorate.dev/release-"];
-        until("the policy to deny a downgrade", LIMIT, POLL, async || expect_denial(self.kubectl(&probe).await))
-            .await?;
+        until("the admission policy to deny a CRD downgrade", LIMIT, POLL, async || {
+            expect_denial(self.kubectl(&probe).await)
+        })
+        .await?;
         expect_denial(self.helm(&["rollback", "quorate", "1"]).await)?;
         self.expect_operator(&self.args.baseline_image).await?;
         check("12m").await?;
@@ -184,7 +186,7 @@ impl InstallSuite {
         until("one member to refuse to start", LIMIT, POLL, async || {
             let mut pods = self.cluster.owned("pods").await?;
             pods.retain(|pod| text(pod, "/spec/containers/0/image") == self.args.baseline_image);
-            ensure!(pods.len() == 1, "{} members have the old image", pods.len());
+            ensure!(pods.len() == 1, "{} members have the old image, expected 1", pods.len());
             ensure!(pods[0]["status"]["containerStatuses"][0]["restartCount"].as_u64() > Some(0), "it has not exited");
             let log = self.cluster.mine(&["logs", &text(&pods[0], "/metadata/name"), "--tail=20"]).await?;
             ensure!(log.contains(TOO_OLD), "{log}");

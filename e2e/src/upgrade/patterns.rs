@@ -106,7 +106,10 @@ impl PatternRound {
         let range = pb::RangeRequest { key: key.clone().into(), ..Default::default() };
         let read = with_headers(range, &[("quorate-session", token), ("quorate-consistency", "causal")])?;
         let found = KvClient::new(self.reader.clone()).range(read).await?.into_inner().kvs;
-        ensure!(found.first().is_some_and(|kv| kv.value == self.key), "a read after the commit returned {found:?}");
+        ensure!(
+            found.first().is_some_and(|kv| kv.value == self.key),
+            "a read after the commit did not return the committed value: {found:?}"
+        );
         locks.unlock(UnlockRequest { key: lock.into_inner().key }).await?;
         match coordinator.execute(request("stale")?).await.map(|response| response.get_ref().state()) {
             Ok(TransactionState::Aborting | TransactionState::Aborted) => Ok(()),

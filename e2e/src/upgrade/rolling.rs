@@ -157,7 +157,7 @@ impl RollingUpgrade {
         self.cluster.start(follower, &program)?;
         self.cluster.ready().await?;
         let chunks = self.cluster.status(follower).await?.snapshot_chunks;
-        ensure!(chunks > 0, "m{follower} caught up without a snapshot");
+        ensure!(chunks > 0, "member m{follower} caught up without the expected snapshot transfer");
         self.serve(&[follower], self.previous_version).await?;
         Ok(format!("{chunks} chunks"))
     }
@@ -213,7 +213,10 @@ impl RollingUpgrade {
         self.cluster.start(1, &self.old)?;
         let exit = self.cluster.members.list[1].ended(WAIT_LIMIT).await?;
         let log = self.cluster.members.list[1].log_since(from);
-        ensure!(!exit.success() && log.contains(TOO_OLD), "the old member exited with {exit}: {log}");
+        ensure!(
+            !exit.success() && log.contains(TOO_OLD),
+            "the old member should report that it is too old, but exited with {exit}: {log}"
+        );
         self.cluster.start(1, &self.new)?;
         self.cluster.ready().await?;
         self.serve(&[1], CURRENT_VERSION).await
@@ -224,7 +227,7 @@ impl RollingUpgrade {
 pub(super) async fn audit(cluster: &MixedCluster, leader: usize) -> Result<()> {
     const CHECKS: &str = "quorate_consistency_checks_total";
     let member = &cluster.members.list[leader];
-    eventually("audits that include every member", async || {
+    eventually("consistency audits that include every member", async || {
         let (from, before) = (member.log_bytes(), cluster.counter(leader, CHECKS).await?);
         eventually("four audits", async || {
             cluster.elect(leader).await?;

@@ -63,7 +63,7 @@ impl UpgradeWorkload {
         let advanced = eventually("every client to make progress", async || {
             let now = self.progress.borrow();
             if let Some(at) = now.began.iter().position(|began| *began < called) {
-                bail!("no new round has completed through m{at}: {}", now.last_error);
+                bail!("no new round of requests has completed through member m{at}: {}", now.last_error);
             }
             ensure!(self.bank.committed() >= transfers + 10, "transactions: {}", self.bank.describe());
             Ok(())

@@ -83,7 +83,7 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
     for older in others.iter().filter_map(|other| Some((other, origin_of(other).ok()?))) {
         ensure!(
             may_descend(&newer.1, &older.1),
-            "{} and {} are backups of different clusters: give the path of the file you want",
+            "{} and {} are backups of different clusters: specify the path of one backup file",
             newer.0.display(),
             older.0.display()
         );

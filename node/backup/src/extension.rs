@@ -102,7 +102,8 @@ impl BackupExtension {
     pub(crate) fn read_entry(&mut self, page: u64, key: &Bytes, value: Bytes) -> Result<(), BackupError> {
         let damaged = |what| BackupError::Damaged { page, what };
         if key == ORIGIN {
-            let origin = BackupOrigin::decode(value).map_err(|_| damaged("the backup's origin cannot be decoded"))?;
+            let origin = BackupOrigin::decode(value)
+                .map_err(|_| damaged("the metadata about the backup's origin cannot be decoded"))?;
             let ClusterVersion { major, minor } = ClusterVersion::SUPPORTED;
             if origin.format > FORMAT || (origin.major, origin.minor) > (major.into(), minor.into()) {
                 let (version, format) = (format!("{}.{}", origin.major, origin.minor), origin.format);
@@ -110,7 +111,7 @@ impl BackupExtension {
             }
             self.origin = Some(origin);
         } else if key == TRANSACTIONS {
-            describe_transactions(&value).map_err(|_| damaged("the transactions cannot be decoded"))?;
+            describe_transactions(&value).map_err(|_| damaged("the saved transaction state cannot be decoded"))?;
             self.transactions = value;
         } else if key.starts_with(REGISTER) {
             self.registers.insert(key.slice(REGISTER.len()..), value);

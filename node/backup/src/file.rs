@@ -255,7 +255,7 @@ impl BackupFile {
             let TreeEntry { page, key, value, .. } = entry?;
             let damaged = |what| BackupError::Damaged { page, what };
             let (revision, place, is_deletion) =
-                parse_revision(&key).ok_or(damaged("a key is not a valid revision"))?;
+                parse_revision(&key).ok_or(damaged("a key in the `key` bucket is not a valid encoded revision"))?;
             let stored = mvccpb::KeyValue::decode(value).map_err(|_| damaged("a key version cannot be decoded"))?;
             let mvccpb::KeyValue { key, value, lease, create_revision, version, .. } = stored;
             Ok(SavedVersion { key, value, made_at: (revision, place), create_revision, version, lease, is_deletion })
@@ -297,7 +297,7 @@ pub fn users_warning<'a>(users: impl Iterator<Item = &'a Bytes>) -> Option<Strin
     let names: Vec<_> = users.map(|name| name.escape_ascii().to_string()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "these users get the passwords and roles stored in the backup, even if the users were changed or deleted since: {}",
+            "these users get the passwords and roles stored in the backup, even if they were changed or deleted after the backup was taken: {}",
             names.join(", ")
         )
     })

@@ -105,7 +105,7 @@ impl Pages {
         self.file.fill(&mut head, number * size)?;
         let further = u64::from((&head[12..]).get_u32_le());
         if (&head[..]).get_u64_le() != number {
-            return Err(damaged("the page header has a different page number"));
+            return Err(damaged("the page number in the header does not match the page's position"));
         }
         if further >= self.meta.page_count - number {
             return Err(damaged("the page extends past the end of the database"));
@@ -120,7 +120,7 @@ impl Pages {
 
 fn root_of(page: u64, mut bucket: Bytes) -> Result<Root, BackupError> {
     if bucket.len() < BUCKET_BYTES {
-        return Err(BackupError::Damaged { page, what: "a bucket is too short" });
+        return Err(BackupError::Damaged { page, what: "a bucket entry is shorter than a bucket header" });
     }
     let root = bucket.get_u64_le();
     bucket.advance(8);

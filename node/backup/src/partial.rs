@@ -62,7 +62,7 @@ pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents>
         let has_keys = |old: BackupFile| old.versions().next().is_some();
         ensure!(
             contents.revision > 1 || !BackupFile::open(path, true).is_ok_and(has_keys),
-            "the cluster has never held a key, but the existing backup file has keys: check --endpoints, or choose another file"
+            "the cluster has never held a key, so its backup will not overwrite a file that has keys: check --endpoints, or choose another file"
         );
         fs::rename(&unfinished, path)?;
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -70,7 +70,10 @@ fn close_one(path: &Path) {
     });
     match closed {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!("other users of this machine may read {}: {error}", path.display());
+            tracing::warn!(
+                "cannot restrict access to {}, so other users of this machine may read it: {error}",
+                path.display()
+            );
         }
         Ok(()) | Err(_) => {}
     }

@@ -54,7 +54,10 @@ impl Survivor {
 
     fn read_files(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
         std::fs::read_dir(data_dir).context("it cannot be read")?;
-        ensure!(!swap::is_interrupted(data_dir), "a recovery was interrupted: start the member to complete it");
+        ensure!(
+            !swap::is_interrupted(data_dir),
+            "a recovery was interrupted: start the member to complete the recovery"
+        );
         ensure!(has_log(data_dir)?, "it has no write-ahead log: give the --data-dir of a member");
         let mut disk = RealDisk::read_only(&data_dir.join(LOG))?;
         match disk.exclude_writers() {
@@ -110,8 +113,9 @@ impl Survivor {
             RegisterFileState::TornTail => warnings
                 .push("the end of the register file is unreadable: the newest writes to registers may be lost".into()),
             RegisterFileState::Unreadable(error) => {
-                let loss =
-                    format!("the register file cannot be read in full ({error}): later writes to registers are lost");
+                let loss = format!(
+                    "the register file cannot be read in full ({error}): register writes stored after the unreadable part are lost"
+                );
                 ensure!(
                     policy == DataLoss::Accept,
                     "{loss}: use another member or a backup, or add --accept-data-loss"
@@ -184,7 +188,7 @@ pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
 pub fn warnings(salvaged: &Salvaged) -> Vec<String> {
     let Salvaged { last_term, last_index, pending_writes, .. } = salvaged;
     let mut warnings = vec![format!(
-        "the data is one member's copy, up to log entry {last_index} of term {last_term}: writes to keys or registers that did not reach that member are missing"
+        "the data comes from one member's copy, up to log entry {last_index} of term {last_term}: writes to keys or registers that did not reach that member are missing"
     )];
     if *pending_writes > 0 {
         warnings.push(format!(
@@ -193,7 +197,7 @@ pub fn warnings(salvaged: &Salvaged) -> Vec<String> {
     }
     if salvaged.failed_writes > 0 {
         warnings.push(format!(
-            "{} of them failed a comparison or were refused, and may have had another outcome in the lost cluster",
+            "{} of the writes that were waiting for replicas failed a comparison or were refused, but may have succeeded in the lost cluster",
             salvaged.failed_writes
         ));
     }

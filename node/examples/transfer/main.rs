@@ -108,7 +108,7 @@ async fn main() -> Result<()> {
 async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
     let started = Instant::now();
     let say = move |text: String| println!("{:5.1} s  {text}", started.elapsed().as_secs_f64());
-    say(format!("starting two clusters of three members: {}", args.node.display()));
+    say(format!("starting two clusters of three members each from the binary {}", args.node.display()));
     let mut a = Cluster::start(&args.node, dir, 0, args.first_port)?;
     let mut b = Cluster::start(&args.node, dir, 1, args.first_port)?;
     let urls = [a.client_urls(), b.client_urls()];

@@ -26,8 +26,8 @@ pub fn is_shortage(error: &io::Error) -> bool {
 /// The remedy for a resource exhaustion error.
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
-        ErrorKind::StorageFull => "free or grow the volume",
-        ErrorKind::QuotaExceeded => "raise the disk quota, or free space within it",
+        ErrorKind::StorageFull => "free space on the volume, or expand the volume",
+        ErrorKind::QuotaExceeded => "raise the disk quota, or delete files that count against it",
         ErrorKind::FileTooLarge => "raise the limit on the size of files (ulimit -f)",
         _ => "raise the limit on open files (ulimit -n)",
     }
@@ -50,7 +50,7 @@ pub enum LogError {
     #[error("the data directory has no log: bootstrap or join a cluster first")]
     Missing,
     /// The directory holds a log already.
-    #[error("the data directory already holds a log: open it, or use an empty directory")]
+    #[error("the data directory already holds a log: open the existing log, or use an empty directory")]
     Exists,
     /// The directory has a format version that this program cannot read. The data may still be intact.
     #[error(

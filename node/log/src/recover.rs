@@ -142,7 +142,11 @@ pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Resu
         return Err(LogError::ForeignIdentity { expected: *expected, found: newest.identity });
     }
     if meta.slots.iter().flatten().any(|slot| slot.identity != newest.identity) {
-        return Err(corrupt(META_NAME, 0, "the meta slots identify different members"));
+        return Err(corrupt(
+            META_NAME,
+            0,
+            "the two meta slots (copies of the log's metadata) identify different members",
+        ));
     }
     Ok((at, newest))
 }

@@ -172,8 +172,7 @@ impl Repair {
             Some(_) | None => None,
         };
         for forgotten in &lost {
-            let what =
-                format!("batch {} is no longer needed: the snapshot mark covers all of its entries", forgotten.seq);
+            let what = format!("batch {} is no longer needed: the snapshot covers all of its entries", forgotten.seq);
             rewritten.push(RepairNote { file: forgotten.file.clone(), offset_bytes: forgotten.at as u64, what });
         }
         (self.rebuilt, self.rewrite) = (rebuilt, rewrite);
@@ -575,7 +574,7 @@ impl SegmentRepair<'_, '_> {
             // A finished segment contains only zeros after its last batch.
             let from = at.min(self.bytes.len());
             self.bytes[from..].fill(0);
-            self.note(at, "zeros after the last batch".to_owned());
+            self.note(at, "zero padding after the last batch".to_owned());
         }
         Ok(end)
     }
@@ -665,10 +664,10 @@ impl SegmentRepair<'_, '_> {
         }
         let missing = (held.first_index..=held.last_index).any(|index| !self.known.offered.contains_key(&index));
         let why = if held.first_index == 0 {
-            format!("batch {} was durable, has no entries and cannot be rebuilt", lost.seq)
+            format!("batch {} was durable but cannot be rebuilt, because it has no entries to fetch", lost.seq)
         } else {
             format!(
-                "batch {} was durable (entries {} to {}), but the entries from other members do not match its checksum",
+                "batch {} was durable (entries {} to {}), but the entries fetched from other members do not match the batch's checksum",
                 lost.seq, held.first_index, held.last_index
             )
         };

@@ -14,7 +14,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%').add(b',').add
 /// An invalid session token, fence or request ID from a client.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CarriedError {
-    #[error("{0}: invalid session token: send back the token from a response unchanged")]
+    #[error("{0}: invalid session token: send the token exactly as a response returned it")]
     NoSessionToken(Malformed),
     #[error("the token is of cluster {token:x}, and this is cluster {own:x}: send it there, or leave it out")]
     OtherCluster { token: u64, own: u64 },
@@ -25,7 +25,7 @@ pub enum CarriedError {
     BeforeRestore { given: u64, own: u64 },
     #[error("this is of incarnation {given}, and this member knows {own} only: ask another member")]
     NotRestoredYet { given: u64, own: u64 },
-    #[error("{0}: invalid fence: send the fence from the lock response, LOCK-KEY@INCARNATION.TOKEN")]
+    #[error("{0}: invalid fence: send the fence from the lock response, in the form LOCK-KEY@INCARNATION.TOKEN")]
     NoFence(Malformed),
     #[error("{0}: invalid request ID: use a lease ID in hexadecimal, a dot, and a number of at least 1")]
     NoRequestId(Malformed),

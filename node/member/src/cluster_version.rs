@@ -105,11 +105,11 @@ mod tests {
         let mut versions = PeerVersions::default();
         assert_eq!(versions.lowest(OWN, [&OWN]), Some(ClusterVersion::SUPPORTED));
         versions.connected(MemberId(2), ClusterVersion::new(9, 0));
-        assert_eq!(versions.lowest(OWN, &ALL), None, "the third version is unknown");
+        assert_eq!(versions.lowest(OWN, &ALL), None, "the third member's version is unknown");
         let third = versions.connected(MemberId(3), OLD);
         assert_eq!(versions.lowest(OWN, &ALL), Some(OLD));
         versions.disconnected(third);
-        assert_eq!(versions.lowest(OWN, &ALL), None, "a disconnected member may return with any version");
+        assert_eq!(versions.lowest(OWN, &ALL), None, "a disconnected member may reconnect with any version");
     }
 
     #[test]

@@ -301,7 +301,9 @@ pub enum CallError {
     Stopped,
     #[error("the request of {bytes} bytes is larger than the limit of {limit_bytes}")]
     TooLarge { bytes: usize, limit_bytes: usize },
-    #[error("the quota, memory or volume is exhausted: delete keys and compact, or raise that limit")]
+    #[error(
+        "the storage quota, memory or disk space is exhausted: delete keys and compact, or raise the limit that was reached"
+    )]
     NoSpace,
     #[error("too many requests are waiting")]
     TooManyRequests,

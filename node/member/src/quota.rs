@@ -142,7 +142,7 @@ mod tests {
         quota.see(2, 60);
         assert_eq!(quota.coming, 30);
         quota.inherit([]);
-        assert_eq!(quota.coming, 10, "inherited entries no longer count");
+        assert_eq!(quota.coming, 10, "inherited entries no longer count after the leader steps down");
     }
 
     #[test]

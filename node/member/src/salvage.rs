@@ -33,7 +33,7 @@ pub enum SalvageError {
         "the log begins after entry {log}, but the newest readable checkpoint ends at entry {checkpoint}: use another member or a backup"
     )]
     Gap { checkpoint: Index, log: Index },
-    #[error("log entry {0} is unknown to this release: use the release that wrote it")]
+    #[error("log entry {0} is unknown to this release: use the release that wrote the entry")]
     UnknownEntry(Index),
     #[error("the data has cluster version {0}: use release {0} or later")]
     Newer(ClusterVersion),

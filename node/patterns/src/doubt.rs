@@ -111,7 +111,7 @@ pub enum ManualDecisionRefused {
     )]
     ParticipantsDecide { gone: usize, all: usize },
     #[error(
-        "decision: a participant has accepted the decision to {0}, which others may have applied: make the same decision"
+        "decision: a participant has accepted the decision to {0}, which other participants may have applied: make the same decision"
     )]
     Accepted(&'static str),
 }
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(
             may(&free, true, &[silent(9), named(None, None, true)]),
             refused(1),
-            "each name accounts for only one cluster"
+            "each participant name accounts for only one cluster"
         );
         assert_eq!(may(&free, true, &[silent(9), given_up(2), restored]), Ok(()));
         assert_eq!(may(&free, false, &[answers(9), given_up(2), given_up(3)]), Ok(()), "they can never decide");

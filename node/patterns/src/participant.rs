@@ -139,7 +139,9 @@ pub enum Unresolvable {
         "transaction {id} was prepared in history {to} of this cluster, which now has history {own}: compare the clusters and apply missing writes manually"
     )]
     OtherHistory { id: TransactionId, to: ClusterHistory, own: ClusterHistory },
-    #[error("transaction {id} ended so long ago that this cluster no longer has its decision: ask its coordinator")]
+    #[error(
+        "transaction {id} ended so long ago that this cluster no longer has its decision: ask the transaction's coordinator"
+    )]
     Forgotten { id: TransactionId },
     #[error("transaction {id} is {} here, and the coordinator says the opposite: compare the clusters by hand", .state.map_or("unknown", ParticipantState::name))]
     Contradiction { id: TransactionId, state: Option<ParticipantState> },

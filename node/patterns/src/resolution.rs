@@ -56,7 +56,7 @@ pub enum ResolutionRefused {
     #[error("is not decided yet: wait for its coordinator")]
     Undecided,
     #[error(
-        "is in doubt: a cluster was restored or is gone, and no reachable cluster knows the outcome: compare the clusters and give decision"
+        "is in doubt: a cluster was restored or is gone, and no reachable cluster knows the outcome: compare the clusters and give decision COMMIT or ABORT"
     )]
     DecisionRequired,
     #[error(
@@ -64,7 +64,7 @@ pub enum ResolutionRefused {
     )]
     CommitsByItself,
     #[error(
-        "is {0}: all participants voted to commit, and it will finish automatically; if a participant was destroyed, name it in `gone`"
+        "is {0}: all participants voted to commit, and the transaction will finish automatically; if a participant was destroyed, name that participant in `gone`"
     )]
     InProgress(&'static str),
     #[error("cannot be committed: participant {0:?} never prepared it: give decision ABORT")]

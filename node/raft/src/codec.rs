@@ -43,7 +43,7 @@ pub enum WireError {
     Tag { field: &'static str, got: u8 },
     #[error("{field}: not valid UTF-8")]
     Utf8 { field: &'static str },
-    #[error("configuration: member {id} is of kind {kind}, which this program does not know; upgrade it")]
+    #[error("configuration: member {id} is of kind {kind}, which this program does not know; upgrade this program")]
     MemberKind { id: MemberId, kind: u8 },
     #[error("configuration: {rule}")]
     Config { rule: &'static str },

@@ -111,7 +111,7 @@ impl Settings {
         }
         if self.heartbeat_us == 0 || min < self.heartbeat_us.saturating_mul(3) {
             return Err(format!(
-                "election timeout of {min} us is below 3 heartbeats of {} us; raise the timeout or lower the heartbeat",
+                "election timeout of {min} us is below 3 heartbeats of {} us; raise the timeout or lower the heartbeat interval",
                 self.heartbeat_us
             ));
         }
@@ -120,7 +120,7 @@ impl Settings {
         }
         if self.start_refusal_us < min {
             return Err(format!(
-                "the vote refusal period after a start, {} us, is below the election timeout of {min} us",
+                "the period for which a member refuses votes after it starts ({} us) is below the election timeout of {min} us",
                 self.start_refusal_us
             ));
         }
@@ -136,7 +136,7 @@ impl Settings {
         }
         if let Some(lease) = self.leases.filter(|lease| lease.trusted_us(min) == 0) {
             return Err(format!(
-                "a lease of {min} us with a drift of {} ppm and a guard of {} us has no usable time left; lower the drift or the guard",
+                "a leader lease of {min} us with a clock drift of {} ppm and a guard interval of {} us has no usable time left; lower the drift or the guard interval",
                 lease.drift_ppm, lease.guard_us
             ));
         }

@@ -141,7 +141,7 @@ impl Reply {
             Reply::Full => out.put_u8(3),
             Reply::Keys { keys, is_last } => {
                 out.put_u8(if *is_last { 5 } else { 4 });
-                out.put_u16_le(u16::try_from(keys.len()).expect("a page has fewer than 65536 keys"));
+                out.put_u16_le(u16::try_from(keys.len()).expect("a page of a key listing has fewer than 65536 keys"));
                 keys.iter().for_each(|key| put_bytes(out, key));
             }
         }

@@ -149,10 +149,16 @@ mod tests {
         for count in 1..=9 {
             assert!(
                 count - blocking(count) < majority(count),
-                "{count}: the remaining members must not form a majority"
+                "{count} members: those outside the blocking set must not form a majority"
             );
-            assert!(blocking(count) + majority(count) > count, "{count}: the two sets must intersect");
-            assert!(count - (blocking(count) - 1) >= majority(count), "{count}: the blocking set must be minimal");
+            assert!(
+                blocking(count) + majority(count) > count,
+                "{count} members: a blocking set and a majority must intersect"
+            );
+            assert!(
+                count - (blocking(count) - 1) >= majority(count),
+                "{count} members: the blocking set must be minimal"
+            );
         }
     }
 

@@ -66,11 +66,11 @@ pub enum Unreached {
     #[error("write quorum not reached: {0}; nothing was written")]
     NotWritten(Count),
     #[error(
-        "write quorum not reached: {0}; whether it is written is unknown: it may take effect at any later time, even after a read has missed it"
+        "write quorum not reached: {0}; whether it is written is unknown: the write may take effect at any later time, even after a read has returned the old value"
     )]
     Unknown(Count),
     /// The epoch changed while the registers were being copied to new members, so the copy must start over.
-    #[error("the registers have advanced to epoch {0}")]
+    #[error("the membership of the registers has advanced to epoch {0}")]
     Moved(u64),
 }
 

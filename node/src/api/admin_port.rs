@@ -52,13 +52,13 @@ impl DataAccess {
         match self {
             DataAccess::AsRoot => None,
             DataAccess::AsRootUnprotected => {
-                Some("can change membership and settings, and have root's access to keys and users without a login")
+                Some("can change membership and settings, and can access keys and users as root without a login")
             }
             DataAccess::WithLogin => Some(
-                "can change membership and settings; for keys, users and backups they must log in if authentication is enabled",
+                "can change membership and settings; for keys, users and backups those hosts must log in if authentication is enabled",
             ),
             DataAccess::Omitted => Some(
-                "can change membership and settings; the client port is better protected, so this port does not serve keys, users or backups",
+                "can change membership and settings; the client port is better protected, so the admin port does not serve keys, users or backups",
             ),
         }
     }

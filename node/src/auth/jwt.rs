@@ -71,7 +71,10 @@ impl JwtKeys {
         if keys.private.is_some() {
             let probe = keys.sign(&TokenClaims { user: "probe".into(), revision: 0, expires_ms: 0 });
             let probe = probe.map_err(|_| anyhow!("priv-key cannot sign with {algorithm:?}: check sign-method"))?;
-            ensure!(keys.verify(probe.as_bytes(), 0).is_some(), "pub-key does not match priv-key: use one key pair");
+            ensure!(
+                keys.verify(probe.as_bytes(), 0).is_some(),
+                "pub-key does not match priv-key: use two keys from the same key pair"
+            );
         }
         Ok(keys)
     }

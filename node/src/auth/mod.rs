@@ -139,7 +139,10 @@ impl Authenticator {
     /// Returns this member's public token key if the store does not contain it yet. Other members accept this member's tokens only once
     /// the key is in the store.
     pub(crate) fn unpublished_key(&self, store: &AuthStore) -> Option<Bytes> {
-        #[cfg_attr(not(feature = "jwt"), allow(irrefutable_let_patterns, reason = "there is only one scheme"))]
+        #[cfg_attr(
+            not(feature = "jwt"),
+            allow(irrefutable_let_patterns, reason = "without the jwt feature, TokenScheme has only one variant")
+        )]
         let TokenScheme::Simple(signer) = &self.scheme else { return None };
         store.token_key_index(signer.public_key()).is_none().then(|| Bytes::copy_from_slice(signer.public_key()))
     }

@@ -80,9 +80,10 @@ fn token_type(text: &str) -> Result<TokenType, String> {
         #[cfg(feature = "jwt")]
         ["jwt", options @ ..] => jwt_options(options, TTL_DEFAULT).map(TokenType::Jwt),
         #[cfg(not(feature = "jwt"))]
-        ["jwt", ..] => {
-            Err("this member was built without the Cargo feature `jwt`: use simple, or a release build".to_owned())
-        }
+        ["jwt", ..] => Err(
+            "this member was built without the Cargo feature `jwt`: use the token type `simple`, or a release build"
+                .to_owned(),
+        ),
         _ => Err("use simple, or jwt followed by its options".to_owned()),
     }
 }

@@ -80,7 +80,7 @@ impl LoggingArgs {
             ),
             (
                 !self.audit_log_prefixes.is_empty() && self.audit_log_level == AuditLogLevel::Admin,
-                "--audit-log-prefixes has no effect: set --audit-log-level to writes or all",
+                "--audit-log-prefixes has no effect: set --audit-log-level to `writes` or `all`",
             ),
         ];
         remarks.into_iter().filter(|(applies, _)| *applies).map(|(_, remark)| remark.to_owned()).collect()
@@ -109,7 +109,7 @@ fn rotation(text: &str) -> Result<LogRotation, String> {
     for (name, value) in fields {
         let number = || match value.as_u64() {
             Some(number) => Ok(Some(number).filter(|number| *number > 0)),
-            None => Err(format!("{name} is {value}: use a whole number that is not negative")),
+            None => Err(format!("{name} is {value}: use a whole number, 0 or greater")),
         };
         let switch = || value.as_bool().ok_or_else(|| format!("{name} is {value}: use true or false"));
         match name.to_ascii_lowercase().as_str() {

@@ -124,7 +124,9 @@ fn check_transactions(_: &str, value: &str) -> Result<(), String> {
 fn check_member(member: &str) -> Result<(), String> {
     match u64::from_str_radix(member, 16) {
         Ok(_) => Ok(()),
-        Err(_) => Err(format!("{member:?} is not a member ID: use hexadecimal digits, as printed by member list")),
+        Err(_) => {
+            Err(format!("{member:?} is not a member ID: use hexadecimal digits, as printed by `etcdctl member list`"))
+        }
     }
 }
 

@@ -141,7 +141,7 @@ impl OwnTerms {
         let rolls_back = required != ReplicationPolicy::Majority
             && read(catalog, ON_TIMEOUT, on_timeout) == Some(UnmetPolicy::Rollback);
         (rolls_back && self.on_timeout == Some(UnmetPolicy::Report))
-            .then(|| "quorate-on-timeout: report is weaker than the cluster's rollback".to_owned())
+            .then(|| "quorate-on-timeout: report is weaker than the cluster's setting, which is rollback".to_owned())
     }
 
     /// Limits the replication timeout to 90% of the client's own timeout, so that the client still learns which replicas lack its write

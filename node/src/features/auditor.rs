@@ -69,7 +69,7 @@ fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<Aud
     let is_clear = by_hash.values().filter(|members| members.len() == most).count() == 1;
     let odd = by_hash.values().filter(|members| !is_clear || members.len() < most).flatten();
     let odd: Vec<String> = odd.map(ToString::to_string).collect();
-    let text = format!("at entry {index} the state of {} differs from that of the others", odd.join(", "));
+    let text = format!("at entry {index} the state of member(s) {} differs from that of the others", odd.join(", "));
     Some(AuditViolation { kind: ViolationKind::Divergence, text })
 }
 

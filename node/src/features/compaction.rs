@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(pace.round(after(1), 7), paced);
         assert_eq!(pace.round(after(2), 7), unpaced);
         assert_eq!(pace.round(after(10), 8), paced);
-        assert_eq!(pace.round(after(11), 8), paced, "the pause still applies between two writes");
+        assert_eq!(pace.round(after(11), 8), paced, "compaction is still throttled shortly after a write");
         assert_eq!(pace.round(after(12), 8), unpaced);
     }
 

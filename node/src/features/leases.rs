@@ -124,7 +124,7 @@ impl LeaseManager {
         let Some(commands) = self.as_leader(decide).await else { return };
         for result in join_all(commands.iter().map(|command| self.handle.propose(command))).await {
             if let Err(error) = result {
-                tracing::debug!("cannot commit a lease expiry or remaining TTL: {error}");
+                tracing::debug!("cannot commit the expiry or the remaining TTL of a lease: {error}");
             }
         }
     }

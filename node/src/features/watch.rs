@@ -418,7 +418,7 @@ mod tests {
         state.dispatch(&batch(7, &["b", "a"]));
         assert_eq!(drain(&sink), ["1: events 6 [0]", "1: events 7 [1]", "2: events 7 [0, 1]"]);
         state.dispatch(&batch(7, &["a"]));
-        assert_eq!(drain(&sink), Vec::<String>::new(), "a batch is dispatched once");
+        assert_eq!(drain(&sink), Vec::<String>::new(), "a batch must not be dispatched twice");
     }
 
     #[test]
@@ -429,7 +429,7 @@ mod tests {
         state.dispatch(&batch(6, &["a"]));
         assert_eq!(drain(&sink), Vec::<String>::new());
         assert!(!state.resume(begun.key, 6), "revision 6 has been dispatched in the meantime");
-        assert!(state.resume(begun.key, 8), "history may be ahead of the hub");
+        assert!(state.resume(begun.key, 8), "a watcher may resume from a revision that is not dispatched yet");
         state.dispatch(&batch(7, &["a"]));
         state.dispatch(&batch(8, &["a"]));
         assert_eq!(drain(&sink), ["1: events 8 [0]"]);
@@ -521,7 +521,11 @@ mod tests {
             let events = vec![Event { kind: EventKind::Put, kv: KeyValue::new(kv), replaced: None }];
             state.dispatch(&Arc::new(EventBatch::new(revision, events)));
         }
-        assert_eq!(drain(&sink).len(), (QUEUED_BYTES_MAX >> 20) + 1, "the last item is a Behind marker");
+        assert_eq!(
+            drain(&sink).len(),
+            (QUEUED_BYTES_MAX >> 20) + 1,
+            "the queue should hold the events that fit, plus a Behind marker"
+        );
     }
 
     #[test]

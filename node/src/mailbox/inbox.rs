@@ -277,8 +277,8 @@ mod tests {
         inbox.post(write(3));
         assert!(waiting.join().expect("the thread does not panic"), "the third write should wake the driver");
         while inputs.request().is_some() {}
-        assert!(!satisfies(WakeCondition::AT_ONCE), "inputs that were taken no longer cause a wakeup");
+        assert!(!satisfies(WakeCondition::AT_ONCE), "inputs that were already consumed must not wake the driver");
         inbox.post(MemberInput::GiveUp { token: Token(1) });
-        assert!(satisfies(full_batch), "other inputs wake the driver at once");
+        assert!(satisfies(full_batch), "an input that is not a write should wake the driver at once");
     }
 }

@@ -185,7 +185,7 @@ impl Applier {
             ApplyInput::Entries(entries) => self.apply_batch(entries, turn, pending_replies),
             ApplyInput::ReadAt { index, sender } => self.reads.push(ReadAt { index, sender }),
             ApplyInput::CheckpointDone => self.is_checkpointing = false,
-            ApplyInput::Install(_) => unreachable!("a batch of inputs ends before a snapshot install"),
+            ApplyInput::Install(_) => unreachable!("a snapshot install is never part of a batch of inputs"),
         }
     }
 

@@ -56,6 +56,6 @@ mod tests {
         assert_eq!(at(GIB), (true, None));
         assert_eq!(at(2 * GIB), (false, None));
         assert_eq!(at(3 * GIB), (false, Some(Duration::from_millis(1))));
-        assert_eq!(write_delay(100 * MIB, MIB, MIB), None, "a small state does not slow writes");
+        assert_eq!(write_delay(100 * MIB, MIB, MIB), None, "writes should not be delayed when the state is small");
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn run(
             // Not fatal: the log is kept longer, and the next checkpoint is attempted when due.
             Err(error) if is_shortage(&error) => tracing::error!(
                 index = meta.index,
-                "no space for a checkpoint, so the log keeps growing: free space, enlarge the volume or raise the limit: {error:#}"
+                "no space for a checkpoint, so the log keeps growing: free disk space, enlarge the volume or raise the exhausted OS limit: {error:#}"
             ),
             Err(error) => inbox.post(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
         }

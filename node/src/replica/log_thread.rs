@@ -79,7 +79,7 @@ impl<D: Disk> LogThread<'_, D> {
             while let Ok(more) = batches.try_recv() {
                 batch.extend(more);
             }
-            let upto = batch.last().expect("the driver submits no empty batch").0;
+            let upto = batch.last().expect("the driver never submits an empty batch").0;
             if !self.append(&batch)? {
                 return Ok(());
             }
@@ -137,7 +137,7 @@ impl<D: Disk> LogThread<'_, D> {
             }
         }
         if is_logged {
-            tracing::info!("the log write that waited for disk space is durable");
+            tracing::info!("the log write that was waiting for disk space has completed");
         }
         self.shared.flushes.record(clock::now().since(start));
         self.is_sealed = false;
@@ -157,7 +157,7 @@ pub(crate) fn watch(began: &FlushBegan, stall_us: u64, inbox: &Inbox) {
         }
         if start != reported {
             reported = start;
-            tracing::warn!("the disk has not answered for {} ms", stall_us / 1_000);
+            tracing::warn!("a disk operation has been stalled for {} ms", stall_us / 1_000);
         }
         if inbox.send(MemberInput::DiskStalled).is_err() {
             return;
@@ -178,10 +178,10 @@ mod tests {
             let began = began.clone();
             std::thread::spawn(move || watch(&began, 20_000, &inbox));
         }
-        assert!(inputs.next(Duration::from_millis(100)).is_none(), "an idle disk is not a stall");
+        assert!(inputs.next(Duration::from_millis(100)).is_none(), "an idle disk must not be reported as stalled");
         let busy = began.begin();
         for _ in 0..3 {
-            let reported = inputs.next(LONG).expect("the stall is reported again");
+            let reported = inputs.next(LONG).expect("a continuing stall should be reported repeatedly");
             assert!(matches!(reported, DriverInput::Member(MemberInput::DiskStalled)));
         }
         drop(busy);

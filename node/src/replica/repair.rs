@@ -61,7 +61,7 @@ pub(crate) async fn at_start(
     token_hash: u64,
     found: LogError,
 ) -> Result<RealDisk> {
-    tracing::error!("{found}; trying to repair it from the intact data and from other members");
+    tracing::error!("{found}; trying to repair the log from its intact data and from other members");
     let mut repair = Repair::new(*options, hints);
     for round in 0..ROUNDS_MAX {
         match repair.examine(&mut disk, None).map_err(mark_if_permanent).context("the log cannot be repaired")? {
@@ -79,7 +79,7 @@ pub(crate) async fn at_start(
                 if round > 0 {
                     tokio::time::sleep(ROUND_PAUSE).await;
                 }
-                let identity = repair.identity().expect("an inspected log has an identity");
+                let identity = repair.identity().expect("the log's identity is known once the log has been examined");
                 let hello = hello(identity, token_hash);
                 for range in &wanted {
                     repair.offer(ask(urls, peer_tls, &hello, *range).await);
@@ -114,7 +114,9 @@ async fn ask(urls: &[String], peer_tls: &ListenerGroup, hello: &Hello, range: Mi
 
 fn log_repairs(rewritten: &[RepairNote]) {
     for RepairNote { file, offset_bytes, what } in rewritten {
-        tracing::warn!("repaired {file} at byte {offset_bytes}: {what}; the damaged file is kept beside it");
+        tracing::warn!(
+            "repaired {file} at byte {offset_bytes}: {what}; the damaged original is kept in the same directory"
+        );
     }
 }
 
@@ -140,7 +142,7 @@ impl Scrubber {
             }
             // A failed scrub does not mean that the log has failed. It is logged and retried in the next pass.
             if let Err(error) = self.pass(&mut known_bad) {
-                tracing::warn!("the scrub could not finish: {error:#}");
+                tracing::warn!("the periodic check of the log for corruption could not finish: {error:#}");
             }
         }
     }
@@ -213,7 +215,9 @@ impl Scrubber {
                 }
             }
         }
-        bail!("no member still has the damaged entries: replace this member under a new id before it restarts");
+        bail!(
+            "no member has an intact copy of the damaged entries: replace this member under a new id before it restarts"
+        );
     }
 
     fn urls(&self) -> Vec<String> {

@@ -288,7 +288,7 @@ async fn join(
                         return Ok((DirectoryOwner { cluster_id, member_id: member.0, incarnation }, config));
                     }
                     why = format!(
-                        "no member of the cluster has a peer URL of {urls:?} yet: add it with `etcdctl member add`"
+                        "no member of the cluster has any of the peer URLs {urls:?} yet: add this member with `etcdctl member add`"
                     );
                 }
                 Ok(_) => why = format!("{url} sent an unexpected response"),

@@ -275,7 +275,10 @@ mod tests {
         let url = format!("http://localhost:{}", taken.local_addr().expect("bound").port());
         let in_use = format!("{:#}", bound(&url).await.expect_err("taken"));
         // The address 192.0.2.1 is reserved for documentation, so this machine does not have it.
-        let absent = format!("{:#}", bound("http://192.0.2.1:2379").await.expect_err("the address is not local"));
+        let absent = format!(
+            "{:#}",
+            bound("http://192.0.2.1:2379").await.expect_err("binding to a non-local address should fail")
+        );
         for (text, words) in [(in_use, [url.as_str(), "another process"]), (absent, ["192.0.2.1:2379", "0.0.0.0"])] {
             assert!(text.contains("--listen-client-urls") && words.iter().all(|word| text.contains(word)), "{text}");
         }

@@ -75,7 +75,7 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
     }
     if marker.try_exists()? {
         tracing::warn!(
-            "--force-new-cluster has no effect, as an earlier start already applied it: remove the flag; to recover again, delete {}",
+            "--force-new-cluster has no effect because it was applied at an earlier start: remove the flag; to force a new cluster again, delete {}",
             marker.display()
         );
         return Ok(());

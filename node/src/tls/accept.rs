@@ -91,7 +91,7 @@ fn explain_error(error: io::Error) -> anyhow::Error {
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before })) => {
             let seconds = not_before.as_secs().saturating_sub(time.as_secs());
             anyhow::anyhow!(
-                "the caller's certificate becomes valid only in {seconds} s: check the clocks of both machines"
+                "the caller's certificate is not valid until {seconds} s from now: check the clocks of both machines"
             )
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after })) => {

@@ -171,7 +171,10 @@ impl ListenerGroup {
             Ok(has_changed) => _ = self.reloads.fetch_add(u64::from(has_changed), Ordering::Relaxed),
             Err(error) => {
                 self.reload_failures.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(listener_group = self.role.name(), "keeping the revocation list in use: {error:#}");
+                tracing::warn!(
+                    listener_group = self.role.name(),
+                    "reload failed, keeping the revocation list in use unchanged: {error:#}"
+                );
             }
         }
     }
@@ -197,7 +200,10 @@ impl ListenerGroup {
             Err(error) => {
                 if !std::mem::replace(&mut seen.is_unreadable, true) {
                     self.reload_failures.fetch_add(1, Ordering::Relaxed);
-                    tracing::warn!(listener_group = self.role.name(), "keeping the certificate in use: {error:#}");
+                    tracing::warn!(
+                        listener_group = self.role.name(),
+                        "reload failed, keeping the certificate in use unchanged: {error:#}"
+                    );
                 }
                 return;
             }
@@ -220,7 +226,10 @@ impl ListenerGroup {
                     self.reloads.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) => {
-                    tracing::warn!(listener_group = self.role.name(), "keeping the certificate in use: {error:#}");
+                    tracing::warn!(
+                        listener_group = self.role.name(),
+                        "reload failed, keeping the certificate in use unchanged: {error:#}"
+                    );
                     seen.unusable = digest;
                     self.reload_failures.fetch_add(1, Ordering::Relaxed);
                 }
@@ -488,7 +497,7 @@ impl Tls {
                 tls.groups().into_iter().for_each(|listener_group| listener_group.reload_if_changed())
             });
             if reloading.await.is_err() {
-                tracing::error!("reloading certificates panicked; the previous certificates stay in use");
+                tracing::error!("the certificate reload task panicked; the previous certificates stay in use");
             }
         }
     }

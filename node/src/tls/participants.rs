@@ -156,7 +156,9 @@ impl Participants {
     /// Performs a handshake with a member of the participant `name`, presenting this member's peer certificate.
     pub async fn secured(&self, name: &str, own: &ListenerGroup, stream: TcpStream, host: &str) -> io::Result<Stream> {
         let servers = self.0.load().by_name.get(name).map(|participant| participant.called.clone());
-        let servers = servers.ok_or_else(|| io::Error::other("the cluster is no longer a participant"))?;
+        let servers = servers.ok_or_else(|| {
+            io::Error::other("the other cluster is no longer configured as a transaction participant")
+        })?;
         secured(servers, own, stream, host).await
     }
 }

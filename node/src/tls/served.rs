@@ -162,7 +162,10 @@ mod tests {
         assert!(waited.is_err(), "a connection that waits for a response must stay open: {waited:?}");
         drop(exemption);
         dialled.write_all(b"PRI").await.expect("writes");
-        let ended = served.read_exact(&mut [0; 4]).await.expect_err("the fourth byte never comes");
+        let ended = served
+            .read_exact(&mut [0; 4])
+            .await
+            .expect_err("the read should time out, because only three bytes were sent");
         assert_eq!(ended.kind(), ErrorKind::TimedOut);
         assert!(slots.take().is_none());
         drop(served);

@@ -34,7 +34,7 @@ impl<Q, A> PeerHandler<Q, A> {
         F: Future<Output = A> + Send + 'static,
     {
         let callback: Callback<Q, A> = Box::new(move |question| Box::pin(answer(state.clone(), question)));
-        assert!(self.0.set(callback).is_ok(), "a handler is registered once");
+        assert!(self.0.set(callback).is_ok(), "a handler must not be registered twice");
     }
 
     pub(super) fn get(&self) -> Result<&Callback<Q, A>> {

@@ -93,7 +93,7 @@ impl Identities {
         let seen = match std::fs::read_to_string(&file) {
             Ok(text) => parse(&text).with_context(|| {
                 format!(
-                    "{} is damaged, so the identities of the peers are lost: replace this member under a new id",
+                    "{} is damaged, so this member cannot verify the identities of its peers: replace this member under a new id",
                     file.display()
                 )
             })?,
@@ -155,7 +155,10 @@ impl Identities {
             return Err(Refused { why: IdentityError::Duplicate { generation }.to_string(), halts: true });
         }
         if let Some(Boot { generation, .. }) = self.start_to_verify(hello) {
-            return Err(format!("the peer's process start at generation {generation} has not been verified yet").into());
+            return Err(format!(
+                "the peer's earlier process start (generation {generation}) has not been verified yet"
+            )
+            .into());
         }
         let mut next = PeersSeen::clone(&seen);
         let checked =
@@ -217,7 +220,7 @@ pub(crate) fn reread_identities(text: &str) {
     let body = text.rsplit_once('\n').map_or("", |(body, _)| body);
     let lines = if body.is_empty() { String::new() } else { format!("{body}\n") };
     if let Ok(seen) = parse(&format!("{lines}{:08x}\n", crc32c::crc32c(lines.as_bytes()))) {
-        assert_eq!(parse(&print(&seen)).expect("the printed form can be parsed"), seen);
+        assert_eq!(parse(&print(&seen)).expect("the output of print() should parse"), seen);
     }
 }
 
@@ -311,7 +314,7 @@ mod tests {
             std::thread::yield_now();
         }
         assert!(!identities.is_revoked(MemberId(9), 1) && identities.started().is_empty());
-        assert!(is_done.try_recv().is_err(), "the peer must not be admitted before its start is recorded");
+        assert!(is_done.try_recv().is_err(), "the peer must not be admitted before its process start is recorded");
         // A pipe cannot be flushed, so the write fails.
         drop(std::fs::File::open(&pipe).expect("the pipe has a writer"));
         is_done.recv().expect("it ends").expect_err("nothing was noted");
@@ -337,7 +340,10 @@ mod tests {
         let diverged = open("diverged");
         diverged.admit(&Hello { before: Lineage::of([Boot { generation: 3, nonce: 60 }]), ..hello(4, 61) }).unwrap();
         diverged.merge(&report(3, 60)).unwrap();
-        assert!(!diverged.is_revoked(MemberId(7), 4), "an outdated report of the same directory is harmless");
+        assert!(
+            !diverged.is_revoked(MemberId(7), 4),
+            "an outdated report about the same data directory must not revoke the peer"
+        );
         diverged.merge(&report(3, 51)).unwrap();
         assert!(diverged.is_revoked(MemberId(7), 4));
     }

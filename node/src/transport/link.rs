@@ -93,7 +93,7 @@ async fn connect_any(
     peer_tls: &ListenerGroup,
     caller: Dialer<'_>,
 ) -> Result<Stream> {
-    let mut last = anyhow::anyhow!("the host name has no address");
+    let mut last = anyhow::anyhow!("the host name does not resolve to any address");
     for address in addresses {
         match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, peer_tls, caller)).await {
             Ok(Ok(stream)) => return Ok(stream),

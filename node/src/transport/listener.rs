@@ -154,7 +154,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         // Halt the connecting member. Otherwise, if several members from before the restore returned together, they could elect a
         // leader and continue the abandoned log.
         let why = format!(
-            "the cluster was recovered without this member (incarnation {} replaced {}): add it again with an empty data directory",
+            "the cluster was recovered without this member (cluster incarnation {} replaced {}): add this member again with an empty data directory",
             own.incarnation, hello.incarnation
         );
         return Err(Refused { why, halts: true });

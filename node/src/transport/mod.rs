@@ -449,7 +449,7 @@ mod tests {
         peers.send(TO, append());
         let unsent = peers.flush();
         assert!(matches!(unsent[..], [MemberInput::Dropped { to: TO }]), "there is no connection yet: {unsent:?}");
-        assert!(peers.flush().is_empty(), "a dropped append is reported once");
+        assert!(peers.flush().is_empty(), "a dropped append should be reported only once");
         assert_eq!(next(&mut connection_events).await, ConnectionTurn::Began(0));
         let sent = async {
             loop {
@@ -486,7 +486,10 @@ mod tests {
         };
         tokio::time::timeout(Duration::from_secs(30), connected).await.expect("the connection is established");
         let refused = forwards(&mut peers, 100);
-        assert!((1..100).contains(&refused), "{refused} of 100 were refused, and the queue holds about 64");
+        assert!(
+            (1..100).contains(&refused),
+            "{refused} of 100 requests were refused; expected 1 to 99, as the queue holds about 64"
+        );
     }
 
     #[tokio::test]
@@ -504,6 +507,8 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), ended).await.expect("the dialing tasks have ended");
+        tokio::time::timeout(Duration::from_secs(30), ended)
+            .await
+            .expect("the dialing tasks should end within the timeout");
     }
 }

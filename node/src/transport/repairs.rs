@@ -46,7 +46,9 @@ pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
         let Frame::EntriesAsked { first, last } = read_frame(stream).await? else { bail!("unexpected request frame") };
         let (sender, entries) = oneshot::channel();
         local.inbox.send(DriverInput::Entries { range: MissingEntries { first, last }, sender })?;
-        let entries = tokio::time::timeout(ANSWER_TIMEOUT, entries).await.context("the driver does not answer")??;
+        let entries = tokio::time::timeout(ANSWER_TIMEOUT, entries)
+            .await
+            .context("timed out waiting for log entries from the Raft driver")??;
         write_frame(stream, &Frame::Entries(entries)).await?;
     }
 }

@@ -187,7 +187,9 @@ pub(super) async fn receive(
     from: MemberId,
 ) -> Result<()> {
     let first = timely("the snapshot transfer did not start", read_frame(stream)).await?;
-    let Frame::SnapshotBegin { term, meta, runs } = first else { bail!("unexpected first frame of a snapshot") };
+    let Frame::SnapshotBegin { term, meta, runs } = first else {
+        bail!("the first frame of the snapshot transfer is not SnapshotBegin")
+    };
     let index = meta.index;
     let mut incoming = {
         let snapshots = snapshots.clone();
@@ -362,7 +364,8 @@ mod tests {
             let (first, none) = connection(&from, &to, cut).await;
             assert!(none.is_none() && first <= cut);
             let (second, arrived) = connection(&from, &to, u64::MAX).await;
-            let arrived = arrived.unwrap_or_else(|| panic!("cut at {cut}: the transfer did not resume"));
+            let arrived =
+                arrived.unwrap_or_else(|| panic!("the transfer did not resume after an interruption at byte {cut}"));
             assert_eq!(arrived.hash(), staged.hash());
             assert!(first + second <= whole + begin + largest + frame, "cut at {cut}: {first} and {second} of {whole}");
         }
@@ -387,7 +390,11 @@ mod tests {
         });
         keeping_alive(&mut far, chunks, Duration::from_millis(1), loading).await;
         write_frame(&mut far, &Frame::SnapshotTaken).await.expect("confirms the snapshot");
-        assert_eq!(sending.await.expect("no panic").expect("delivered"), chunks, "the sender saw a keep-alive");
+        assert_eq!(
+            sending.await.expect("no panic").expect("delivered"),
+            chunks,
+            "the sender should have received a keep-alive"
+        );
     }
 
     #[tokio::test]

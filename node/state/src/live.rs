@@ -174,7 +174,7 @@ impl StateTurn<'_> {
     }
 }
 
-const THERE: &str = "a batch of changes holds either the lock or a clone";
+const THERE: &str = "a batch of changes holds either the state lock or a clone of the state";
 
 #[cfg(test)]
 mod tests {

@@ -91,7 +91,10 @@ impl<S: Store> Machine<S> {
             Some(Command::BumpRevision { .. } | Command::Restore(_) | Command::Replica(_))
         );
         let revision = revision_before + i64::from(!events.is_empty());
-        assert!(is_bump || state.revision == revision, "an entry with changes creates exactly one revision");
+        assert!(
+            is_bump || state.revision == revision,
+            "an entry must create one revision if it changes keys, and none otherwise"
+        );
         Applied { index, outcome, events, revision: state.revision }
     }
 

@@ -81,13 +81,13 @@ pub enum RestoreError {
 pub enum ChunkDamage {
     #[error("the chunk length does not match its header")]
     Length,
-    #[error("the chunk header is invalid or not of format {FORMAT_VERSION}")]
+    #[error("the chunk header is invalid, or its format version is not {FORMAT_VERSION}")]
     Header,
     #[error("the chunk's checksum does not match")]
     Checksum,
-    #[error("the chunk does not continue the previous chunk")]
+    #[error("the chunk is out of sequence or belongs to another snapshot")]
     Misplaced,
-    #[error("the chunk comes after the run's last chunk")]
+    #[error("the chunk comes after the chunk that is marked as the last")]
     AfterLast,
 }
 
@@ -702,7 +702,7 @@ impl Restorer {
 
     fn end_run(&mut self) {
         let run = std::mem::take(&mut self.run);
-        let header = run.header.expect("a completed run has a header");
+        let header = run.header.expect("a completed snapshot run has a header");
         let end = RunEnd { index: header.applied_index, crc: run.place.crc };
         // Keep the leases and the catalog of the newest run. The full run is read last but is the oldest, so use its values only if
         // there is no incremental run.

@@ -189,7 +189,7 @@ fn protocol(
         TlsMode::Preferred => Ok(if both { UrlSchemes::Either } else { UrlSchemes::Plain }),
         TlsMode::Required if both => Ok(UrlSchemes::Secure),
         TlsMode::Required if there.cas.is_none() => Err(format!(
-            "{to} requires TLS with certificates that the operator does not issue; use operatorIssued in its spec.tls"
+            "{to} requires TLS with certificates that the operator does not issue; use operatorIssued in that cluster's spec.tls"
         )),
         TlsMode::Required => Err(format!(
             "{to} requires TLS, and members of {from} have no certificate by the operator; set spec.tls.peer of {from} to mode Required with \

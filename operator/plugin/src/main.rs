@@ -122,7 +122,7 @@ async fn command(cli: Cli) -> Result<ExitCode> {
                 note(&format!("not in it: {what}"));
             }
             let path = path.display();
-            Ok(print(&format!("{path}: {files} files. Review the bundle before you share it\n"))?)
+            Ok(print(&format!("{path}: wrote a bundle of {files} files. Review the bundle before you share it\n"))?)
         }
     };
     done.map(|()| ExitCode::SUCCESS)

@@ -139,7 +139,7 @@ pub fn caveats(plan: &Plan, silent: &[String], refusal: Option<String>) -> Vec<S
     let mut caveats: Vec<String> = silent.iter().map(silence_caveat).chain(refusal).chain(notes).collect();
     if let Decision::Wait(Waiting::ObservationIncomplete { what }) = &plan.next {
         caveats.push(format!(
-            "you lack permission to read some objects that the operator reads ({what}); ask for permission to list them"
+            "you lack permission to read some objects that the operator reads ({what}); ask an administrator for permission to list these objects"
         ));
     }
     caveats

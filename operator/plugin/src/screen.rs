@@ -276,7 +276,9 @@ fn role(status: &ConsistentClusterStatus) -> Option<String> {
     let source = replica.source.as_deref().unwrap_or("its source");
     Some(match (replica.role, replica.lag_seconds) {
         (ObservedRole::Primary, _) => "primary".to_owned(),
-        (ObservedRole::Demoted, _) => "demoted: it accepts no writes, and does not follow its successor yet".to_owned(),
+        (ObservedRole::Demoted, _) => {
+            "demoted: accepts no writes, and does not replicate from the new primary yet".to_owned()
+        }
         (ObservedRole::Replica, Some(lag)) => format!("replica of {source}, {} behind", ago(lag.saturating_mul(1_000))),
         (ObservedRole::Replica, None) => format!("replica of {source}; the lag is not known"),
     })
@@ -342,7 +344,7 @@ fn caveats(cluster: &ConsistentCluster, status: &ConsistentClusterStatus, is_out
     let generation = cluster.metadata.generation.unwrap_or_default();
     let seen = status.observed_generation.unwrap_or_default();
     if seen < generation {
-        caveats.push(format!("the operator has not processed the latest spec yet: it is generation {generation}, this status describes {seen}"));
+        caveats.push(format!("the operator has not processed the latest spec yet: the spec is at generation {generation}, but this status describes generation {seen}"));
     }
     if cluster.metadata.deletion_timestamp.is_some() {
         caveats.push("the cluster is being deleted".to_owned());
@@ -372,7 +374,7 @@ fn requests(asked: &Requests, status: &ConsistentClusterStatus) -> Vec<String> {
     }
     descriptions.extend(asked.fenced.iter().map(|name| match is_member(name) {
         true => format!("{name} is fenced; `kubectl quorate unfence` starts it again"),
-        false => format!("{name} is fenced but not a member; `kubectl quorate unfence` removes the request"),
+        false => format!("{name} is fenced but not a member; `kubectl quorate unfence` removes the fence request"),
     }));
     let stands =
         |name: &&String, id: &str| status.members.iter().any(|m| m.name == **name && m.id.as_deref() == Some(id));

@@ -93,7 +93,7 @@ async fn coordinator(connection: &Connection, id: &str, cluster: Option<&str>) -
     let clusters = connection.list().await?;
     coordinator_among(&clusters, id).with_context(|| {
         format!(
-            "no ConsistentCluster in namespace {} coordinates {id:?}; use --cluster to name a cluster that participates in it",
+            "no ConsistentCluster in namespace {} coordinates {id:?}; use --cluster to name a cluster that participates in the transaction",
             connection.namespace
         )
     })
@@ -142,13 +142,13 @@ fn intended(
     }
     let Some(one) = in_doubt else {
         return format!(
-            "{name} does not coordinate {id}, and would resolve it only if the transaction is in doubt there"
+            "{name} does not coordinate {id}, and would resolve the transaction only if it is in doubt on that cluster"
         );
     };
     let (age, keys) = (age(one.age_ms), keys(&one.keys));
     match word {
         None => format!(
-            "{name} prepared {id} {age} ago and locks {keys}; {name} would ask the coordinator and apply its decision"
+            "{name} prepared {id} {age} ago and locks {keys}; {name} would ask the coordinator and apply the coordinator's decision"
         ),
         Some(word) => format!(
             "{name} prepared {id} {age} ago and locks {keys}; it would be asked to {word} it, and refuses if other clusters can determine the outcome"

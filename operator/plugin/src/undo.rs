@@ -142,12 +142,12 @@ impl ClusterArchiver {
             .max_stderr_buf_size(STREAM_BUFFER_BYTES);
         let words = command.words(container.args.as_deref().unwrap_or_default());
         let mut process = pods.exec(&name, words, &params).await.with_context(|| {
-            format!("cannot run quoratectl in pod {name}; you need the permissions get and create on pods/exec")
+            format!("cannot run quoratectl in pod {name}; you need the `get` and `create` permissions on pods/exec")
         })?;
         let (Some(stdout), Some(mut stderr), Some(status)) =
             (process.stdout(), process.stderr(), process.take_status())
         else {
-            bail!("pod {name} did not attach the output of quoratectl");
+            bail!("cannot attach to the output of quoratectl in pod {name}");
         };
         let forwarding = async {
             let mut stdout = BufReader::new(stdout).lines();

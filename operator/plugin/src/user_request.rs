@@ -108,7 +108,8 @@ pub fn request(seen: ClusterObjects<'_>, ask: &UserRequest) -> Result<Annotation
     let lifts = matches!(ask, UserRequest::Unfence { .. });
     if cluster.spec.paused && !lifts {
         return Err(
-            "spec.paused is true, so the operator would not execute this request; set it to false first".to_owned()
+            "spec.paused is true, so the operator would not execute this request; set spec.paused to false first"
+                .to_owned(),
         );
     }
     let goal = match ask {
@@ -165,7 +166,7 @@ fn transfer(requests: &mut Requests, status: &ConsistentClusterStatus, to: Optio
         None => {
             let others = status.members.iter().filter(|m| able(&m.name) && !requests.fenced.contains(&m.name));
             let furthest = others.min_by_key(|m| (m.match_lag.unwrap_or(i64::MAX), m.name.clone()));
-            furthest.map(|m| m.name.clone()).ok_or("no follower is ready to take over")?
+            furthest.map(|m| m.name.clone()).ok_or("no follower is ready to take over leadership")?
         }
     };
     if to == leader.name {
@@ -175,7 +176,7 @@ fn transfer(requests: &mut Requests, status: &ConsistentClusterStatus, to: Optio
         return Err(format!("{to} is fenced; unfence it first"));
     }
     if !able(&to) {
-        return Err(format!("{to} is not a ready follower, so it cannot take over; choose another member"));
+        return Err(format!("{to} is not a ready follower, so it cannot take over leadership; choose another member"));
     }
     requests.transfer = Some(Transfer { to: to.clone(), term: u64::try_from(leader.term).unwrap_or_default() });
     Ok(Goal::Leads { member: to, term: leader.term })

@@ -24,12 +24,13 @@ pub(super) fn role_changed(change: &RoleChange) -> EventDraft {
             EventReason::FailedOver,
             format!("the cluster is the primary; any writes of the old primary after revision {revision} are lost"),
         ),
-        RoleChange::Resume { token: Some(_) } => {
-            (EventReason::FailedOver, "the cluster accepts writes again; its successor must not be promoted".to_owned())
-        }
+        RoleChange::Resume { token: Some(_) } => (
+            EventReason::FailedOver,
+            "the cluster accepts writes again; the replica that was to take over must not be promoted".to_owned(),
+        ),
         RoleChange::Resume { token: None } => (
             EventReason::FailedOver,
-            "the cluster is an empty primary, because it had no copy of its source".to_owned(),
+            "the cluster is an empty primary, because it had no copy of the source cluster's data".to_owned(),
         ),
     };
     EventDraft::new(reason, text)

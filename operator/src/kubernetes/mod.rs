@@ -131,7 +131,10 @@ impl KubernetesPlatform {
             let admitted =
                 backups::policy::admit_labeled_pods(&self.client, identity, objects::ADMIN_PORT, &self.home).await;
             if let Err(problem) = admitted {
-                tracing::warn!("the follower may be unable to reach {}: {problem}", identity.name);
+                tracing::warn!(
+                    "the replica's follower pod may be unable to reach cluster {}: {problem}",
+                    identity.name
+                );
             }
         }
     }

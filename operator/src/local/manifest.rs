@@ -66,7 +66,7 @@ impl Manifest {
 fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &Path) -> Intent {
     if cluster.metadata.name.as_deref() != Some(identity.name.as_str()) {
         let problem = format!(
-            "metadata.name is {:?}, but this data directory belongs to {:?}; use another --data-dir, or --fresh",
+            "metadata.name is {:?}, but this data directory belongs to {:?}; use another --data-dir, or delete its data with --fresh",
             cluster.metadata.name.unwrap_or_default(),
             identity.name
         );
@@ -76,7 +76,7 @@ fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &
     let is_asked = |mode: Option<TlsMode>| mode.is_some_and(|mode| mode != TlsMode::Disabled);
     if let Some((listener, _)) = listeners.into_iter().find(|(_, listener)| is_asked(listener.mode)) {
         let problem =
-            format!("spec.tls.{listener}.mode: local mode does not support TLS; set it to Disabled, or leave it out");
+            format!("spec.tls.{listener}.mode: local mode does not support TLS; set the field to Disabled, or omit it");
         return Intent::Refused(RefusedSpec { identity: identity.clone(), problems: vec![problem], certified: None });
     }
     if !cluster.spec.transactions.is_default() {

@@ -258,15 +258,15 @@ fn failed(error: &anyhow::Error) -> ActError {
 }
 
 impl PlatformState {
-    #[allow(clippy::too_many_lines, reason = "a single match with short arms")]
+    #[allow(clippy::too_many_lines, reason = "the function is a single match with short arms")]
     fn act(&mut self, intent: &Intent, step: &ObjectStep) -> Result<(), ActError> {
         match step {
             ObjectStep::Recovery(_) => {
                 Err(ActError::Failed("local mode supports recovery only through spec.bootstrap.restore".to_owned()))
             }
-            ObjectStep::CreateFollower(_) | ObjectStep::DeleteFollower { .. } => {
-                Err(ActError::Failed("local mode runs no follower; use `quoratectl replica follow`".to_owned()))
-            }
+            ObjectStep::CreateFollower(_) | ObjectStep::DeleteFollower { .. } => Err(ActError::Failed(
+                "local mode does not run a follower for a replica cluster; use `quoratectl replica follow`".to_owned(),
+            )),
             ObjectStep::AddFinalizer => self.edit_cluster(|c| c.has_finalizer = true),
             ObjectStep::ApplyObjects { hash, policy, .. } => self.edit_cluster(|c| {
                 c.objects_hash = Some(hash.clone());

@@ -21,7 +21,7 @@ impl Ports {
     /// Finds three consecutive free ports that are not in `taken`. `seed` determines where the search starts.
     pub fn free(seed: u64, taken: &[Ports]) -> Option<Ports> {
         let slots = SPAN / PORTS;
-        let start = u16::try_from(seed % u64::from(slots)).expect("the remainder is less than a u16 divisor");
+        let start = u16::try_from(seed % u64::from(slots)).expect("a remainder of division by a u16 fits in a u16");
         (0..slots)
             .map(|n| FIRST + (start + n) % slots * PORTS)
             .map(Ports::at)

@@ -253,7 +253,7 @@ fn lock(dir: &Path) -> Result<File> {
     let file = file.with_context(|| format!("cannot open {}", path.display()))?;
     if rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_err() {
         bail!(
-            "--data-dir {}: another quorate-operator runs a cluster there; stop it or use another directory",
+            "--data-dir {}: another quorate-operator runs a cluster there; stop that operator or use another directory",
             dir.display()
         );
     }

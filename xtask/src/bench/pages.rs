@@ -42,10 +42,11 @@ fn sections(page: &str) -> Result<Vec<MeasuredSection<'_>>> {
             Some(MeasuredSection { name, args, results: Some(end - results.len()..end) })
         });
         let line = page[..at].lines().count() + 1;
-        sections
-            .push(parts.with_context(|| {
-                format!("{PAGE}:{line}: begin the section with its command, and end it with {END}")
-            })?);
+        sections.push(parts.with_context(|| {
+            format!(
+                "{PAGE}:{line}: a measured section must begin with its `cargo xtask bench` command and end with {END}"
+            )
+        })?);
     }
     sections.extend(COSTS.map(|(name, args)| MeasuredSection { name, args, results: None }));
     Ok(sections)

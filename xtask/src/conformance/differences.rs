@@ -36,17 +36,17 @@ const COMMON: &[KnownDifference] = &[
         cases: &["TestAlarm"],
         // The line of etcd's test that disarms the alarm.
         symptom: "alarm_test.go:90",
-        reason: "NOSPACE clears by itself after the compaction, so `alarm disarm` has nothing to print",
+        reason: "the NOSPACE alarm clears automatically after the compaction, so `alarm disarm` has nothing to print",
     },
     KnownDifference {
         cases: &["TestAuthAlarm"],
         symptom: "expect no alarm after disarm",
-        reason: "NOSPACE stays listed while the store is full. etcd hides it after a disarm, until the next write fails",
+        reason: "Quorate lists the NOSPACE alarm while the store is full. etcd hides the alarm after a disarm, until the next write fails",
     },
     KnownDifference {
         cases: &["TestVerifyHashKVAfterCompactAndDefrag/*"],
         symptom: "Not equal",
-        reason: "At the compaction revision, etcd returns a hash that it cached before compacting. Quorate hashes the data that it has",
+        reason: "At the compaction revision, etcd returns a hash that it cached before compacting. Quorate hashes the data that remains after compacting",
     },
 ];
 

@@ -79,7 +79,11 @@ pub fn conformance(args: &ConformanceArgs) -> Result<()> {
         }
         problems.extend(report.problems);
     }
-    ensure!(!tables.is_empty(), "--only {} matches no test: give part of a name, such as Lease", args.only.join(","));
+    ensure!(
+        !tables.is_empty(),
+        "--only {} matches no test: specify part of a test name, such as Lease",
+        args.only.join(",")
+    );
     let (text, path) = (tables + &summaries, cmd::report_path("conformance.txt")?);
     tools::write(&path, &text)?;
     println!("{text}\nReport: {}\nLogs: {}", path.display(), programs::work_dir().display());

@@ -312,7 +312,8 @@ fn program_image(
     args: &[&str],
     nft_from: Option<&Path>,
 ) -> Result<String> {
-    let name = program.file_name().and_then(|name| name.to_str()).context("a program has a name")?;
+    let name =
+        program.file_name().and_then(|name| name.to_str()).context("the program's path has no UTF-8 file name")?;
     let tree = build_dir().join("tree");
     fresh_dir(&tree)?;
     copy(program, &tree.join("usr/local/bin").join(name))?;

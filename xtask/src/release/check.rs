@@ -51,7 +51,7 @@ fn chart() -> Result<()> {
         kind::copy(&baseline.source()?.join("charts/quorate/values.yaml"), &work.path().join("values.yaml"))?;
         ensure!(
             render(work.path())?.output()? == expected,
-            "the values of {} render different objects than the current values; add defaults to templates/_defaults.tpl",
+            "the values.yaml of {} renders different objects than the current values.yaml; add defaults to templates/_defaults.tpl",
             baseline.name()
         );
     }

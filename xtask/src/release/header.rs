@@ -28,7 +28,7 @@ pub fn read(program: &Path) -> Result<ProgramHeader> {
     File::open(program)
         .and_then(|file| file.take(HEADER_BYTES_MAX).read_to_end(&mut bytes))
         .with_context(|| format!("cannot read {}", program.display()))?;
-    parse(&bytes).with_context(|| format!("{} is not a program for a supported platform", program.display()))
+    parse(&bytes).with_context(|| format!("{} is not an executable for a supported platform", program.display()))
 }
 
 fn parse(bytes: &[u8]) -> Option<ProgramHeader> {

@@ -85,7 +85,7 @@ fn check_page_size(name: &str, allocator_report: &str) -> Result<()> {
         .with_context(|| format!("the allocator of {name} did not report its page size"))?;
     ensure!(
         page_bytes >= ARM64_PAGE_BYTES,
-        "{name} would abort on kernels with pages above {page_bytes} bytes; build it with {PAGE_SIZE_SETTING}=16"
+        "{name} would abort on kernels with a page size above {page_bytes} bytes; build it with {PAGE_SIZE_SETTING}=16"
     );
     Ok(())
 }

@@ -48,7 +48,7 @@ impl TestArgs {
     fn selected(&self) -> Result<Vec<&'static TestPart>> {
         if let Some(unknown) = self.parts.iter().find(|name| PARTS.iter().all(|part| part.name != *name)) {
             let known: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
-            bail!("there is no part named {unknown:?}; choose from {}", known.join(", "));
+            bail!("the test suite has no part named {unknown:?}; choose from {}", known.join(", "));
         }
         let is_selected = |part: &&TestPart| {
             if self.parts.is_empty() {
@@ -150,7 +150,7 @@ fn set_up(needs: &[Needs]) -> Result<()> {
     };
     std::thread::scope(|scope| {
         let installed = scope.spawn(|| needs.iter().try_for_each(|need| need.install()));
-        build().and(installed.join().expect("the installer does not panic"))
+        build().and(installed.join().expect("the thread that installs the tools does not panic"))
     })
 }
 

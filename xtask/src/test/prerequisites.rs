@@ -107,7 +107,7 @@ fn missing(needs: &[Needs], host: &HostFacts) -> Vec<String> {
     require(
         Needs::Kind,
         host.has_docker_engine || host.can_install_packages,
-        "kind needs Docker: start a Docker engine, or run on Debian as root or with passwordless sudo to have one installed",
+        "kind needs Docker: start a Docker engine, or run on Debian as root or with passwordless sudo so that xtask can install Docker",
     );
     require(
         Needs::History,

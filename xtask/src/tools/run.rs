@@ -128,7 +128,7 @@ fn wait(child: &mut Child, limit: Duration) -> Result<Option<ExitStatus>> {
             return Ok(Some(status));
         }
         if started.elapsed() >= limit {
-            child.kill().context("cannot kill a child process at its time limit")?;
+            child.kill().context("cannot kill a child process that exceeded its time limit")?;
             child.wait().context("cannot wait for a killed child process")?;
             return Ok(None);
         }

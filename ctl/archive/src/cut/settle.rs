@@ -87,7 +87,7 @@ impl OpenAtCut {
         }
         let Some(coordinator) = self.coordinator.filter(|_| self.record.is_some()) else { return Ok(()) };
         // The coordinator's transaction record ignores a step that it has already taken, so all of the following steps can be applied.
-        let why = "it was in progress when the clusters were backed up".to_owned();
+        let why = "the transaction was in progress when the clusters were backed up".to_owned();
         let mut steps = vec![CoordinatorStep::Impose { commits, why }, CoordinatorStep::Commit];
         let has_applied = |at: &usize| !commits || self.evidence[*at].share != ShareStatus::Absent;
         if let Some(participants) = self.participants().filter(|participants| participants.iter().all(has_applied)) {

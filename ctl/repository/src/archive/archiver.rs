@@ -152,7 +152,7 @@ impl Archiver {
         } else {
             folder.ensure_can_begin_window(&listing, obstacle.as_ref()).await?;
             if let Some(error) = obstacle {
-                (self.log)(&format!("the archive cannot be continued: {error}"));
+                (self.log)(&format!("cannot append to the existing log archive: {error}"));
             }
             (self.log)(&format!("history {history}: beginning a new window at revision {}", now.revision));
             (listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us), now)

@@ -27,7 +27,7 @@ fn is_local(error: &RepositoryError) -> bool {
 }
 
 async fn send(pages: &Sender<ChangePage>, page: ChangePage) -> Result<()> {
-    pages.send(page).await.map_err(|_| Interrupted.error("the changes are no longer being read"))
+    pages.send(page).await.map_err(|_| Interrupted.error("the receiver of the changes has stopped reading"))
 }
 
 async fn warn(pages: &Sender<ChangePage>, warning: String) -> Result<()> {

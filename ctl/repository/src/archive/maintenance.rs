@@ -268,11 +268,15 @@ impl TimelineWriter<'_> {
         let current =
             state.restorable().current_plan(self.timeline).filter(|plan| plan.end.index >= self.shipped.borrow().index);
         if current.is_none() && !state.needs_base {
-            (self.archiver.log)("objects of the archive are missing, damaged or unreadable: beginning a new window");
+            (self.archiver.log)(
+                "objects of the archive are missing, damaged or unreadable: beginning a new window of restorable revisions",
+            );
             (state.gaps, state.archived_at) = (state.gaps + 1, None);
         } else if !state.needs_base && has_lost_points(&before, &state.listing, self.timeline, micros(options.keep_for))
         {
-            (self.archiver.log)("objects of the archive are missing or damaged: the window begins at a later base");
+            (self.archiver.log)(
+                "objects of the archive are missing or damaged: the restorable revisions now begin at a later base snapshot",
+            );
             state.gaps += 1;
         }
         state.needs_base = current.is_none();

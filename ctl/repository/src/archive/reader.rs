@@ -46,7 +46,7 @@ impl Repository {
     pub async fn archived_base(&self, history: Option<HistoryId>, time_us: u64) -> Result<ArchivedBase> {
         let missing = || {
             InvalidConfiguration.error(
-                "the repository has no archived log: check --repository and --prefix, and run `quoratectl backup archive` on the source",
+                "the repository has no archived log: check --repository and --prefix, and run `quoratectl backup archive` against the source cluster",
             )
         };
         let points = self.restore_points().await?;

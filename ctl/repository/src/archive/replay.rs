@@ -79,7 +79,9 @@ impl Repository {
         if let Some(name) = failure.filter(|_| error.reason == Corrupt)
             && let Err(unrecorded) = self.put(&folder.path(name), error.message.clone().into()).await
         {
-            return Err(Corrupt.error(format!("{error}; the failure cannot be recorded: {unrecorded}")));
+            return Err(
+                Corrupt.error(format!("{error}; this failure cannot be recorded in the repository: {unrecorded}"))
+            );
         }
         Err(error)
     }
@@ -153,7 +155,9 @@ impl ArchiveFolder {
         }
         let mut state = replay.finish(&plan.end)?;
         state.warnings.extend(
-            unreadable.first().map(|(_, error)| format!("a segment that was not needed is unreadable: {error}")),
+            unreadable
+                .first()
+                .map(|(_, error)| format!("a log segment that this restore did not need is unreadable: {error}")),
         );
         Ok(state)
     }

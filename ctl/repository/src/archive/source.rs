@@ -55,7 +55,7 @@ fn of_client(error: &quorate_client::Error) -> RepositoryError {
     match (error.reason(), error.status().code()) {
         (Reason::Configuration, _) => InvalidConfiguration.error(error.to_string()),
         (Reason::Unauthenticated | Reason::PermissionDenied, _) => {
-            AccessDenied.error(format!("{error}: connect as a user with the root role, or to the admin port"))
+            AccessDenied.error(format!("{error}: connect as a user with the root role, or connect to the admin port"))
         }
         (Reason::Unsupported, _) => Unsupported.error(format!(
             "reading the log needs release 0.3 and cluster version 0.2 or later: finish the upgrade ({error})"
@@ -137,8 +137,9 @@ impl ArchiveSource {
             return Err(specific.unwrap_or(ClusterUnavailable).error(messages.join("; ")));
         };
         if let Some((_, other)) = answers.iter().find(|((other, ..), _)| other.cluster_id != history.cluster_id) {
-            return Err(InvalidConfiguration
-                .error(format!("{url} and {other} are different clusters: specify endpoints of a single cluster")));
+            return Err(InvalidConfiguration.error(format!(
+                "{url} and {other} belong to different clusters: specify endpoints of a single cluster"
+            )));
         }
         *locked(&self.responsive) = answers.into_iter().map(|(_, url)| url).collect();
         Ok((history, ClockGuard::limit_mark(mark)))
@@ -256,7 +257,7 @@ impl BaseDownload {
             return if self.position.is_over { Ok(None) } else { Err(incomplete()) };
         };
         let checked = snapshot::check(&message.chunk).and_then(|header| self.position.take(&header));
-        checked.map_err(|why| ClusterUnavailable.error(format!("the member sent a damaged chunk: {why}")))?;
+        checked.map_err(|why| ClusterUnavailable.error(format!("the member sent a damaged snapshot chunk: {why}")))?;
         Ok(Some(message.chunk))
     }
 }

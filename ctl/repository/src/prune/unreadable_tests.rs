@@ -20,7 +20,7 @@ async fn selected(repository: &Repository, name: Option<&str>) -> Result<String,
     let selector = RestoreSelector { backup: name.map(str::to_owned), ..RestoreSelector::default() };
     match repository.select(&points, &selector).await.map_err(|error| error.reason)? {
         RestorePoint::Backup(backup) => Ok(backup.manifest.name.clone()),
-        RestorePoint::Archive(..) => panic!("the repository has no archive"),
+        RestorePoint::Archive(..) => panic!("a log archive was selected, but the repository has no archive"),
     }
 }
 

@@ -116,7 +116,7 @@ pub async fn restore(
 ) -> Result<Restored> {
     let channel = channel.into();
     let living = file.living()?;
-    ensure!(!living.is_empty() || !file.auth().is_empty(), "there is no key in the file: nothing was restored");
+    ensure!(!living.is_empty() || !file.auth().is_empty(), "the backup file contains no keys: nothing was restored");
     if !options.overwrite {
         refuse_keys(&channel).await?;
     }
@@ -141,7 +141,10 @@ pub async fn restore(
             (revision, review.changes)
         }
         None => {
-            ensure!(!options.dry_run, "--dry-run: the target is etcd or below cluster version 0.2, and has no preview");
+            ensure!(
+                !options.dry_run,
+                "--dry-run is not supported, because the target is etcd or is below cluster version 0.2"
+            );
             warnings.extend(leave_users_behind(file.auth())?);
             warnings.push(replay::WARNING.to_owned());
             (replay::replay(&channel, &living, options, count_sent).await?, Vec::new())

@@ -83,7 +83,9 @@ async fn bump(channel: &Connection, revision: i64) -> Result<()> {
     }
     let client = RestoreClient::new(channel.clone());
     let bumped = with_retries(async || client.clone().bump_revision(BumpRevisionRequest { revision }).await).await;
-    bumped.map(drop).context("cannot raise the revision; with --bump-revision 0, all clients must be restarted instead")
+    bumped
+        .map(drop)
+        .context("cannot raise the revision; to skip this step, use --bump-revision 0 and then restart all clients")
 }
 
 async fn grant(channel: Connection, id: i64, ttl: i64) -> Result<()> {

@@ -75,7 +75,7 @@ impl RestoreCase<'_> {
 
     fn review_origin(&self, review: &mut RestoreReview) -> Result<()> {
         let Some(origin) = &self.extension.origin else {
-            let unknown = "the file does not record its cluster, so it may hold another cluster's data";
+            let unknown = "the file does not record which cluster it came from, so it may hold another cluster's data";
             review.warnings.extend((!self.is_target_new()).then(|| unknown.to_owned()));
             return Ok(());
         };
@@ -105,7 +105,7 @@ impl RestoreCase<'_> {
         review.warnings.push(format!("the backup has the data of another cluster ({id:x})"));
         if origin.dataset_id != 0 && !self.has_same_dataset() {
             review.changes.push(format!(
-                "the cluster adopts the backup's dataset ID {:016x}, so its earlier backups will be treated as another cluster's",
+                "the cluster adopts the backup's dataset ID {:016x}, so the cluster's earlier backups will be treated as backups of another cluster",
                 origin.dataset_id
             ));
         }
@@ -133,8 +133,7 @@ impl RestoreCase<'_> {
             let roles = auth.roles.keys().filter(is_new_role).map(|name| format!("role {}", text(name)));
             let label = "the cluster keeps its users and roles; only --add-users restores these";
             review.warnings.extend(listing(label, users.chain(roles)));
-            let unprotected =
-                "authentication was enabled in the backup but stays disabled, so any client can read the keys";
+            let unprotected = "authentication was enabled in the backup but stays disabled in the cluster, so any client can read the keys";
             review.warnings.extend(enables.then(|| unprotected.to_owned()));
         }
         review.changes.extend(target.auth_enabled.then(|| "all clients must log in again".to_owned()));
@@ -147,7 +146,7 @@ impl RestoreCase<'_> {
         saved.retain(|name, _| is_portable_setting(&text(name)));
         if !self.options.add_settings && !self.is_target_new() {
             let missing = saved.keys().map(text).filter(|name| !is_set(name) && !is_trust_setting(name));
-            let label = "the cluster keeps its settings; only --add-settings restores these";
+            let label = "the cluster keeps its settings; use --add-settings to restore the following from the backup";
             return review.warnings.extend(listing(label, missing));
         }
         // The member keeps its existing settings, and warns about each setting that differs from the backup.

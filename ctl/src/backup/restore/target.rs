@@ -53,5 +53,5 @@ async fn history(channel: &Connection) -> Result<LogHistory> {
         let mut stream = ArchiveClient::new(channel.clone()).read_log(ReadLogRequest::default()).await?.into_inner();
         stream.message().await.map(Response::new)
     };
-    with_retries(read).await?.and_then(|first| first.history).context("the cluster did not report its history")
+    with_retries(read).await?.and_then(|first| first.history).context("the cluster did not report its history ID")
 }

@@ -154,7 +154,7 @@ impl Federation {
                     // response.
                     CallProgress::Ended
                 } else if state.is_some_and(|state| access::lacked_caller(proposed, &outcome, &call.caller, &state)) {
-                    self.count("writes reproposed with caller identity");
+                    self.count("writes proposed again to add the caller's identity");
                     self.propose_write(number, &mut call, false)?
                 } else {
                     match *outcome {

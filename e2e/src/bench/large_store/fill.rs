@@ -40,7 +40,7 @@ impl FillLayout {
         let overhead = KEY_BYTES + OVERHEAD_BYTES;
         let value_bytes = (size_bytes / keys).checked_sub(overhead).filter(|bytes| *bytes <= BATCH_BYTES_MAX);
         let value_bytes = value_bytes.with_context(|| {
-            format!("--keys {keys}: --size-mib must give each key between {overhead} bytes and 1 MiB")
+            format!("--keys {keys}: --size-mib divided by --keys must be between {overhead} bytes and 1 MiB per key")
         })?;
         let batch_keys = (BATCH_BYTES_MAX / (KEY_BYTES + value_bytes)).clamp(1, BATCH_KEYS_MAX);
         let value: Vec<u8> = (0..value_bytes).map(|_| fastrand::u8(..)).collect();

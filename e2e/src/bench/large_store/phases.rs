@@ -87,7 +87,7 @@ pub async fn run(options: &LargeStoreOptions, programs: &BenchPrograms, layout: 
     }
     println!("Every member had all {} acknowledged puts.", acknowledged.iter().sum::<u64>());
     println!(
-        "Targets: p99 at most 3 times normal, no election, and a peak of at most 1.5 times the data. The bulk writes of"
+        "Targets: p99 latency at most 3 times normal, no election, and peak memory of at most 1.5 times the data size. The bulk writes of"
     );
     println!(
         "`fill` and `overwrite` have no latency target, and the restart of a single member is an outage and an election."

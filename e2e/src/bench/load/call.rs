@@ -56,7 +56,7 @@ pub struct CallArgs {
 
 fn header(text: &str) -> Result<(MetadataKey<Ascii>, MetadataValue<Ascii>), String> {
     let (name, value) =
-        text.split_once('=').ok_or_else(|| format!("{text:?} is not a valid header; write NAME=VALUE"))?;
+        text.split_once('=').ok_or_else(|| format!("{text:?} is not a valid header; use NAME=VALUE"))?;
     let wrong = |error: &dyn std::fmt::Display| format!("{text:?}: {error}");
     Ok((name.parse().map_err(|error| wrong(&error))?, value.parse().map_err(|error| wrong(&error))?))
 }

@@ -20,9 +20,12 @@ pub async fn etcdctl(cluster: &Cluster) -> Result<String> {
     // seconds.
     poll::until("both Services to have endpoints", LIMIT, POLL, async || {
         let put = cluster.etcdctl(&["put", "from", "a pod"]).await?;
-        ensure!(put.contains("OK"), "etcdctl put through the client Service: {put:?}");
+        ensure!(put.contains("OK"), "etcdctl put through the client Service did not print OK: {put:?}");
         let get = cluster.exec(&["/etcdctl", "--endpoints=https://orders-leader:2379", "get", "from"]).await?;
-        ensure!(get.contains("a pod"), "etcdctl get through the leader Service: {get:?}");
+        ensure!(
+            get.contains("a pod"),
+            "etcdctl get through the leader Service did not return the written value: {get:?}"
+        );
         Ok(())
     })
     .await?;

@@ -33,7 +33,7 @@ pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     let founded = cluster.mine(&["get", "events", "--field-selector", &founded, "-o", "name"]).await?;
     ensure!(founded.lines().count() == 1, "founded {} times", founded.lines().count());
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
-    Ok("made two edits within a second".to_owned())
+    Ok("edited the spec twice within a second during bootstrap".to_owned())
 }
 
 /// If a cluster's first member cannot start, the status reports the failure after the progress deadline, and the cluster can still be
@@ -80,13 +80,14 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
     cluster.mine(&["delete", "statefulset", wanted_gone, "--wait=false"]).await?;
     cluster.edit(json!({"paused": false, "replicas": 2})).await?;
-    let list = poll::until("the deleted member to be stopped", LIMIT, POLL_INTERVAL, async || {
-        let pod = cluster.pod(&format!("{wanted_gone}-0")).await?;
-        let stays = pod.is_some_and(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-        ensure!(!stays, "{wanted_gone} runs; {}", cluster.status().await?["plan"]);
-        cluster.etcdctl(&["member", "list"]).await
-    })
-    .await?;
+    let list =
+        poll::until("the member whose StatefulSet was deleted to be stopped", LIMIT, POLL_INTERVAL, async || {
+            let pod = cluster.pod(&format!("{wanted_gone}-0")).await?;
+            let stays = pod.is_some_and(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+            ensure!(!stays, "{wanted_gone} runs; {}", cluster.status().await?["plan"]);
+            cluster.etcdctl(&["member", "list"]).await
+        })
+        .await?;
     // Check this outside the polling loop, because the loop would retry and so hide a transient violation.
     ensure!(
         !list.contains(down.as_str()),
@@ -102,7 +103,9 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     cluster.nothing_lost().await?;
     cluster.kubectl(&["uncordon", &node], None).await?;
     back_to_three(cluster).await?;
-    Ok(format!("{down} was down and was removed first; {wanted_gone} was removed once another voter existed"))
+    Ok(format!(
+        "the unavailable member {down} was removed first; {wanted_gone} was removed after another voter had joined"
+    ))
 }
 
 /// If one edit both scales the cluster and changes its pod template, the steps run in a fixed order. A scale-out runs before the
@@ -121,7 +124,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     cluster.ready(5).await?;
     let old = pods(cluster).await?;
     cluster.edit(json!({"replicas": 3, "resources": {"requests": {"cpu": "23m"}}})).await?;
-    let left = poll::until("the first member to leave", LIMIT, POLL_INTERVAL, async || {
+    let left = poll::until("the scale-in to remove the first voter", LIMIT, POLL_INTERVAL, async || {
         let voters = cluster.custom_resource().await?["status"]["replicas"].clone();
         ensure!(voters.as_u64().is_some_and(|count| count < 5), "{voters} voters");
         let now = pods(cluster).await?;
@@ -144,7 +147,7 @@ pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
     let before = pods(cluster).await?;
     cluster.edit(json!({"resources": {"requests": {"cpu": "24m"}}})).await?;
-    poll::until("the member that is down to get the new template", LIMIT, POLL, async || {
+    poll::until("the unavailable member to get the new pod template", LIMIT, POLL, async || {
         let new = with_other_hash(cluster, &old).await?;
         ensure!(new.contains(&down), "on the new template: {new:?}");
         Ok(())
@@ -152,7 +155,10 @@ pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     .await?;
     tokio::time::sleep(QUIET_PERIOD).await;
     let new = with_other_hash(cluster, &old).await?;
-    ensure!(new == [down.clone()], "unexpected members have the new template while {down} is down: {new:?}");
+    ensure!(
+        new == [down.clone()],
+        "only the unavailable member {down} should have the new pod template, but these members have it: {new:?}"
+    );
     cluster.kubectl(&["uncordon", &node], None).await?;
     rolled(cluster, &before).await?;
     let last = pods(cluster).await?.into_iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name);
@@ -180,7 +186,10 @@ pub async fn kept_volumes(cluster: &Cluster) -> Result<String> {
     let used = "jsonpath={.items[*].spec.volumes[*].persistentVolumeClaim.claimName}";
     let used = cluster.mine(&["get", "pods", "-l", &label, "-o", used]).await?;
     let again = used.split_whitespace().filter(|claim| first.iter().any(|f| f == claim)).count();
-    ensure!(again == 1, "{again} members reuse one of the first three volumes: initially {first:?}, now {used}");
+    ensure!(
+        again == 1,
+        "{again} members use one of the three original volumes, expected 1: initially {first:?}, now {used}"
+    );
     for claim in &first {
         cluster
             .mine(&["get", "pvc", claim, "-o", "name"])

@@ -59,7 +59,7 @@ pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
         },
     });
     cluster.apply(&volume).await?;
-    poll::until("the conflict to be reported", LIMIT, POLL, async || {
+    poll::until("the status to report the volume node affinity conflict", LIMIT, POLL, async || {
         let conditions = object(cluster, name).await?["status"]["conditions"].to_string();
         ensure!(conditions.contains("VolumeNodeAffinityConflict"), "{conditions}");
         Ok(())
@@ -79,7 +79,7 @@ pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     cluster.plugin(&["restart", NAME, &member]).await?;
     let requests = audit::read(log, from, &[&format!("{member}-0/eviction")])?;
     let mut eviction = requests.into_iter().find(|request| request.succeeded()).context("nothing was evicted")?.body;
-    ensure!(eviction.is_object(), "the audit policy omits the bodies of evictions");
+    ensure!(eviction.is_object(), "the audit log has no request body for the eviction: check the audit policy");
     let path = format!("/api/v1/namespaces/{}/pods/{member}-0/eviction?dryRun=All", cluster.args.namespace);
     // The disruption budget rejects the eviction until it has counted the new pod, so retry until the UID conflict appears.
     poll::until("a conflict", LIMIT, POLL, async || {

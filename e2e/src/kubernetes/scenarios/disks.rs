@@ -21,7 +21,7 @@ pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     let pod = cluster.pod(&format!("{victim}-0")).await?.context("the follower has no pod")?;
     let known = pod["spec"]["containers"][0]["args"].as_array().cloned().unwrap_or_default();
     let known = known.iter().filter_map(Value::as_str).find_map(|a| a.strip_prefix("--initial-cluster="));
-    let known = known.context("the pod's arguments list no members")?.to_owned();
+    let known = known.context("the pod has no --initial-cluster argument")?.to_owned();
     for other in names(cluster).await?.iter().filter(|n| **n != victim && known.contains(n.as_str())) {
         cluster.mine(&["delete", "statefulset", other, "--wait=false"]).await?;
         cluster.gone(&format!("statefulset/{other}")).await?;

@@ -71,7 +71,7 @@ pub async fn pause(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"paused": true, "replicas": 5})).await?;
     let before = records(cluster).await?;
     tokio::time::sleep(QUIET_PERIOD).await;
-    ensure!(records(cluster).await? == before, "StatefulSets were changed while paused");
+    ensure!(records(cluster).await? == before, "StatefulSets were changed while reconciliation was paused");
     let latest = cluster.status().await?;
     ensure!(
         condition(&latest, "Ready") != "True",
@@ -156,7 +156,7 @@ async fn bad_template(cluster: &Cluster, before: &[MemberPod], bad: Value, good:
     let left = untouched(cluster, before).await?;
     ensure!(
         left + 1 == before.len(),
-        "{left} of {} members are unchanged after a template that cannot start was applied",
+        "{left} of {} members are unchanged after a broken pod template was applied; expected all but one",
         before.len()
     );
     let reported = conditions(&cluster.status().await?);
@@ -177,7 +177,10 @@ pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"replicas": 5, "image": "quorate:none-such"})).await?;
     tokio::time::sleep(QUIET_PERIOD).await;
     let left = untouched(cluster, &before).await?;
-    ensure!(left == 3, "{left} of three voters are unchanged while the learner cannot start");
+    ensure!(
+        left == 3,
+        "only {left} of three voters are unchanged; no voter may be updated while the learner cannot start"
+    );
     cluster.edit(json!({"image": image})).await?;
     cluster.ready(5).await?;
     back_to_three(cluster).await
@@ -276,7 +279,8 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         for (o, value) in odd.iter().enumerate() {
             let mut spec = json!({"replicas": 1, "paused": true, "storage": {}, "timing": {}, "resources": {"requests": {}, "limits": {}}, "disruption": {}});
             let (parent, key) = field.rsplit_once('/').unwrap_or(("", field));
-            spec.pointer_mut(parent).expect("the spec contains the parent of every field")[key] = value.clone();
+            spec.pointer_mut(parent).expect("the base spec contains the parent object of every tested field")[key] =
+                value.clone();
             let name = format!("hostile-{f}-{o}");
             let body = json!({"apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": name}, "spec": spec});
             match cluster.api.post(&path, &body).await {
@@ -298,7 +302,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
     // Do not list specs that were accepted with a null or empty value. Null is equivalent to an absent field, so the default applies.
     let odd: Vec<_> = taken.iter().filter(|(_, _, value)| !matches!(value.as_str(), "null" | "{}")).collect();
     Ok(format!(
-        "{refused} specs rejected, {} accepted as null or empty, {} other values accepted {odd:?}, {strays} StatefulSets",
+        "{refused} specs rejected, {} accepted with a null or empty value, {} accepted with other values {odd:?}, {strays} StatefulSets created",
         taken.len() - odd.len(),
         odd.len()
     ))

@@ -17,7 +17,7 @@ pub async fn pruned(cluster: &Cluster) -> Result<String> {
     ensure!(found().await?.trim().is_empty(), "a GitOps tool that prunes by label would delete {}", found().await?);
     let volume = format!("{}-data", text(&follower(cluster).await?, "/metadata/name"));
     cluster.mine(&["label", "pvc", &volume, &selector]).await?;
-    poll::until("the label to be removed", LIMIT, POLL, async || {
+    poll::until("the operator to remove the instance label from the PVC", LIMIT, POLL, async || {
         let left = found().await?;
         ensure!(left.trim().is_empty(), "{left}");
         Ok(())
@@ -45,7 +45,7 @@ pub async fn client_service(cluster: &Cluster) -> Result<String> {
     .await?;
     cluster.edit(json!({"network": {"clientService": null}})).await?;
     cluster.ready(3).await?;
-    Ok("the type stayed NodePort while the spec did not set one".to_owned())
+    Ok("the Service type stayed NodePort while the spec did not set a type".to_owned())
 }
 
 /// The pod template settings required by platform policies are applied to every member through a rolling update.

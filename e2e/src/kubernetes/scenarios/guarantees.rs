@@ -123,7 +123,7 @@ async fn follower(cluster: &Cluster) -> Result<LostFollower> {
             return Ok(LostFollower { node, ip: text(&pod, "/status/podIP"), zone: text(member, "/zone") });
         }
     }
-    bail!("every follower runs on {quiet}, which must not be disrupted: {status}")
+    bail!("every follower runs on node {quiet}, which this test must not disrupt: {status}")
 }
 
 /// Adds or removes the firewall rules that block this member's peer traffic. Clients and the operator can still reach the member.

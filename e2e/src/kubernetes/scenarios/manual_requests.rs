@@ -109,7 +109,7 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
 /// that conflict with it.
 pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
     let id = add_absent_learner(cluster).await?;
-    poll::until("the unmanaged member to be reported", LIMIT, POLL, async || {
+    poll::until("an Event to report the member that was added with etcdctl", LIMIT, POLL, async || {
         let events = cluster.mine(&["get", "events", "-o", "jsonpath={range .items[*]}{.reason}{'\\n'}{end}"]).await?;
         ensure!(events.lines().any(|l| l == "ForeignMember"), "no Event ForeignMember");
         Ok(())
@@ -148,7 +148,7 @@ pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     .await?;
     tokio::time::sleep(QUIET_PERIOD).await;
     let learners = member_list(cluster).await?.lines().filter(|line| line.trim_end().ends_with("true")).count();
-    ensure!(learners == 1, "the cluster has {learners} learners at the same time");
+    ensure!(learners == 1, "the cluster has {learners} learners at the same time, expected 1");
     let reported = conditions(&cluster.status().await?);
     ensure!(reported.contains(&unmanaged), "the status does not mention the unmanaged learner {unmanaged}: {reported}");
     cluster.etcdctl(&["member", "remove", &unmanaged]).await?;
@@ -215,7 +215,7 @@ pub async fn stuck_finalizer(cluster: &Cluster) -> Result<String> {
     let hold = r#"[{"op":"add","path":"/metadata/finalizers/-","value":"example.com/hold"}]"#;
     cluster.mine(&["patch", &claim, "--type=json", "-p", hold]).await?;
     cluster.mine(&["delete", "statefulset", &victim, "--wait=false"]).await?;
-    poll::until("a replacement despite the finalizer", LIMIT, POLL, async || {
+    poll::until("the member to be replaced despite the finalizer on its PVC", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         let members = status["members"].as_array().cloned().unwrap_or_default();
         ensure!(!members.iter().any(|m| m["name"] == victim.as_str() && m["ready"] == true), "{victim} still serves");

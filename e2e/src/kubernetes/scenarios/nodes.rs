@@ -253,5 +253,7 @@ pub(super) async fn follower_elsewhere(cluster: &Cluster, quiet: &str) -> Result
     let pods = pods(cluster).await?;
     let sets = cluster.owned("statefulsets").await?;
     let fits = |name: &str| name != leader && pods.iter().any(|p| p.name == format!("{name}-0") && p.node != quiet);
-    sets.into_iter().find(|s| fits(&text(s, "/metadata/name"))).context("no follower runs on another node")
+    sets.into_iter()
+        .find(|s| fits(&text(s, "/metadata/name")))
+        .context("no follower runs on a node that this test may disrupt")
 }

@@ -93,7 +93,7 @@ pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
     // up.
     edit(cluster, name, json!({"paused": true})).await?;
     let pod = format!("{displaced}-0");
-    poll::until("the learner to be scheduled on the voter's node", LIMIT, POLL, async || {
+    poll::until("the learner to take the voter's node, leaving the voter unschedulable", LIMIT, POLL, async || {
         let found = cluster.pod(&pod).await?.context("the voter has no pod")?;
         if found["spec"]["nodeName"].is_string() {
             cluster.mine(&["delete", "pod", &pod]).await?;
@@ -146,7 +146,7 @@ pub async fn scale_out_without_quota(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    poll::until("the quota to be reported again", LIMIT, POLL, names_the_quota).await?;
+    poll::until("the status to report the exceeded resource quota again", LIMIT, POLL, names_the_quota).await?;
     cluster.mine(&["delete", &quota]).await?;
     delete(cluster, name).await?;
     Ok(String::new())
@@ -175,7 +175,7 @@ pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     let is_stale = is_ready(&object(cluster, name).await?);
     operator_replicas(cluster, 1).await?;
     let screen = screen?;
-    ensure!(is_stale, "the status was still being updated by an operator");
+    ensure!(is_stale, "the status should be stale, but it changed after the operator was stopped");
     let state = screen.lines().find(|line| line.starts_with("STATE")).with_context(|| screen.clone())?;
     ensure!(state.split_whitespace().nth(1) == Some("Unknown:"), "{screen}");
     delete(cluster, name).await?;

@@ -288,11 +288,16 @@ pub async fn second_installation(cluster: &Cluster) -> Result<String> {
         };
         let before = policy().await?;
         scoped.install("info").await?;
-        poll::until("the second operator to report the conflict", LIMIT, POLL, async || {
-            let events = scoped.here(&["get", "events", "-o", "jsonpath={.items[*].reason}"]).await?;
-            ensure!(events.contains("KeptByAnother"), "{events}");
-            Ok(())
-        })
+        poll::until(
+            "the second operator to report that another operator manages the cluster",
+            LIMIT,
+            POLL,
+            async || {
+                let events = scoped.here(&["get", "events", "-o", "jsonpath={.items[*].reason}"]).await?;
+                ensure!(events.contains("KeptByAnother"), "{events}");
+                Ok(())
+            },
+        )
         .await?;
         tokio::time::sleep(QUIET_PERIOD).await;
         ensure!(policy().await? == before, "both rewrite the NetworkPolicy");

@@ -15,7 +15,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(15);
 async fn class(cluster: &Cluster, name: &str) -> Result<()> {
     let mut classes = cluster.api.items("/apis/storage.k8s.io/v1/storageclasses").await?;
     classes.sort_by_key(|c| c["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] != "true");
-    ensure!(!classes.is_empty(), "the cluster has no storage class");
+    ensure!(!classes.is_empty(), "the Kubernetes cluster has no StorageClass");
     let made = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
         "provisioner": classes[0]["provisioner"], "volumeBindingMode": classes[0]["volumeBindingMode"],
@@ -139,13 +139,13 @@ pub async fn invalid(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"resources": bad})).await?;
     becomes("Failed").await?;
     tokio::time::sleep(QUIET_PERIOD).await;
-    ensure!(pods(cluster).await? == before, "members were changed by an invalid spec");
+    ensure!(pods(cluster).await? == before, "member pods changed after an invalid spec was applied");
     let put = |kind: &str| cpu[kind]["cpu"].clone();
     cluster
         .edit(json!({"resources": {"requests": {"cpu": put("requests")}, "limits": {"cpu": put("limits")}}}))
         .await?;
     becomes("Current").await?;
-    ensure!(pods(cluster).await? == before, "members were changed by reverting the spec");
+    ensure!(pods(cluster).await? == before, "member pods changed after the invalid spec was reverted");
     Ok("Current, Failed, Current".to_owned())
 }
 

@@ -55,8 +55,8 @@ async fn enforced(cluster: &Cluster, name: &str) -> Result<()> {
         "spec": {"securityContext": {"runAsUser": 65532}, "containers": [{"name": "none", "image": "none"}]},
     });
     let path = format!("/api/v1/namespaces/{}/pods?dryRun=All", cluster.args.namespace);
-    poll::until("the policy to be enforced", LIMIT, POLL, async || {
-        ensure!(cluster.api.post(&path, &pod).await.is_err(), "a pod that sets its own user was admitted");
+    poll::until("the admission policy to be enforced", LIMIT, POLL, async || {
+        ensure!(cluster.api.post(&path, &pod).await.is_err(), "a pod that sets runAsUser was admitted");
         Ok(())
     })
     .await

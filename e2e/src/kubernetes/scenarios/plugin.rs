@@ -55,7 +55,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
         ensure!(plan.contains(word), "no {word:?} in the plan:\n{plan}");
     }
     ensure!(!plan.contains("did not answer through a port-forward"), "the plugin could not reach the members:\n{plan}");
-    ensure!(cluster.wanted().await? == 3, "the plan command applied the edit");
+    ensure!(cluster.wanted().await? == 3, "the plan command applied the edit instead of only previewing it");
     Ok(())
 }
 
@@ -73,7 +73,7 @@ async fn reaches(cluster: &Cluster) -> Result<()> {
     cluster.plugin(&swap).await?;
     ensure!(
         cluster.plugin(&swap).await.is_err(),
-        "ctl exited successfully although the transaction's condition was false"
+        "the ctl subcommand exited successfully although the transaction's condition was false"
     );
     let healthy = etcdctl(&["endpoint", "health"]).await?;
     ensure!(healthy.matches("is healthy").count() == 3, "not every member is reported as healthy: {healthy}");

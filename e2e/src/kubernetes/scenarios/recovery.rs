@@ -150,8 +150,11 @@ pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) 
     let plan = cluster.plugin(&["recover", name, "--yes"]).await?;
     ensure!(plan.contains("only 1 of 3 voters"), "{plan}");
     let remark = drill.time_to_service(since).await?;
-    ensure!(claims(cluster, name).await?.len() == 4, "the survivor's volume was not kept");
-    ensure!(drill.status("incarnation").await?.as_u64() > Some(1), "the incarnation did not increase");
+    ensure!(claims(cluster, name).await?.len() == 4, "the volume of the surviving member was not kept");
+    ensure!(
+        drill.status("incarnation").await?.as_u64() > Some(1),
+        "status.incarnation did not increase after the recovery"
+    );
     drill.finish(remark).await
 }
 
@@ -202,7 +205,7 @@ pub async fn reapplied(cluster: &Cluster) -> Result<String> {
     up(cluster, drill.name).await?;
     ensure!(
         drill.uids(everything).await? == objects,
-        "orphaning and adopting the cluster recreated one of its objects"
+        "a Kubernetes object was recreated when the cluster was orphaned and then adopted"
     );
 
     drill.delete_resource("background").await?;
@@ -283,7 +286,7 @@ pub async fn all_volumes_lost(cluster: &Cluster) -> Result<String> {
     let since = Instant::now();
     cluster.plugin(&recover).await?;
     let recovered = drill.time_to_service(since).await?;
-    ensure!(holds_backup(keys(&drill).await?), "the recovered cluster lacks keys of the backup");
+    ensure!(holds_backup(keys(&drill).await?), "the recovered cluster is missing keys that are in the backup");
 
     drill.delete_resource("background").await?;
     cluster.mine(&["delete", "pvc", "-l", &drill.selector]).await?;
@@ -291,7 +294,7 @@ pub async fn all_volumes_lost(cluster: &Cluster) -> Result<String> {
     let since = Instant::now();
     cluster.apply(&drill.manifest).await?;
     let bootstrapped = drill.time_to_service(since).await?;
-    ensure!(holds_backup(keys(&drill).await?), "the bootstrapped cluster lacks keys of the backup");
+    ensure!(holds_backup(keys(&drill).await?), "the bootstrapped cluster is missing keys that are in the backup");
     drill.clean_up().await?;
     cluster.mine(&["delete", "job/wiped-backup-now", "cronjob/wiped-backup", &format!("pvc/{claim}")]).await?;
     Ok(format!("recover: {recovered}; spec.bootstrap.restore: {bootstrapped}"))

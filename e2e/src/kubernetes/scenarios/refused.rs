@@ -127,7 +127,7 @@ pub async fn edited(cluster: &Cluster) -> Result<String> {
     let before = rules().await?;
     let opened = r#"{"spec":{"ingress":[{}]}}"#;
     cluster.mine(&["patch", &policy, "--type=merge", "-p", opened]).await?;
-    poll::until("the edited rules to be reverted", LIMIT, POLL, async || {
+    poll::until("the operator to revert the edited NetworkPolicy rules", LIMIT, POLL, async || {
         let now = rules().await?;
         ensure!(now == before, "{now}");
         Ok(())
@@ -167,7 +167,10 @@ pub async fn orphaned(cluster: &Cluster) -> Result<String> {
         cluster.mine(&["patch", &format!("qcc/{name}"), "--type=merge", "-p", free]).await?;
         cluster.gone(&format!("qcc/{name}")).await?;
         let runs = cluster.mine(&["get", "pod", "-l", &label, "-o", "name"]).await?;
-        ensure!(!runs.trim().is_empty(), "the pod terminated without the operator, so the test proves nothing");
+        ensure!(
+            !runs.trim().is_empty(),
+            "the pod terminated while no operator was running, so the operator's cleanup cannot be tested"
+        );
         Ok(())
     };
     let outcome = outcome.await;

@@ -83,7 +83,7 @@ pub async fn rolling_restart(cluster: &Cluster, size: u64) -> Result<String> {
     back_to_three(cluster).await?;
     ensure!(
         first_end.min(second_end) > took + 3.0,
-        "the load ended before the last restart, so the test proves nothing"
+        "the load ended before the last restart, so not every restart was tested under load"
     );
     let failed = [&of_members.errors[..], &of_service.errors[..]].concat();
     ensure!(failed.is_empty(), "requests failed while {size} members were restarted: {failed:?}");

@@ -113,7 +113,7 @@ pub async fn unreachable(cluster: &Cluster) -> Result<String> {
             condition(&cluster.status().await?, "Available") == "Unknown",
             "Available is not Unknown, although no member is reachable"
         );
-        ensure!(pods(cluster).await? == before, "members were changed by an operator that cannot reach them");
+        ensure!(pods(cluster).await? == before, "member pods changed while the operator could not reach the members");
         cluster.nothing_lost().await
     };
     let outcome = outcome.await;

@@ -309,7 +309,7 @@ pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     remove(cluster, name, &[writer]).await?;
     let left = certificates(cluster, name).await?.len();
     cluster.kubectl(&["delete", "crd", "certificates.cert-manager.io", "--timeout=60s"], None).await?;
-    Ok(format!("{reported}; {left} Certificates remain for the garbage collector"))
+    Ok(format!("{reported}; {left} Certificate objects are left for Kubernetes to garbage-collect"))
 }
 
 /// The status must report a member whose certificates have expired, while the other members keep serving. The member must recover
@@ -418,7 +418,7 @@ pub async fn keys_not_exposed(cluster: &Cluster) -> Result<String> {
     let mut keys = key_lines(&secrets)?;
     ensure!(
         keys.contains(CANARY) && keys.len() > 8,
-        "only {} lines of private keys were found, so the search proves nothing",
+        "the Secrets contain only {} lines of private keys, or lack the canary, so the leak check is not meaningful",
         keys.len()
     );
     keys.insert(CANARY.trim_end_matches('=').to_owned());
@@ -434,7 +434,7 @@ pub async fn keys_not_exposed(cluster: &Cluster) -> Result<String> {
         ("pods and records", cluster.mine(&["get", "pods,statefulsets", "-o", "json"]).await?),
     ];
     for (place, contents) in &places {
-        ensure!(contents.len() > 200, "{place}: the output is too short to check");
+        ensure!(contents.len() > 200, "{place}: the output is too short to check for leaked private keys");
         ensure!(!keys.iter().any(|line| contents.contains(line.as_str())), "a key is in {place}");
     }
     cluster.mine(&["delete", "secret", name]).await?;

@@ -234,7 +234,7 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     fixture.check_no_leak().await?;
     fixture.remove(&EXAMPLE.map(|(user, _)| user)).await?;
     Ok(format!(
-        "{} requests while enabling authentication and rotating credentials, none failed",
+        "{} requests were sent while enabling authentication and rotating credentials; none failed",
         requests.0 + requests.1
     ))
 }

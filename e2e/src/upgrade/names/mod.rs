@@ -57,7 +57,11 @@ pub async fn run(args: PublicNamesArgs) -> Result<()> {
 fn check(list: &Path, names: &PublicNames) -> Result<()> {
     let recorded = read(list)?;
     let missing: Vec<&str> = recorded.lines().filter(|name| !names.contains(*name)).collect();
-    ensure!(missing.is_empty(), "released names are missing; restore them or add aliases:\n{}", missing.join("\n"));
+    ensure!(
+        missing.is_empty(),
+        "public names from an earlier release are missing; restore them or add aliases:\n{}",
+        missing.join("\n")
+    );
     println!("{}: all {} names are present", list.display(), recorded.lines().count());
     Ok(())
 }

@@ -53,7 +53,7 @@ pub(super) fn remove_chains(dirs: &[PathBuf]) {
     for file in files {
         // Closing the file frees whatever space `shrink` has not freed.
         if let Err(error) = shrink(&file) {
-            tracing::debug!("cannot free an old checkpoint gradually: {error}");
+            tracing::debug!("cannot truncate an old checkpoint file in steps, so it is freed at once: {error}");
         }
     }
 }

@@ -148,10 +148,13 @@ impl IncomingSnapshot {
         if is_wrong {
             slot.kept = None;
             remove_dir(&self.snapshots.incoming_dir())?;
-            return Err(anyhow::anyhow!("the chunks do not belong to the announced run file").into());
+            return Err(anyhow::anyhow!(
+                "the received chunks do not match the checkpoint file that the sender announced"
+            )
+            .into());
         }
         crash_point()?;
-        let file = self.file.as_mut().expect("an incomplete run has an open file");
+        let file = self.file.as_mut().expect("a partly received checkpoint file is open");
         // Clear the cached progress before writing. If the write fails and leaves a partial chunk, the next attempt then rescans the
         // disk.
         slot.kept = None;
@@ -246,7 +249,7 @@ fn check_runs(meta: &SnapshotMeta, runs: &[RunFile]) -> Result<()> {
         && runs[1..].iter().all(|run| run.kind == RunKind::Changes)
         && runs.is_sorted_by(|a, b| a.end.index < b.end.index)
         && last.end.index == meta.index;
-    ensure!(is_chain, "the announced run files do not form a snapshot at {}", meta.index);
+    ensure!(is_chain, "the checkpoint files that the sender announced do not form a snapshot at index {}", meta.index);
     Ok(())
 }
 

@@ -47,7 +47,7 @@ impl RunReader {
     /// Skips the next `chunks` chunks, reading only their headers.
     pub fn skip(&mut self, chunks: u32) -> Result<()> {
         for _ in 0..chunks {
-            let (head, _) = self.next_head()?.context("the run has too few chunks")?;
+            let (head, _) = self.next_head()?.context("the checkpoint file has too few chunks")?;
             self.file.seek_relative(i64::try_from(head.body_bytes)?)?;
         }
         Ok(())
@@ -70,7 +70,9 @@ impl RunReader {
         match self.file.read(&mut bytes)? {
             0 => return Ok(None),
             read => match self.file.read_exact(&mut bytes[read..]) {
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => bail!("the run ends within a chunk header"),
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                    bail!("the checkpoint file ends in the middle of a chunk header")
+                }
                 result => result?,
             },
         }
@@ -109,7 +111,7 @@ impl std::fmt::Display for OtherFormat {
         let own = snapshot::FORMAT_VERSION;
         write!(
             f,
-            "{} has format version {version}, this program reads version {own}: run the release that wrote it; nothing was changed",
+            "{} has format version {version}, but this program reads version {own}: run the release that wrote the file; nothing was changed",
             path.display()
         )
     }
@@ -163,7 +165,7 @@ impl Claimed {
         let meta = decode_meta(restored.meta)?;
         let index = restored.machine.applied_index();
         if index != meta.index {
-            bail!("the state is at index {index}, but its metadata specifies {}", meta.index);
+            bail!("the loaded state is at index {index}, but the checkpoint's metadata specifies index {}", meta.index);
         }
         Ok((Chain::new(self.dir.clone(), meta, runs, restored.machine.size_bytes()), restored.machine))
     }
@@ -204,7 +206,7 @@ fn check((end, path): &Named) -> Result<()> {
         snapshot::check(&chunk)?;
     }
     if !reader.place.is_over || reader.place.crc != end.crc {
-        bail!("the run is incomplete or does not match the checksum in its name");
+        bail!("the checkpoint file is incomplete or does not match the checksum in its name");
     }
     Ok(())
 }
@@ -338,7 +340,7 @@ fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>
         while let Some(chunk) = reader.next_chunk().with_context(|| format!("in {}", path.display()))? {
             bytes += chunk.len() as u64;
             if chunks.send((number, chunk)).is_err() {
-                bail!("an earlier chunk was rejected");
+                bail!("stopped reading the checkpoint because an earlier chunk was rejected");
             }
             number += 1;
         }
@@ -346,7 +348,7 @@ fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>
         if !is_over || crc != end.crc {
             bail!("{} is incomplete or does not match the checksum in its name", path.display());
         }
-        let (kind, _) = parse_name(path).context("a run file has an invalid name")?;
+        let (kind, _) = parse_name(path).context("a checkpoint file has an invalid name")?;
         runs.push(RunFile { kind, end: *end, chunks: sequence, bytes });
     }
     Ok(runs)

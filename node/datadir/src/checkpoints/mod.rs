@@ -147,7 +147,7 @@ impl Chain {
     }
 
     fn end(&self) -> RunEnd {
-        self.runs.last().expect("a chain has a full run").end
+        self.runs.last().expect("a checkpoint chain always contains a full checkpoint file").end
     }
 
     /// Whether an incremental run file of size `bytes` may be added to the chain. `state_bytes` is the size of the state after the

@@ -127,7 +127,7 @@ impl Member {
     /// Sends the leader every request that is due, and abandons the requests that have timed out.
     pub(crate) fn ask_leader(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         while let Some((_, token)) = self.asking.due.first().copied().filter(|(due, _)| *due <= now) {
-            let question = self.asking.take(token).expect("every due token has a waiting request");
+            let question = self.asking.take(token).expect("every token that is due belongs to a waiting request");
             let ReplicaQuestion { wanted: Wanted::Replicas { index, demand }, until, .. } = &question else {
                 out.push(question.wanted.unanswered(token));
                 continue;

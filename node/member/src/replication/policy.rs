@@ -93,7 +93,7 @@ impl std::str::FromStr for ReplicationPolicy {
 
     fn from_str(text: &str) -> Result<ReplicationPolicy, PolicyError> {
         if text.len() > POLICY_BYTES_MAX {
-            let remedy = format!("the text is longer than {POLICY_BYTES_MAX} bytes: name fewer failure domains");
+            let remedy = format!("the policy is longer than {POLICY_BYTES_MAX} bytes: name fewer failure domains");
             return Err(PolicyError { column: 1, remedy });
         }
         let mut text = PolicyText { rest: text.chars().peekable(), column: 1, began: 1 };
@@ -190,8 +190,10 @@ impl PolicyText<'_> {
         }
         let domains = self.domains()?;
         if count > domains.len() && !domains.contains(&DomainName::Others) {
-            let remedy =
-                format!("{count} of {} names can never be satisfied: lower the number or add *", domains.len());
+            let remedy = format!(
+                "{count} of {} names can never be satisfied: lower the replica count, or add * to the list",
+                domains.len()
+            );
             return Err(PolicyError { column: counted_at, remedy });
         }
         Ok(DomainChoice { count, domains })

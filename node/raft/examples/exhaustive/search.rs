@@ -738,7 +738,7 @@ impl<'a> Search<'a> {
         };
         for half in [&config.voters, &config.voters_outgoing] {
             if !half.is_empty() && 2 * half.iter().filter(holds).count() <= half.len() {
-                return Err(format!("entry {} is committed and not on the disks of a quorum", entry.index));
+                return Err(format!("entry {} is committed but is not on the disks of a quorum", entry.index));
             }
         }
         Ok(())
@@ -895,7 +895,10 @@ fn check_commit(truth: &mut Truth, node: &Node, was_leader: bool, entries: &[Ent
         if entry.index <= known {
             let place = usize::try_from(entry.index - 1).expect("few entries");
             if truth.committed[place].1 != *entry {
-                return Err(format!("state machine safety: another entry is committed at {}", entry.index));
+                return Err(format!(
+                    "state machine safety: two different entries are committed at index {}",
+                    entry.index
+                ));
             }
         } else if !was_leader {
             return Err(format!("a follower commits entry {} before any leader", entry.index));
@@ -973,7 +976,7 @@ impl Disk {
             }
             Record::Append(entries) => self.entries.extend(entries),
             Record::TruncateTo(index) => self.entries.retain(|entry| entry.index <= index),
-            Record::SnapshotMark(_) => unreachable!("the searched models never write a snapshot mark"),
+            Record::SnapshotMark(_) => unreachable!("the model-checked scenarios never write a SnapshotMark record"),
         }
     }
 }

@@ -109,7 +109,10 @@ impl Api {
             && let Ok(dataset_id) = crate::random()
             && let Err(error) = self.propose(&Command::Restore(RestoreCommand::Identify { dataset_id })).await
         {
-            tracing::warn!("backup: the retention policy may not recognize this file: {}", error.message());
+            tracing::warn!(
+                "backup: cannot assign a dataset ID, so the retention policy may not recognize this file: {}",
+                error.message()
+            );
         }
         Ok(Some(self.handle().view()))
     }

@@ -114,7 +114,7 @@ impl Api {
     pub(super) async fn admit_caller(&self, rule: AccessRule, request: &Parts) -> Result<Api, Status> {
         if *self.caller() == Caller::System {
             return Err(Status::unimplemented(
-                "the admin port does not serve the JSON API: use gRPC or the client port",
+                "the admin port does not serve the JSON API: use gRPC, or send JSON requests to the client port",
             ));
         }
         let mut freshness = Freshness::Local;

@@ -275,7 +275,7 @@ fn unknown(uri: &Uri, calls: &CallCounts) -> Status {
     Status::unimplemented(if calls.knows_service(service) {
         format!("unknown method {method} for service {service}")
     } else if service == admin_server::SERVICE_NAME {
-        format!("unknown service {service}: it is on the port of --listen-admin-urls")
+        format!("unknown service {service}: this service is served only on the port of --listen-admin-urls")
     } else {
         format!("unknown service {service}")
     })

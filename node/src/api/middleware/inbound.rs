@@ -88,8 +88,11 @@ impl MessageReader {
             let mut joined = BytesMut::with_capacity(wanted);
             joined.extend_from_slice(&std::mem::take(&mut self.unread));
             while joined.len() < wanted {
-                let frame =
-                    self.body.frame().await.ok_or_else(|| Status::internal("the request ends inside a message"))?;
+                let frame = self
+                    .body
+                    .frame()
+                    .await
+                    .ok_or_else(|| Status::internal("the request body ends in the middle of a gRPC message"))?;
                 joined.extend_from_slice(&frame?.into_data().unwrap_or_default());
             }
             self.unread = joined.freeze();

@@ -59,7 +59,7 @@ impl Readiness {
 pub(crate) fn why_not_live(status: &NodeStatus, now_us: u64) -> Option<String> {
     let silent_us = now_us.saturating_sub(status.at_us);
     (silent_us > DRIVER_SILENT_MAX_US)
-        .then(|| format!("the driver has not reported its status for {} ms", silent_us / 1_000))
+        .then(|| format!("the Raft event loop has not reported its status for {} ms", silent_us / 1_000))
 }
 
 /// Returns the readiness checks that depend only on this member's own status. Each item has the name of a check and, if the check

@@ -155,7 +155,7 @@ async fn one_of_readyz(State(api): State<Api>, Path(name): Path<String>, paramet
 /// `/readyz`, because damage that peers can repair should not make a member unready.
 fn all_readyz_checks(api: &Api) -> Vec<Check> {
     let damaged = api.handle().disk().rot_open();
-    let reason = (damaged > 0).then(|| format!("{damaged} files of the log are damaged and not repaired yet"));
+    let reason = (damaged > 0).then(|| format!("{damaged} files of the Raft log are damaged and not repaired yet"));
     let reason = reason.or_else(|| api.is_corrupt().then(|| "alarm activated: CORRUPT".to_owned()));
     [readyz_checks(api), vec![("data_corruption", reason)]].concat()
 }

@@ -293,7 +293,7 @@ impl Admin for Api {
         let (asked, own) = (request.get_ref().cluster_id, self.handle().identity().cluster_id);
         if asked != own {
             return Err(Status::failed_precondition(format!(
-                "cluster_id is {asked:x}, but this member belongs to {own:x}: it is not the seed member that the operator recorded"
+                "cluster_id is {asked:x}, but this member belongs to cluster {own:x}: this member is not the seed member that the operator recorded"
             )));
         }
         self.handle().activate().await.map_err(status::of_call)?;

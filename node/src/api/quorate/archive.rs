@@ -76,7 +76,7 @@ impl Archive for Api {
         if let Some(after) = request.after {
             let missing = || {
                 Status::invalid_argument(
-                    "history is required if after is set: send the history that was returned with that position",
+                    "`history` is required if `after` is set: send the history ID that was returned with that log position",
                 )
             };
             if request.history.ok_or_else(missing)? != history {
@@ -161,7 +161,11 @@ impl Api {
             None => self.committed_entries(after.index, after.index).await?[0].term == after.term,
         };
         let index = after.index;
-        let differs = || Status::aborted(format!("the cluster's log differs at entry {index}: take a new snapshot"));
+        let differs = || {
+            Status::aborted(format!(
+                "the cluster's log differs from the client's copy at entry {index}: take a new snapshot"
+            ))
+        };
         agrees.then_some(()).ok_or_else(differs)
     }
 

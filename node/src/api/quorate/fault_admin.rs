@@ -68,7 +68,7 @@ async fn answer(
         anyhow::Ok(())
     };
     if let Err(error) = served.await {
-        tracing::warn!("cannot serve the startup fault on the admin port: {error:#}");
+        tracing::warn!("cannot start the admin service that reports why this member failed to start: {error:#}");
     }
 }
 

@@ -54,7 +54,8 @@ fn warnings(state: &Overview, quota: &Quota) -> Vec<String> {
     let mut warnings: Vec<_> =
         missing.map(|user| format!("the user {:?} does not exist", String::from_utf8_lossy(user))).collect();
     if !quota.users.is_empty() && !state.catalog().auth().is_enabled() {
-        warnings.push("authentication is disabled, so the limits on rates and counts have no effect".to_owned());
+        warnings
+            .push("authentication is disabled, so the quota's limits on rates and counts have no effect".to_owned());
     }
     warnings
 }
@@ -105,7 +106,9 @@ impl Quotas for Api {
         let state = self.quota_state().await?;
         let quotas = state.catalog().quotas();
         if quotas.len() >= QUOTAS_MAX && quotas.get(&quota.name).is_none() {
-            return Err(invalid(format!("the cluster has the maximum of {QUOTAS_MAX} quotas: delete one first")));
+            return Err(invalid(format!(
+                "the cluster has the maximum of {QUOTAS_MAX} quotas: delete an existing quota first"
+            )));
         }
         self.change_quota(quota.name, Some(&quota.to_string())).await?;
         Ok(Response::new(pb::SetQuotaResponse { warnings: warnings(&state, &quota) }))

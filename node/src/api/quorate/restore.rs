@@ -280,7 +280,7 @@ mod tests {
     #[test]
     fn installing_a_restore_needs_memory_for_both_the_upload_and_the_restored_keys() {
         assert!(check_install_memory(100, 20, 220).is_ok());
-        let refused = check_install_memory(100, 20, 180).expect_err("1.5 times the data is not enough");
+        let refused = check_install_memory(100, 20, 180).expect_err("memory of 1.5 times the data size is not enough");
         assert!(refused.message().contains("--restore-from"), "{refused}");
     }
 }

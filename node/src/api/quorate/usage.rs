@@ -116,7 +116,9 @@ fn wire_entry(entry: &UsageEntry) -> SizesEntry {
 }
 
 fn unknown(field: &str, value: i32) -> Status {
-    Status::invalid_argument(format!("{field} {value} is not known to this member: use a value from its usage.proto"))
+    Status::invalid_argument(format!(
+        "{field} {value} is not known to this member: use a value defined in usage.proto of this member's release"
+    ))
 }
 
 /// Returns `value` if it is at most `max`, or `default` if `value` is 0.

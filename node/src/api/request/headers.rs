@@ -77,7 +77,9 @@ pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
     headers.keys().filter(|name| is_ours(name)).find_map(|name| {
         let is_doubled = headers.get_all(name).iter().nth(1).is_some();
         let doubled = || {
-            Status::invalid_argument(format!("{name}: the header is given twice, so nothing was done: send it once"))
+            Status::invalid_argument(format!(
+                "{name}: the header is given twice, so nothing was done: send the header only once"
+            ))
         };
         why_not_honoured(path, name.as_str()).or_else(|| is_doubled.then(doubled))
     })
@@ -109,7 +111,9 @@ fn why_not_honoured(path: &str, name: &str) -> Option<Status> {
     let Some((_, calls)) = HONOURED_BY.iter().find(|(known, _)| *known == name) else {
         let known: Vec<&str> = HONOURED_BY.iter().map(|(known, _)| *known).collect();
         let known = known.join(", ");
-        return Some(Status::invalid_argument(format!("{name}: there is no such header; there are {known}")));
+        return Some(Status::invalid_argument(format!(
+            "{name}: there is no such header; the supported headers are {known}"
+        )));
     };
     if calls.contains(&path) {
         return None;

@@ -80,7 +80,7 @@ fn meaningless(term: MeaninglessTerm) -> Status {
 pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
     match [ACK, ACK_TIMEOUT, ON_TIMEOUT].into_iter().find(|name| metadata.contains_key(*name)) {
         Some(name) => Err(Status::invalid_argument(format!(
-            "{name}: this transaction only reads, so there is nothing to acknowledge and nothing was done; leave the header out"
+            "{name}: this transaction only reads, so there is no write to acknowledge; nothing was done. Omit the header"
         ))),
         None => Ok(()),
     }

@@ -164,7 +164,7 @@ pub(crate) fn done_before(effect: WriteEffect) -> Status {
         (None, _) => "read the keys to determine whether its compares succeeded",
     };
     Status::already_exists(format!(
-        "request id: this request was executed at revision {}, and its answer was too large to keep: {result}",
+        "request id: this request was already executed at revision {}, but its response was too large to keep: {result}",
         effect.revision
     ))
     .executed("RESPONSE_LOST", effect)
@@ -195,7 +195,7 @@ pub(crate) fn not_replicated(effect: WriteEffect, report: &ReplicationReport, hi
 
 pub(crate) fn replication_unknown(effect: WriteEffect) -> Status {
     Status::unknown(format!(
-        "replication: unknown, as no leader reported the write's replicas in time; the write is committed by a majority{}",
+        "replication: unknown, because no leader reported in time which replicas have the write; the write is committed by a majority{}",
         branch_note(effect)
     ))
     .executed("NOT_REPLICATED", effect)
@@ -295,7 +295,7 @@ pub(crate) fn of_refusal(refusal: &Refusal) -> Status {
         Refusal::TooLarge { .. } => too_large(),
         Refusal::DiskStalled => Status::unavailable("etcdserver: the leader's disk is stalled; try again"),
         Refusal::ConfigMismatch { expected, current } => Status::failed_precondition(format!(
-            "etcdserver: the configuration is {current:?}, not {expected:?}; read it again before retrying"
+            "etcdserver: the membership configuration is {current:?}, not {expected:?}; read the configuration again before retrying"
         )),
         Refusal::ChangeInFlight => {
             Status::unavailable("etcdserver: another change of the configuration is under way; try again")

@@ -278,7 +278,7 @@ impl Args {
             }
         }
         for origin in self.cors.extract_if(.., |origin| origin != "*" && !origin.contains("://")) {
-            self.remarks.push(format!("--cors: {origin:?} has no effect: write an origin as https://HOST[:PORT]"));
+            self.remarks.push(format!("--cors: {origin:?} has no effect: use the format https://HOST[:PORT]"));
         }
         if self.max_request_bytes > REQUEST_BYTES_MAX {
             let asked = std::mem::replace(&mut self.max_request_bytes, REQUEST_BYTES_MAX);

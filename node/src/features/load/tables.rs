@@ -174,7 +174,9 @@ fn row(name: &[u8], is_prefix: bool) -> TopRow {
 }
 
 fn client_row(name: &[u8]) -> TopRow {
-    let (address, user) = name.split_first_chunk::<ADDRESS_BYTES>().expect("a client's name begins with its address");
+    let (address, user) = name
+        .split_first_chunk::<ADDRESS_BYTES>()
+        .expect("a client's name in the load table begins with its IP address");
     let address = IpAddr::from(*address).to_canonical();
     let address = if address.is_unspecified() { "unix".to_owned() } else { address.to_string() };
     TopRow { users: vec![Bytes::copy_from_slice(user)], ..row(address.as_bytes(), false) }

@@ -36,7 +36,7 @@ pub(super) fn epoch_of(overview: &Overview) -> Epoch {
     epoch::decode_whole(number, bytes).unwrap_or_else(|error| {
         // This error should be impossible. Only a newer release could write another format, and this binary stops before it applies
         // entries of a cluster version that it does not support.
-        tracing::error!(number, "the epoch of the registers cannot be read: {error}");
+        tracing::error!(number, "cannot decode the stored register epoch: {error}");
         Epoch::default()
     })
 }
@@ -92,7 +92,10 @@ impl Registers {
                 None if newest.is_moving() => match self.hand_over(&newest, lost_members(&overview)).await {
                     Ok(()) => newest.arrived(),
                     Err(error) => {
-                        tracing::warn!(epoch = newest.number, "the register handover is incomplete: {error}");
+                        tracing::warn!(
+                            epoch = newest.number,
+                            "the handover of registers to the new set of members is incomplete: {error}"
+                        );
                         continue;
                     }
                 },

@@ -47,7 +47,7 @@ pub(crate) enum RegisterCallError {
          values to existing registers; nothing was written"
     )]
     Full { used_bytes: u64, bytes_max: u64 },
-    #[error("too many register calls are in progress: try again; nothing was done")]
+    #[error("too many register calls are in progress, so nothing was done: try again")]
     Overloaded,
     #[error("{0}; nothing was done")]
     NoChance(anyhow::Error),

@@ -143,7 +143,7 @@ impl Transactions {
     async fn ask_to_give_way(&self, id: TransactionId, reason: String) -> Result<(), Status> {
         let name = self.links.name_of(id.coordinator.cluster).await;
         let name = name.ok_or_else(|| {
-            Status::failed_precondition("no participant/NAME setting refers to the coordinating cluster")
+            Status::failed_precondition("the coordinating cluster is not configured in any participant/NAME setting")
         })?;
         let request = pb::GiveWayRequest { id: id.to_string(), reason };
         let ask = |mut client: links::Client| {

@@ -72,7 +72,7 @@ impl Transactions {
         };
         match &fate {
             Ok(Fate::Unknowable) => {
-                tracing::error!(%id, "transaction in doubt after a cluster was restored: compare the data in the clusters, then call Resolve");
+                tracing::error!(%id, "the transaction's outcome is unknown after a cluster was restored: compare the data in the clusters, then call the Resolve RPC");
             }
             Ok(Fate::Commit | Fate::Abort | Fate::Undecided) => {}
             Err(status) => tracing::warn!(%id, "in doubt: {}", status.message()),
@@ -91,7 +91,7 @@ impl Transactions {
         let message = Addressed { id, to: history, own: self.own() };
         let command = TransactionCommand::decide(message, commits);
         if let Err(error) = self.handle.propose(&Command::Transaction(command)).await {
-            tracing::debug!(%id, "cannot log the decision yet: {error}");
+            tracing::debug!(%id, "cannot write the transaction's decision to the Raft log yet: {error}");
         }
     }
 

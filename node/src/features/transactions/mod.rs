@@ -235,11 +235,11 @@ impl Transactions {
         match self.handle.propose(&Command::Transaction(step)).await {
             Ok(_) => {}
             Err(CallError::TooLarge { .. }) => {
-                let why = "the read results of its participants do not fit in one log entry";
+                let why = "the read results of the transaction's participants do not fit in one log entry";
                 drive.refuse(AbortReason::new(AbortKind::InvalidShare, why));
             }
             Err(error) => {
-                tracing::debug!("a step of a transaction is not in the log yet: {error}");
+                tracing::debug!("cannot write a transaction command to the Raft log yet: {error}");
                 sleep(POLL_INTERVAL).await;
             }
         }

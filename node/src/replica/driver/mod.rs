@@ -258,7 +258,9 @@ impl Driver {
             }
             DriverInput::WriteFailed { error } => self.stop_with_error(
                 now,
-                &format!("the log failed, so this member can no longer vote or acknowledge entries: {error}"),
+                &format!(
+                    "writing to the log failed, so this member can no longer vote or acknowledge entries: {error}"
+                ),
             ),
             DriverInput::Halt { why } => {
                 self.stop_with_error(now, &format!("this member has halted permanently: {why}"))

@@ -136,7 +136,7 @@ pub enum StateError {
     #[error("{0}")]
     Quota(QuotaRefusal),
     /// A command other than a key write has a guard. This indicates a server bug, not a client error.
-    #[error("etcdserver: this command cannot have a guard")]
+    #[error("etcdserver: this command cannot have a guard (a fence or a request ID)")]
     NotGuardable,
     /// A transaction with writes was evaluated on a view. Indicates a server bug, not a client error.
     #[error("etcdserver: txn with writes cannot be evaluated on a view")]
@@ -202,7 +202,7 @@ impl StateError {
             }
             StateError::TooManySessions => "request id: too many sessions are open: revoke leases that are not needed",
             StateError::Quota(_) => "etcdserver: quota exceeded",
-            StateError::NotGuardable => "etcdserver: this command cannot have a guard",
+            StateError::NotGuardable => "etcdserver: this command cannot have a guard (a fence or a request ID)",
             StateError::NotReadOnly => "etcdserver: txn with writes cannot be evaluated on a view",
         }
     }

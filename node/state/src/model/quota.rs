@@ -87,7 +87,7 @@ impl Quota {
         self.prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         let (has_users, has_prefixes) = (!self.users.is_empty(), !self.prefixes.is_empty());
         if !has_users && !has_prefixes {
-            return Err("the quota covers nothing: name a user or a prefix".to_owned());
+            return Err("the quota has no users or prefixes: name a user or a prefix".to_owned());
         }
         if self.users.iter().any(Bytes::is_empty) {
             return Err("a user name is empty: name an existing user".to_owned());

@@ -46,16 +46,18 @@ impl ReplicaRefusal {
                 "etcdserver: this cluster was demoted and is becoming a read-only replica: send the request to the new primary"
             }
             ReplicaRefusal::AwaitsSeed => {
-                "etcdserver: this cluster is a read-only replica that has no copy of its source yet: use the primary, or wait for the follower"
+                "etcdserver: this cluster is a read-only replica that has no copy of its source yet: use the primary, or wait for the initial copy to finish"
             }
             ReplicaRefusal::IsCutOff => {
                 "etcdserver: this cluster is a read-only replica that no longer receives the changes of its source: use the primary"
             }
             ReplicaRefusal::NotReplica => {
-                "replica: this cluster is not a replica of this kind of source: check the endpoints and the cluster's role"
+                "replica: this cluster is not a replica, or follows a different kind of source: check the endpoints and the cluster's role"
             }
             ReplicaRefusal::NotPrimary => "replica: this cluster is already a replica: demote the primary instead",
-            ReplicaRefusal::NotSeeded => "replica: the replica has no copy of its source yet: run its follower first",
+            ReplicaRefusal::NotSeeded => {
+                "replica: the replica has no copy of its source yet: run its follower process first"
+            }
             ReplicaRefusal::NotEmpty => {
                 "replica: the cluster has data of its own: use an empty cluster, or discard its data explicitly"
             }
@@ -65,7 +67,9 @@ impl ReplicaRefusal {
             ReplicaRefusal::OtherPosition => {
                 "replica: the replica is at a different position: read its status and continue from that position"
             }
-            ReplicaRefusal::Diverged => "replica: the replica's data differs from its source's: seed it again",
+            ReplicaRefusal::Diverged => {
+                "replica: the replica's data differs from the source's data: seed the replica again"
+            }
             ReplicaRefusal::AwaitsPromotion => {
                 "replica: this cluster is fenced, and the source was not promoted with its token: promote the successor, resume this cluster, or discard its data explicitly"
             }
@@ -76,10 +80,10 @@ impl ReplicaRefusal {
                 "replica: the replica already has a copy of its source: request a reseed to replace it"
             }
             ReplicaRefusal::SeedIncomplete => {
-                "replica: the upload is incomplete, or another follower has started a new upload: upload the seed again"
+                "replica: the upload is incomplete, or another follower process has started a new upload: upload the seed again"
             }
             ReplicaRefusal::SeedInvalid => {
-                "replica: the seed is damaged or is not a copy of this source: take a new snapshot"
+                "replica: the seed snapshot is damaged or is not a copy of this source: take a new snapshot"
             }
             ReplicaRefusal::SeedOfReplica => "replica: the source is itself a replica: follow the primary instead",
             ReplicaRefusal::SeedTooOld => {
@@ -89,7 +93,7 @@ impl ReplicaRefusal {
                 "replica: this cluster has authentication enabled and its source does not, and a replica copies the source's users: enable it on the source, or disable it here"
             }
             ReplicaRefusal::SourceTooOld => {
-                "replica: the source is below cluster version 0.4: upgrade it; if following a repository, also wait for a new base snapshot"
+                "replica: the source is below cluster version 0.4: upgrade the source; if the replica follows a backup repository, also wait for a new base snapshot"
             }
             ReplicaRefusal::SourceNewer => {
                 "replica: the source has a higher cluster version: upgrade this cluster first"
@@ -104,19 +108,19 @@ impl ReplicaRefusal {
                 "replica: the demotion names another cluster as its successor: use that cluster, or cancel the switchover"
             }
             ReplicaRefusal::TokenNotReached => {
-                "replica: the replica has not applied the demotion yet: keep its follower running, and try again"
+                "replica: the replica has not applied the demotion yet: keep its follower process running, and try again"
             }
             ReplicaRefusal::TokenNotCurrent => {
-                "replica: the token is not that of the current demotion: take the token from the status of the fenced cluster"
+                "replica: the handover token does not belong to the current demotion: use the token from the status of the fenced cluster"
             }
             ReplicaRefusal::TokenSpent => {
-                "replica: this cluster has already used or declined the token: check the roles of both clusters"
+                "replica: this cluster has already used or declined the handover token: check the roles of both clusters"
             }
             ReplicaRefusal::CutoverCancelled => {
                 "replica: another cutover from etcd has begun, so etcd may accept writes again: repeat the cutover"
             }
             ReplicaRefusal::HasData => {
-                "replica: the cluster has data that another cluster may also serve: resume with the token, or promote it"
+                "replica: this cluster has data that another cluster may also serve: resume this cluster with the handover token, or promote it"
             }
         }
     }

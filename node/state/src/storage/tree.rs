@@ -346,7 +346,7 @@ impl Leaf {
     fn remove(&mut self, at: usize) -> KeyUsage {
         let usage = self.entry(at).usage();
         self.heads.heads.remove(at);
-        assert!(self.newest.remove(at).is_tombstone(), "a removed key ends with a tombstone");
+        assert!(self.newest.remove(at).is_tombstone(), "the newest version of a removed key is a tombstone");
         if at < self.older.len() {
             self.older.remove(at);
             self.trim_older();

@@ -125,7 +125,7 @@ fn health(report: ArchiverReport, lag_max: f64) -> Result<(&'static str, String)
         ArchiverReport { gaps: gaps @ 1.., .. } => Ok((
             BackupProblem::RESUMED_AFTER_GAP,
             format!(
-                "status.window can be restored, but an earlier period of the archive is missing or damaged (gap {gaps})"
+                "any point in status.window can be restored, but an earlier period of the archive is missing or damaged (gaps so far: {gaps})"
             ),
         )),
         ArchiverReport { .. } => Ok(("UpToDate", "any revision or time in status.window can be restored".to_owned())),

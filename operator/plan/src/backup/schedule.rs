@@ -103,7 +103,7 @@ pub fn check_backup<'a>(
         return Ok(());
     };
     let message = format!(
-        "schedule {name} uses this repository for another set of clusters; match its spec.togetherWith, or use another prefix"
+        "schedule {name} uses this repository for another set of clusters; use the same spec.togetherWith as that schedule, or use another prefix"
     );
     Err(BackupProblem::new("RepositoryInUse", message))
 }
@@ -247,7 +247,7 @@ impl ScheduleInput<'_> {
                 return Some(BackupProblem::in_progress(message));
             }
             None if self.schedule.spec.suspend => "spec.suspend prevents a new backup".to_owned(),
-            None => "a new backup will replace it".to_owned(),
+            None => "a new backup will replace the lost backup".to_owned(),
         };
         Some(BackupProblem::new(&reason, format!("{message}; {next}")))
     }
@@ -258,7 +258,7 @@ impl ScheduleInput<'_> {
         }
         let waiting = || {
             BackupProblem::in_progress(
-                "waiting for the first verified backup of the cluster's current history in this repository",
+                "waiting for the first verified backup in this repository since the cluster was created or last restored",
             )
         };
         let backup = self.current_backup(status).ok_or_else(waiting)?;

@@ -16,7 +16,7 @@ pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_
     let enabled = pass.cluster.authentication.as_ref()?.enabled;
     if !super::replica::is_primary(leader.report) {
         if pass.view.observed.authentication.is_some_and(|report| report.enabled != enabled) {
-            let note = "a replica takes authentication from its source, so spec.authentication.enabled applies only after a promotion";
+            let note = "a replica copies its authentication settings from its source, so spec.authentication.enabled applies only after a promotion";
             pass.report.notes.push(note.to_owned());
         }
         return None;

@@ -106,7 +106,7 @@ pub(crate) fn lasting_displacement(
 }
 
 fn displacement(voter: &MemberRecord) -> String {
-    format!("the learner may be using the node or resource quota that voter {} needs", voter.name)
+    format!("the learner may be occupying the Kubernetes node or the resource quota that voter {} needs", voter.name)
 }
 
 /// Whether the time allowed for starting the learner's pod has passed, and the pod still cannot be scheduled or cannot start.

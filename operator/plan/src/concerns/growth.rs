@@ -145,7 +145,7 @@ fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
             pass,
             leader,
             record,
-            "the learner's unbound claim no longer matches spec.storage".to_owned(),
+            "the learner's unbound PersistentVolumeClaim no longer matches spec.storage".to_owned(),
         ));
     }
     // A learner that may never run must not block later planner rules. `await_members` reports it in the status.

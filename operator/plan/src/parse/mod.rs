@@ -317,7 +317,7 @@ fn check_request_logs(options: &Options, problems: &mut Vec<String>) {
     let is_separator = |c: char| c == ',' || c.is_whitespace() || c.is_control();
     for prefix in prefixes.iter().filter(|prefix| prefix.is_empty() || prefix.contains(is_separator)) {
         problems.push(format!(
-            "spec.options.auditLogPrefixes has {prefix:?}; write a key prefix without commas or white space"
+            "spec.options.auditLogPrefixes has {prefix:?}; use a non-empty key prefix without commas or white space"
         ));
     }
     if !prefixes.is_empty() && options.audit_log_level.is_none_or(|level| level == quorate_api::AuditLogScope::Admin) {
@@ -327,7 +327,7 @@ fn check_request_logs(options: &Options, problems: &mut Vec<String>) {
     }
     if let Some(text) = options.slow_request_threshold.as_ref().filter(|text| units::duration_ms(text).is_none()) {
         problems.push(format!(
-            "spec.options.slowRequestThreshold is {text:?}; use a duration such as 100ms, or 0s to disable the log"
+            "spec.options.slowRequestThreshold is {text:?}; use a duration such as 100ms, or 0s to disable logging of slow requests"
         ));
     }
 }
@@ -343,7 +343,7 @@ fn check_compaction(options: &Options, problems: &mut Vec<String>) {
             (text.as_ref().is_none_or(is_time), "use a duration such as 30m, or 0 to disable compaction".to_owned())
         }
         AutoCompactionMode::Revision => {
-            (text.as_ref().is_some_and(is_number), format!("write a number of revisions {such_as}"))
+            (text.as_ref().is_some_and(is_number), format!("use a number of revisions {such_as}"))
         }
     };
     if !fits {
@@ -394,7 +394,7 @@ fn check_timing(timing: &quorate_api::Timing, problems: &mut Vec<String>) -> Tim
             check_custom_timing(heartbeat, election, problems)
         }
         (TimingProfile::Custom, _) => {
-            problems.push("spec.timing.profile is Custom without both heartbeat and election; set both".to_owned());
+            problems.push("spec.timing.profile is Custom, but heartbeat or election is missing; set both".to_owned());
             LAN
         }
     }

@@ -44,9 +44,8 @@ pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
     }
     for (key, value) in node_selector {
         if key.is_empty() || !is_plain(key) || !is_plain(value) {
-            problems.push(format!(
-                "spec.podTemplate.nodeSelector has {key:?}: {value:?}; write a valid label key and value"
-            ));
+            problems
+                .push(format!("spec.podTemplate.nodeSelector has {key:?}: {value:?}; use a valid label key and value"));
         }
     }
     tolerations.iter().for_each(|toleration| check_toleration(toleration, problems));
@@ -125,7 +124,7 @@ fn check_keys(field: &str, map: &BTreeMap<String, String>, problems: &mut Vec<St
             problems.push(format!("{field} has {key}, which the operator sets itself; choose another key"));
         } else if !is_word(name) || prefix.is_some_and(|prefix| !is_name(prefix)) {
             problems.push(format!(
-                "{field} has the invalid key {key:?}; write a key such as cost-center or example.com/team"
+                "{field} has the invalid key {key:?}; use a key such as cost-center or example.com/team"
             ));
         }
     }

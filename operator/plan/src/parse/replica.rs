@@ -59,7 +59,7 @@ fn source_of(cluster: &str, source: &ReplicaSource, problems: &mut Vec<String>) 
             let path = path.as_deref().unwrap_or_default().trim_matches('/').to_owned();
             if path.is_empty() || path.split('/').any(|part| part == "..") {
                 problems.push(format!(
-                    "{SOURCE}.path is {path:?}; write the folder of the source, which is its NAMESPACE/NAME"
+                    "{SOURCE}.path is {path:?}; use the source cluster's folder in the repository, in the format NAMESPACE/NAME"
                 ));
             }
             Some(SourceIntent::Repository { repository: repository.clone(), path, history: history.clone() })

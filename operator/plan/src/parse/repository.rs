@@ -18,7 +18,7 @@ pub(crate) fn check_location(field: &str, location: &BackupLocation, problems: &
         problems.push(format!("{field}.claimName is {claim_name:?}; name a PersistentVolumeClaim in this namespace"));
     }
     if path.split('/').any(|part| part == "..") {
-        problems.push(format!("{field}.path is {path:?}; write a path within the volume, without \"..\""));
+        problems.push(format!("{field}.path is {path:?}; use a path within the volume, without \"..\""));
     }
 }
 
@@ -66,6 +66,6 @@ pub(crate) fn check_repository(field: &str, repository: &BackupRepository, probl
 
 pub(crate) fn check_duration(field: &str, text: Option<&str>, problems: &mut Vec<String>) {
     if let Some(text) = text.filter(|text| units::duration_ms(text).is_none_or(|ms| ms < 1_000)) {
-        problems.push(format!("{field} is {text:?}; write a duration of at least one second, such as 10m"));
+        problems.push(format!("{field} is {text:?}; use a duration of at least one second, such as 10m"));
     }
 }

@@ -48,7 +48,7 @@ impl ListenerIntent {
                 let IssuerRef { name, kind, group } = &cert_manager.issuer_ref;
                 if let Some(off) = [name, kind, group].into_iter().find(|text| name_is_off(text)) {
                     problems.push(format!(
-                        "spec.tls.{which}.certManager.issuerRef has {off:?}; name an issuer, its kind and its group"
+                        "spec.tls.{which}.certManager.issuerRef has the invalid value {off:?}; specify a valid issuer name, kind and group"
                     ));
                 }
                 CertificateSource::CertManager(cert_manager.issuer_ref.clone())

@@ -359,12 +359,12 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
                 yes(Reason::NoViolation, "all members have the same data, and reads return the latest writes")
             }
             Some(leader) if leader.report.led_ms <= AUDIT_AGE_MS_MAX => {
-                unknown(Reason::NotAudited, "the first audit under this leader has not finished yet")
+                unknown(Reason::NotAudited, "the first consistency audit under this leader has not finished yet")
             }
             Some(_) => unknown(
                 Reason::NotAudited,
                 format!(
-                    "no audit has finished for {} min; audits require that all members support them and that --audit-interval is above 0",
+                    "no consistency audit has finished for {} min; all members must support audits, and --audit-interval must be above 0",
                     AUDIT_AGE_MS_MAX / 60_000
                 ),
             ),

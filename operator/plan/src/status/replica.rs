@@ -79,7 +79,8 @@ pub(super) fn replica_status(facts: &StatusFacts<'_>) -> Option<ClusterReplicaSt
 pub(super) fn following(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     let Some(leader) = facts.leader else {
         let is_relevant = facts.with_replica_spec().is_some() || facts.input.previous?.replica.is_some();
-        return is_relevant.then(|| unknown(Reason::NoLeader, "there is no leader, so the progress is not known"));
+        return is_relevant
+            .then(|| unknown(Reason::NoLeader, "there is no leader, so the replication progress is not known"));
     };
     match facts.replica() {
         None => Some(of_primary(facts, facts.with_replica_spec()?, leader.report)),

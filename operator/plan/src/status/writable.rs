@@ -82,7 +82,9 @@ fn not_started(facts: &StatusFacts<'_>) -> Option<ConditionText> {
 
 fn not_primary(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     Some(match facts.replica()?.role {
-        ObservedRole::Demoted => refused(Reason::Demoted, "the cluster has handed over to its replica"),
+        ObservedRole::Demoted => {
+            refused(Reason::Demoted, "the cluster has handed over the primary role to its replica")
+        }
         ObservedRole::Replica | ObservedRole::Primary => refused(Reason::Replica, "the cluster is a read-only replica"),
     })
 }

@@ -61,7 +61,7 @@ impl QuotaLimits {
         ] {
             let Some(text) = text else { continue };
             let remedy = match units::size_bytes(text) {
-                None => "write a size such as 100Mi",
+                None => "use a size such as 100Mi",
                 Some(0) if !needs_prefix => "use at least 1",
                 Some(_) if needs_prefix && prefixes.is_empty() => {
                     "the user has no writable prefix to use as a default; set spec.quota.prefixes"

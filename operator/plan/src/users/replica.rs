@@ -27,7 +27,9 @@ impl CredentialRecord {
         if method == LoginMethod::Password {
             let usable = stored.filter(|record| record.method == method && exists(&record.login));
             return usable.ok_or_else(|| {
-                UserProblem::OnReplica("a replica cannot issue a password; use the Secret of the primary".to_owned())
+                UserProblem::OnReplica(
+                    "a replica cannot issue a password; use this user's Secret from the primary cluster".to_owned(),
+                )
             });
         }
         let Some(any) = catalog.logins_of(&user.name).next() else {
@@ -64,7 +66,7 @@ impl UserCatalog {
             return Ok(());
         }
         Err(UserProblem::OnReplica(
-            "this user has different permissions on the primary, and those apply until this replica is promoted"
+            "this user has different permissions on the primary, and the primary's permissions apply until this replica is promoted"
                 .to_owned(),
         ))
     }

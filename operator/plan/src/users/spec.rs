@@ -52,7 +52,7 @@ impl ValidatedUser {
         check_annotations("spec.secretMetadata.annotations", &secret_metadata.annotations, &mut problems);
         let grace = rotation.grace_period.as_deref().unwrap_or("10m");
         let grace_ms = units::duration_ms(grace).unwrap_or_else(|| {
-            problems.push(format!("spec.rotation.gracePeriod is {grace:?}; write a duration such as 10m"));
+            problems.push(format!("spec.rotation.gracePeriod is {grace:?}; use a duration such as 10m"));
             0
         });
         let interval_ms = rotation.interval.as_deref().and_then(units::duration_ms);
@@ -88,7 +88,7 @@ impl ValidatedUser {
             _ if can_issue => Ok(self.method.or(current).unwrap_or(LoginMethod::Certificate)),
             None | Some(LoginMethod::Password) => Ok(LoginMethod::Password),
             Some(LoginMethod::Certificate) => Err(UserProblem::InvalidSpec(format!(
-                "spec.method is Certificate, but {} does not use client certificates from the operator; set it to Password",
+                "spec.method is Certificate, but {} does not use client certificates from the operator; set spec.method to Password",
                 self.cluster
             ))),
         }
@@ -145,7 +145,7 @@ impl UserProblem {
             UserProblem::ClusterTooOld => (
                 "ClusterTooOld",
                 format!(
-                    "users need cluster version 0.3; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
+                    "ConsistentUser resources need cluster version 0.3; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
                 ),
             ),
             UserProblem::QuotaUnsupported => (
@@ -160,7 +160,7 @@ impl UserProblem {
             UserProblem::SecretConflict(secret) => (
                 "SecretConflict",
                 format!(
-                    "Secret {secret} does not belong to this user; delete it, or recreate the user with another spec.secretName"
+                    "Secret {secret} does not belong to this user; delete the Secret, or recreate the user with another spec.secretName"
                 ),
             ),
             UserProblem::Failed(message) => ("ReconcileFailed", message.clone()),

@@ -63,7 +63,7 @@ pub(super) async fn follow(
         }
     }
     bail!(
-        "not done after {} s: {last}. The recovery continues; repeat the command to follow it",
+        "the recovery is not done after {} s: {last}. The recovery continues; repeat the command to watch its progress",
         args.timeout.as_secs()
     )
 }

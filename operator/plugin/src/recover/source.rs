@@ -113,8 +113,11 @@ async fn known_repositories(connection: &Connection) -> Result<Vec<KnownReposito
 /// because a recovery from a volume must not depend on them.
 pub(super) async fn fallback(connection: &Connection, cluster: &str) -> Option<BackupLocation> {
     let known = known_repositories(connection).await;
-    let known =
-        known.inspect_err(|error| note(&format!("warning: scheduled backups are not considered: {error}"))).ok()?;
+    let known = known
+        .inspect_err(|error| {
+            note(&format!("warning: scheduled backups cannot be listed, so the recovery will not use them: {error}"))
+        })
+        .ok()?;
     SourceArgs::default().choose(&known, cluster).map(KnownRepository::location)
 }
 

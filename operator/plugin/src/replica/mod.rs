@@ -157,7 +157,7 @@ impl SwitchoverCommand {
         let old = Site { connection: Connection::open(&at_primary).await?, name: &name };
         ensure!(
             old.read().await?.metadata.uid != new.read().await?.metadata.uid,
-            "name the current primary with --from, --from-namespace or --from-context"
+            "both names refer to one cluster; name the current primary with --from, --from-namespace or --from-context"
         );
         let is_ready =
             async || progress::may_switch_over(&old.read().await?, &new.read().await?).map_err(|why| anyhow!(why));
@@ -171,7 +171,7 @@ impl SwitchoverCommand {
         let unfinished = "the switchover has not finished, and the request stays active";
         new.await_role(ObservedRole::Primary, self.wait.timeout).await.context(unfinished)?;
         old.await_role(ObservedRole::Replica, self.wait.timeout).await.context(unfinished)?;
-        Ok(print(&format!("{} is the primary, and the former primary follows it\n", new.name))?)
+        Ok(print(&format!("{} is the primary, and the former primary is now its replica\n", new.name))?)
     }
 }
 
@@ -197,7 +197,8 @@ impl FailoverCommand {
         };
         let promoted = poll(self.timeout, request).await;
         site.set_failover(None).await?;
-        promoted.context("the failover request is withdrawn; spec.replica.role remains Primary")?;
+        promoted
+            .context("the failover did not finish, so the request is withdrawn; spec.replica.role remains Primary")?;
         Ok(print(&format!("{} is the primary\n", site.name))?)
     }
 }

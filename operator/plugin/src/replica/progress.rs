@@ -8,7 +8,9 @@ use quorate_api::{ConditionType, ConsistentCluster, ConsistentClusterStatus};
 /// Returns the cluster's status, or an error if it does not reflect the current spec yet.
 fn current(cluster: &ConsistentCluster) -> Result<&ConsistentClusterStatus, String> {
     let status = cluster.status.as_ref().filter(|status| status.observed_generation == cluster.metadata.generation);
-    status.ok_or_else(|| format!("{}: the operator has not seen the latest edit yet", cluster.name_any()))
+    status.ok_or_else(|| {
+        format!("{}: the operator has not processed the latest edit of the spec yet", cluster.name_any())
+    })
 }
 
 fn explanation(cluster: &ConsistentCluster, kind: ConditionType) -> String {
@@ -26,7 +28,7 @@ pub(super) fn may_switch_over(old: &ConsistentCluster, new: &ConsistentCluster) 
     for cluster in [old, new] {
         let name = cluster.name_any();
         if cluster.spec.replica.as_ref().is_none_or(|replica| replica.source.is_none()) {
-            return Err(format!("{name} has no spec.replica.source; each cluster must name the other"));
+            return Err(format!("{name} has no spec.replica.source; each cluster must name the other as its source"));
         }
         if cluster.spec.paused {
             return Err(format!("{name} is paused; set spec.paused to false"));
@@ -38,9 +40,9 @@ pub(super) fn may_switch_over(old: &ConsistentCluster, new: &ConsistentCluster) 
     match current(old)?.replica.as_ref().and_then(|replica| replica.successor_cluster_id.as_ref()) {
         None => Err(explanation(old, ConditionType::Following)),
         Some(id) if current(new)?.cluster_id.as_ref() == Some(id) => Ok(()),
-        Some(id) => {
-            Err(format!("the primary would hand over to the cluster with ID {id}; correct its spec.replica.source"))
-        }
+        Some(id) => Err(format!(
+            "the primary would hand over to a different cluster, with ID {id}; correct the primary's spec.replica.source"
+        )),
     }
 }
 
@@ -60,7 +62,7 @@ pub(super) fn possible_loss(cluster: &ConsistentCluster) -> Result<String, Strin
     };
     if *role == ObservedRole::Demoted {
         return Ok(format!(
-            "{name} has handed over. If its successor is or becomes the primary, both clusters will accept writes."
+            "{name} has handed over the primary role. If its successor is or becomes the primary, both clusters will accept writes."
         ));
     }
     let known = source_revision.map(|seen| seen - revision).filter(|count| *count > 0);

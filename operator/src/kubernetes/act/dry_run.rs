@@ -61,7 +61,7 @@ pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<
     let freed = |resource: &str| old.as_ref().map_or(0, |old| usage(old, resource));
     refusal_of(client, &new, freed).await.map_err(failed)?.map_or(Ok(()), |why| {
         Err(ActError::Failed(format!(
-            "the new pod of {member} would be rejected, so the old pod stays: {why}; correct or revert the spec, or change the rule that rejects it"
+            "the new pod of {member} would be rejected, so the old pod stays: {why}; correct or revert the spec, or change the rule that rejects the pod"
         )))
     })
 }

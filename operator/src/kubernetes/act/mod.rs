@@ -240,7 +240,7 @@ impl Act<'_> {
         }
         Err(ActError::Failed(format!(
             "{what} exists but does not belong to this cluster; {}",
-            orphans::remedy(live.meta(), "delete it, or choose another name for the cluster")
+            orphans::remedy(live.meta(), "delete that object, or choose another name for the cluster")
         )))
     }
 

@@ -35,7 +35,7 @@ pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
 pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str {
     let was_ours = foreign.labels.iter().flatten().any(|(key, _)| key == names::LABEL_CLUSTER_UID);
     if was_ours && foreign.owner_references.iter().flatten().next().is_none() {
-        "the object belongs to an earlier cluster that was not adopted; delete it, or see docs/operate/recovery.md#adoption"
+        "the object belongs to an earlier cluster that was not adopted; delete the object, or see docs/operate/recovery.md#adoption"
     } else {
         usual
     }
@@ -49,7 +49,7 @@ pub(crate) async fn sweep(client: &Client, cache: &Cache) {
         match let_go(client, &set).await {
             Ok(true) => tracing::warn!(
                 record = of,
-                "released an orphaned StatefulSet; its pod will be deleted and its volume kept"
+                "removed the finalizer from an orphaned StatefulSet; its pod will be deleted and its volume kept"
             ),
             Ok(false) => {}
             Err(error) => tracing::warn!(record = of, "cannot release an orphaned StatefulSet: {error}"),
@@ -112,10 +112,14 @@ mod tests {
         assert_eq!(
             owner(true, &["foregroundDeletion"], cluster, &[]),
             None,
-            "only other finalizers block the StatefulSet"
+            "a StatefulSet that has only other finalizers must be ignored"
         );
         assert_eq!(owner(true, &ours, None, &[]), None, "the StatefulSet's cluster is unknown");
-        assert_eq!(owner(true, &ours, Some("Fleet"), &LABELS), None, "the object has another owner");
+        assert_eq!(
+            owner(true, &ours, Some("Fleet"), &LABELS),
+            None,
+            "a StatefulSet whose owner is not a ConsistentCluster must be ignored"
+        );
     }
 
     #[test]
@@ -133,7 +137,7 @@ mod tests {
         assert_eq!(
             remedy(&going.metadata, "rename it"),
             "rename it",
-            "the object is being deleted with the previous cluster"
+            "an object that still has an owner must get the usual advice"
         );
     }
 }

@@ -224,7 +224,7 @@ fn refusal(error: &kube::Error, name: &str) -> String {
                 .to_owned()
         }
         kube::Error::Api(status) if status.code == 403 => format!(
-            "Certificate {name}: {}; give the operator this permission: install the chart with --set certManager=true",
+            "Certificate {name}: {}; to give the operator this permission, install the chart with --set certManager=true",
             status.message
         ),
         other => format!("Certificate {name}: {other}"),
@@ -300,7 +300,10 @@ mod tests {
             spec["issuerRef"],
             serde_json::json!({"name": "house", "kind": "Issuer", "group": "cert-manager.io"})
         );
-        assert_eq!(sent["metadata"]["ownerReferences"][0]["uid"], "uid-1", "the member record owns the Certificate");
+        assert_eq!(
+            sent["metadata"]["ownerReferences"][0]["uid"], "uid-1",
+            "the member's StatefulSet must own the Certificate"
+        );
         assert!(asked.spec.common_name.len() <= 64);
         tls.peer.key_algorithm = PrivateKeyAlgorithm::Rsa;
         assert_eq!(wanted(&identity(), &tls, &["orders-b7xk2".to_owned()])[0].spec.private_key.algorithm, "RSA");

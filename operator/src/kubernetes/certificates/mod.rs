@@ -132,7 +132,7 @@ impl CertificateController {
                 report.not_after = issued.chain(report.not_after).min();
                 let moving = inventory.cas.as_ref().is_some_and(|a| a.next.is_some() || a.previous.is_some());
                 report.waits = if moving {
-                    Some("the certificate authority is being replaced; members and clients get time to trust the new one".to_owned())
+                    Some("the certificate authority is being replaced; waiting for members and clients to trust the new CA".to_owned())
                 } else if cluster.tls.is_moving() {
                     Some("members are being switched to the new TLS mode, one at a time".to_owned())
                 } else {
@@ -292,7 +292,7 @@ impl CertificateController {
                 }
             }
         }
-        Err("the certificates keep changing; check whether something else writes the Secrets of this cluster"
+        Err("the certificates keep changing; check whether another controller writes to this cluster's Secrets"
             .to_owned())
     }
 
@@ -432,7 +432,7 @@ mod tests {
         assert_eq!(fault_at(1, 850), "", "the certificate is due for renewal but not overdue");
         assert!(fault_at(1, 910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));
         assert!(fault_at(1, 1_000).contains("has expired"));
-        assert_eq!(fault_at(0, 910), "", "an older member does not report not_before");
+        assert_eq!(fault_at(0, 910), "", "no early warning is expected if an older member does not report not_before");
         assert!(fault_at(0, 1_000).contains("has expired"));
     }
 

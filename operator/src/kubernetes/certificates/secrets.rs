@@ -167,7 +167,7 @@ impl Secrets<'_> {
             None => None,
             Some(data) => Some(cas(data).ok_or_else(|| {
                 format!(
-                    "Secret {name} does not contain a valid certificate authority; restore it, or delete it to generate a new CA"
+                    "Secret {name} does not contain a valid certificate authority; restore the Secret, or delete it to generate a new CA"
                 )
             })?),
         };

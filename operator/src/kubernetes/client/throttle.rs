@@ -30,7 +30,8 @@ async fn send(inner: Client, deadlines: Arc<Deadlines>, request: Request<Body>) 
     let left = lock().get(&key).and_then(|deadline| deadline.checked_duration_since(Instant::now()));
     if let Some(left) = left {
         if request.method() != Method::GET {
-            let message = format!("the API server asked to retry in {} s", left.as_secs() + 1);
+            let message =
+                format!("the API server is throttling requests and asked to retry in {} s", left.as_secs() + 1);
             return Err(kube::Error::Service(message.into()));
         }
         tokio::time::sleep(left).await;

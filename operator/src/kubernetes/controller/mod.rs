@@ -366,7 +366,10 @@ mod tests {
         let after = |known: &ClusterMemory, cluster: &ConsistentCluster, pause: Duration| {
             known.may_use_cache(&Intent::of(cluster), cluster, now + pause)
         };
-        assert!(!after(&known(None), &cluster, Duration::ZERO), "the cluster was never read live");
+        assert!(
+            !after(&known(None), &cluster, Duration::ZERO),
+            "the cache must not be used before the first read from the API server"
+        );
         let steady = known(Some(LastSteady { at: now, requested: RequestedState::of(&cluster) }));
         assert!(after(&steady, &cluster, LIVE_EVERY / 2));
         assert!(!after(&steady, &cluster, LIVE_EVERY));
@@ -378,6 +381,9 @@ mod tests {
         assert!(!after(&steady, &asked, Duration::ZERO), "an annotation has changed");
         let since = k8s_openapi::jiff::Timestamp::UNIX_EPOCH;
         cluster.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(since));
-        assert!(!after(&steady, &cluster, Duration::ZERO), "the cluster is being deleted");
+        assert!(
+            !after(&steady, &cluster, Duration::ZERO),
+            "the cache must not be used while the cluster is being deleted"
+        );
     }
 }

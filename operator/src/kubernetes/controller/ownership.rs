@@ -52,7 +52,11 @@ mod tests {
             other_writer(&mut known, reported.as_ref(), "new", start + Duration::from_secs(seconds))
         };
         assert_eq!(asks(None, 0), None, "no operator manages the cluster");
-        assert_eq!(asks(Some(entry("new", 0)), 0), None, "the operator finds its own entry");
+        assert_eq!(
+            asks(Some(entry("new", 0)), 0),
+            None,
+            "the operator's own status entry must not count as another writer"
+        );
         for renewed in 0..10 {
             assert_eq!(asks(Some(entry("old", renewed)), renewed * 60).as_deref(), Some("old"));
         }

@@ -100,7 +100,10 @@ mod tests {
         assert!(is_ours(&meta(&json!([entry(MANAGER, "Apply", whole)])), POLICY));
         let edited = json!([entry(MANAGER, "Apply", left), entry("kubectl-edit", "Update", taken)]);
         assert!(!is_ours(&meta(&edited), POLICY));
-        assert!(is_ours(&ObjectMeta::default(), POLICY), "cached objects have no managedFields");
+        assert!(
+            is_ours(&ObjectMeta::default(), POLICY),
+            "an object without managedFields, as in the cache, must count as ours"
+        );
     }
 
     #[test]
@@ -123,7 +126,7 @@ mod tests {
         assert_eq!(
             edited.managed_fields.expect("a list").len(),
             2,
-            "only the operator and the status subresource manage fields"
+            "only the entries of the operator and the status subresource must remain"
         );
     }
 }

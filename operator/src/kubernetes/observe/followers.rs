@@ -24,7 +24,7 @@ pub(super) async fn read(client: &Client, pods: &[Arc<Pod>], can_reach_pods: boo
         let report = match (can_reach_pods, termination == Termination::No && !is_lost) {
             (true, true) => report(client, pod).await,
             (true, false) => Err("the pod has terminated, or its node is not responding".to_owned()),
-            (false, _) => Err("only the operator can reach the pod".to_owned()),
+            (false, _) => Err("the pod was not queried, because only the operator can reach it".to_owned()),
         };
         followers.push(FollowerPod {
             name: pod.name_any(),

@@ -670,7 +670,7 @@ mod tests {
             }))
             .expect("a pod");
             let pod = observed_pod(&pod, &BTreeMap::new());
-            assert_eq!(pod.image, "quorate:1", "the annotation may be the only record of the members' image");
+            assert_eq!(pod.image, "quorate:1", "the image must be read from the member container, not from a sidecar");
             (pod.waiting_reason, pod.last_exit, pod.has_started)
         };
         let (none, text) = (serde_json::json!({}), |text: &str| Some(text.to_owned()));
@@ -762,7 +762,7 @@ mod tests {
         assert_eq!(read("h", Some("2026-01-01T00:00:00Z"), 5), (false, newest), "the pod was restarted");
         assert_eq!(read("h", Some("2026-02-02T00:00:00Z"), 5), (true, None));
         assert_eq!(read("h", None, 4), (false, None), "Kubernetes has not observed the new template yet");
-        assert_eq!(read("old", None, 5), (false, None), "the pod is about to be restarted");
+        assert_eq!(read("old", None, 5), (false, None), "a pod with an outdated template needs no new revision label");
     }
 
     #[test]
@@ -789,7 +789,11 @@ mod tests {
         assert_eq!(ending(&pod(true, true, &[names::LABEL_INCARNATION, names::LABEL_MEMBER])), Some(named));
         assert_eq!(ending(&pod(true, true, &[names::LABEL_MEMBER])), None, "the pod is already detached");
         assert_eq!(ending(&pod(true, false, &[names::LABEL_INCARNATION])), None, "it stays");
-        assert_eq!(ending(&pod(false, true, &[names::LABEL_INCARNATION])), None, "the pod's node may be unreachable");
+        assert_eq!(
+            ending(&pod(false, true, &[names::LABEL_INCARNATION])),
+            None,
+            "an unready pod must not be detached; its node may be unreachable"
+        );
     }
 
     #[test]

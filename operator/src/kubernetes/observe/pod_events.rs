@@ -107,7 +107,11 @@ mod tests {
         let newest = failed_create("2026-01-01T10:05:00Z", words);
         let between = failed_create("2026-01-01T10:01:00Z", "exceeded quota");
         let other = event("2026-01-01T10:06:00Z", "RecreatingFailedPod", "recreating a failed pod");
-        assert_eq!(refusal(&set, std::slice::from_ref(&old)), None, "the StatefulSet was updated after the Event");
+        assert_eq!(
+            refusal(&set, std::slice::from_ref(&old)),
+            None,
+            "an Event from before the StatefulSet's last update must be ignored"
+        );
         assert_eq!(refusal(&set, &[old, newest, between, other]).as_deref(), Some(words));
     }
 

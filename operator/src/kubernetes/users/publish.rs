@@ -65,7 +65,7 @@ impl UserController {
             let is_new = locked(&self.warned).insert((cluster.uid.clone().unwrap_or_default(), login.clone()));
             if is_new {
                 let note = format!(
-                    "login {login} was restored from a backup but has no ConsistentUser; create one, or revoke the login with `etcdctl user delete`"
+                    "login {login} was restored from a backup but has no ConsistentUser; create a ConsistentUser, or revoke the login with `etcdctl user delete`"
                 );
                 self.event(cluster, EventType::Warning, "UserUndeclared", note).await;
             }

@@ -57,7 +57,7 @@ pub async fn bucket_emptied(suite: &Cluster) -> Result<String> {
     let last = site.reason(SCHEDULE, "Ready", "Verified").await?;
     ensure!(text(&last, LAST_BACKUP) == text(&after, LAST_BACKUP), "a storage outage triggered a new backup: {last}");
     let restores = site.check_restores()?;
-    ensure!(restores > 0, "none of the backups that the status listed was restored");
+    ensure!(restores > 0, "the test restored none of the backups listed in the status, so nothing was checked");
     site.delete_namespace().await?;
     Ok(format!("backup replaced {seconds} s after the deletion; {restores} restores of reported backups"))
 }
@@ -83,7 +83,11 @@ pub async fn losses_without_archiver(suite: &Cluster) -> Result<String> {
     let volume = suite.api.get(&format!("/api/v1/persistentvolumes/{volume}")).await?;
     let node = text(&volume, "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0");
     let path = ["hostPath", "local"].iter().find_map(|kind| volume["spec"][kind]["path"].as_str());
-    let folder = format!("{}/{}", path.context("the volume is not on a node")?, site.cluster.args.namespace);
+    let folder = format!(
+        "{}/{}",
+        path.context("the volume is neither a hostPath nor a local volume")?,
+        site.cluster.args.namespace
+    );
     suite.node(&["exec", &node, "rm", "-r", &folder]).await?;
     let since = Instant::now();
     let scheduled = site

@@ -176,7 +176,7 @@ pub async fn transfers_restored(suite: &Cluster) -> Result<String> {
             }
             ensure!(
                 expected == total && notes[0] == notes[1],
-                "the total is {total} instead of {expected}, or a transfer is recorded in only one cluster"
+                "the total balance is wrong (found {total}, expected {expected}), or a transfer is recorded in only one cluster"
             );
             Ok(notes[0].split_whitespace().count())
         })

@@ -55,7 +55,9 @@ pub async fn prefix_undone_online(suite: &Cluster) -> Result<String> {
     ensure!(summary.unknown == 0, "writes failed: {writes}");
     site.delete_namespace().await?;
     ensure!(live <= TIME_LIMIT, "history and undo took {live:.1?}; {writes}");
-    Ok(format!("{KEYS} keys found and undone in {live:.1?}, and in {archived:.1?} from the archive; {writes}"))
+    Ok(format!(
+        "deletion of {KEYS} keys found and undone in {live:.1?} from the live cluster, and in {archived:.1?} from the archive; {writes}"
+    ))
 }
 
 async fn ctl(site: &BackupSite, words: &[&str]) -> Result<String> {
@@ -72,7 +74,10 @@ async fn delete_and_undo(site: &BackupSite, compacts: bool) -> Result<Duration> 
     let since = Instant::now();
     let history = site.cluster.plugin(&["history", "orders", "shop/", "--prefix"]).await?;
     let revision = history.split_whitespace().last().context("the history is empty")?;
-    ensure!(revision == deleted_at, "the history command does not suggest revision {deleted_at}:\n{history}");
+    ensure!(
+        revision == deleted_at,
+        "the `history` command does not suggest revision {deleted_at} for the undo:\n{history}"
+    );
     let result = site.cluster.plugin(&["undo", "orders", "shop/", "--prefix", "--revision", revision, "--yes"]).await?;
     let elapsed = since.elapsed();
     ensure!(result.contains(&format!("Wrote {KEYS} keys")), "{result}");

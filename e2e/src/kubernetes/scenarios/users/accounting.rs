@@ -78,10 +78,11 @@ async fn check_console(fixture: &UserFixture<'_>, member: &str) -> Result<()> {
     let mut command = Command::new(args.plugin.as_ref().context("needs --plugin")?);
     command.args(["-n", args.namespace.as_str(), "console", fixture.name]);
     let mut server = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let mut lines = BufReader::new(server.stdout.take().context("the console has no output")?).lines();
-    let line = lines.next_line().await?.context("the console exited without a link")?;
+    let mut lines = BufReader::new(server.stdout.take().context("the console process has no stdout pipe")?).lines();
+    let line = lines.next_line().await?.context("the console exited without printing its URL")?;
     let link = line.split_once("http://").and_then(|(_, link)| link.split_once("/#token="));
-    let (address, token) = link.with_context(|| format!("there is no link in {line:?}"))?;
+    let (address, token) =
+        link.with_context(|| format!("the console's output line {line:?} contains no URL with a token"))?;
     let id = format!("{}/{}", args.namespace, fixture.name);
     let request = async |route: &str, credential: &str| -> Result<String> {
         let head = format!(
@@ -116,7 +117,7 @@ async fn check_console(fixture: &UserFixture<'_>, member: &str) -> Result<()> {
 async fn fill_store(fixture: &UserFixture<'_>) -> Result<String> {
     let (value, mut count) = ("x".repeat(1_400_000), 0);
     let refusal = etcdctl(fixture, &["put", "shop/large"], Some(&value)).await.err();
-    let refusal = refusal.context("the quota did not refuse a put")?.to_string();
+    let refusal = refusal.context("a put that exceeds the quota was accepted")?.to_string();
     ensure!(refusal.contains("limits bytes to 1048576"), "{refusal}");
     poll::until("the store to be full", STEP_LIMIT, Duration::ZERO, async || {
         count += 1;
@@ -164,7 +165,10 @@ async fn revoke_certificate(fixture: &UserFixture<'_>, member: &str) -> Result<(
         fixture.patch("pods", &pod, json!({"metadata": {"annotations": {"refresh": attempts.to_string()}}})).await?;
         ensure!(etcdctl(fixture, &read, None).await.is_err(), "the read succeeded");
         let log = cluster.mine(&["logs", &pod, "-c", "member"]).await?;
-        ensure!(log.contains("is revoked by --client-crl-file"), "the member has not logged a revoked certificate");
+        ensure!(
+            log.contains("is revoked by --client-crl-file"),
+            "the member has not logged that the client certificate is revoked"
+        );
         Ok(())
     })
     .await

@@ -117,7 +117,10 @@ impl JsonObjects {
                 }
             }
             if self.read.len() > self.bytes_max {
-                return Err(Status::resource_exhausted(format!("a message has more than {} bytes", self.bytes_max)));
+                return Err(Status::resource_exhausted(format!(
+                    "a request message has more than {} bytes",
+                    self.bytes_max
+                )));
             }
             self.memory.grow_to(self.read.capacity())?;
             match self.body.frame().await {

@@ -304,7 +304,7 @@ pub(crate) fn refusal(refused: &Status) -> Response<Body> {
 
 /// The response for an unknown path.
 pub(crate) fn no_such_call(uri: &Uri) -> Response<Body> {
-    let why = format!("{}: there is no such call", uri.path());
+    let why = format!("{}: there is no such call in the JSON API", uri.path());
     answer_with(StatusCode::NOT_FOUND, refused_json(&Status::not_found(why)))
 }
 

@@ -30,7 +30,7 @@ pub(super) fn check(allowed: &[String], headers: &HeaderMap, is_websocket: bool)
         Ok(OriginTrust::WithoutCookies)
     } else {
         Err(Status::permission_denied(format!(
-            "browsers may not call from pages of other sites: nothing was done. To allow the origin {origin:?}, add it to --cors"
+            "cross-origin browser requests are not allowed, so nothing was done. To allow the origin {origin:?}, add it to --cors"
         )))
     }
 }

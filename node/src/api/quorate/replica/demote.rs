@@ -27,7 +27,7 @@ pub(super) struct Demotion {
 
 fn has_registers() -> Status {
     refused(
-        "replica: the cluster has registers, which are not replicated: confirm that they may be left behind".to_owned(),
+        "replica: the cluster has registers, which are not replicated: set `leave_registers` to confirm that they may be left behind".to_owned(),
     )
 }
 

@@ -125,7 +125,7 @@ impl Replica for Api {
         let bytes_max = if install { 0 } else { PART_BYTES_MAX };
         if upload == 0 || data.len() > bytes_max {
             return Err(Status::invalid_argument(format!(
-                "upload is {upload} and data has {} bytes: use a nonzero upload and at most {bytes_max} bytes",
+                "`upload` is {upload} and `data` has {} bytes: use a nonzero upload ID and at most {bytes_max} bytes of data",
                 data.len()
             )));
         }
@@ -153,7 +153,11 @@ impl Replica for Api {
         let successor = match request.successor {
             Some(Successor::Etcd(true)) => 0,
             Some(Successor::ReplicaId(id)) if id != 0 && id != site.replica_id => id,
-            _ => return Err(Status::invalid_argument("successor: give the replica_id from the status of the replica")),
+            _ => {
+                return Err(Status::invalid_argument(
+                    "successor: use the replica_id from the status of the replica cluster",
+                ));
+            }
         };
         let demotion = Demotion {
             successor,
@@ -203,7 +207,7 @@ impl Replica for Api {
         let token = wire::token_of(&text)?;
         if token.successor != 0 && !force && receipt != token.receipt() {
             return Err(refused(format!(
-                "replica: the receipt {receipt:?} does not prove that the successor declined this token: decline it on the successor first"
+                "replica: the receipt {receipt:?} does not prove that the successor declined this handover token: decline the token on the successor cluster first"
             )));
         }
         self.commit_replica_command(ReplicaCommand::Resume { token }).await.map(Response::new)

@@ -82,10 +82,10 @@ impl Api {
         let quota_bytes = self.handle().memory().quota_bytes();
         let why = if size_bytes > quota_bytes.saturating_add(quota_bytes / 8) {
             format!(
-                "needs more than its quota of {quota_bytes} bytes: raise --quota-backend-bytes to that of the source"
+                "needs more than its quota of {quota_bytes} bytes: raise --quota-backend-bytes to match the source cluster"
             )
         } else if self.handle().memory().is_low() || self.handle().disk().is_low() {
-            "is low on memory or disk space: give its members as much as those of the source".to_owned()
+            "is low on memory or disk space: give its members as much memory and disk space as the source cluster's members have".to_owned()
         } else {
             return Ok(());
         };

@@ -23,7 +23,9 @@ pub(super) fn shortened(mut text: String) -> Bytes {
 
 pub(super) fn token_of(text: &str) -> Result<HandoverToken, Status> {
     HandoverToken::parse(text.trim()).ok_or_else(|| {
-        Status::invalid_argument(format!("token is {text:?}: use the token from the status of the demoted cluster"))
+        Status::invalid_argument(format!(
+            "invalid handover token {text:?}: use the token from the status of the demoted cluster"
+        ))
     })
 }
 

@@ -130,7 +130,7 @@ impl Api {
         let TransactionAnswer::Begun { number } = self.transact(command).await? else { return Err(kv::mismatch()) };
         if self.handle().incarnation() != incarnation {
             return Err(Status::unavailable(
-                "etcdserver: the cluster was restored while the transaction began, so its outcome is unknown: use List to find it",
+                "etcdserver: the cluster was restored while the transaction was starting, so its outcome is unknown: use the List call to find the transaction",
             ));
         }
         self.report_outcome(&overview, number, partial).await
@@ -180,7 +180,7 @@ impl Api {
             let history = self.transactions().links.history(&name).await.map_err(details::rejected)?;
             if !clusters.insert(history.cluster) {
                 return Err(Status::invalid_argument(format!(
-                    "shares: {name:?} is a cluster that another share names too: put all operations for one cluster into one share"
+                    "shares: {name:?} is a cluster that another share names too: put all operations for one cluster into one element of `shares`"
                 )));
             }
             enlisted.push(Enlisted { name, history, operations, ..Enlisted::default() });

@@ -27,7 +27,7 @@ pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status>
     let id = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
     let id = id.filter(|id| id >> 76 & 0xf == 7).ok_or_else(|| {
         refused(
-            "is not a version 7 UUID: generate one with a UUID library, because the coordinator needs its timestamp",
+            "is not a version 7 UUID: generate the ID with a UUID library, because the coordinator needs the timestamp in the ID",
         )
     })?;
     if made_ms(id) > now_ms + CLOCKS_DIFFER_MS {
@@ -96,7 +96,7 @@ pub(super) fn summary(catalog: &Catalog, id: TransactionId, record: &Transaction
     let message = if commits && !record.state.is_over() {
         "decided, applying"
     } else if catalog.is_orphaned(id.number, record) {
-        "restored without its outcome: compare the data in the clusters, then resolve it with commit or abort"
+        "restored without its outcome: compare the data in the clusters, then resolve the transaction with commit or abort"
     } else {
         &record.why
     };

@@ -41,11 +41,15 @@ impl Api {
             let (reason, why) = if id.coordinator == own && overview.fate(own.cluster, id, own) == Fate::Unknowable {
                 ("TRANSACTION_UNKNOWN", "was never begun in this cluster: check the ID".to_owned())
             } else if id.coordinator == own {
-                ("TRANSACTION_FINISHED", "is no longer known here: every participant has ended it".to_owned())
+                (
+                    "TRANSACTION_FINISHED",
+                    "is no longer known to this cluster: every participant has ended the transaction".to_owned(),
+                )
             } else if id.coordinator.cluster == own.cluster {
                 (
                     "TRANSACTION_UNKNOWN",
-                    "began before this cluster was restored, and there is no record of it".to_owned(),
+                    "began before this cluster was restored, and the restored data has no record of the transaction"
+                        .to_owned(),
                 )
             } else {
                 ("TRANSACTION_UNKNOWN", format!("has another coordinator: ask cluster {}", id.coordinator))

@@ -119,7 +119,7 @@ impl Api {
         let fate = if request.coordinator_is_gone { fate.unwrap_or(Fate::Unknowable) } else { fate? };
         let case = ParticipantCase { id, prepared, own, fate, named: &named, evidence: &evidence };
         let commits = case.resolve(request).map_err(|why| refused(id, &why))?;
-        tracing::warn!(%id, commits, "resolving a transaction in doubt manually");
+        tracing::warn!(%id, commits, "manually resolving an in-doubt transaction");
         let command = TransactionCommand::decide(Addressed { id, to: prepared.history, own }, commits);
         let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(kv::mismatch()) };
         ended.map_err(|why| Status::failed_precondition(why.to_string()))?;

@@ -75,16 +75,18 @@ impl TransactionWatch {
                     let Some(record) = record else { continue };
                     return Some(self.report_state(number, as_of(record, state)));
                 }
-                Ok(TransactionNotice::Jumped) => {
-                    ("UNAVAILABLE", "this member caught up from a snapshot, so changes are missing".to_owned())
-                }
+                Ok(TransactionNotice::Jumped) => (
+                    "UNAVAILABLE",
+                    "this member caught up from a snapshot, so changes are missing from this watch".to_owned(),
+                ),
                 Err(RecvError::Lagged(count)) => {
-                    ("UNAVAILABLE", format!("{count} changes were not read in time and are missing"))
+                    ("UNAVAILABLE", format!("{count} changes are missing because the client did not read them in time"))
                 }
                 Err(RecvError::Closed) => return None,
             };
             self.is_over = true;
-            let status = Status::aborted(format!("{why}: watch again; a new watch begins with the current states"));
+            let status =
+                Status::aborted(format!("{why}: watch again; a new watch begins with the current transaction states"));
             return Some(Err(status.not_applied(reason)));
         }
     }

@@ -105,6 +105,6 @@ impl WriteDecision {
     pub(crate) fn get(input: &mut Bytes) -> Result<WriteDecision, DecodeError> {
         let index = get_u64(input, "index of a pending write")?;
         let [is_executed] = get_flags(input, "decision flags")?;
-        Ok(WriteDecision { index, is_executed, report: get_bytes(input, "report of a pending write")? })
+        Ok(WriteDecision { index, is_executed, report: get_bytes(input, "replication report of a pending write")? })
     }
 }

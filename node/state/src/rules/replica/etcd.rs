@@ -64,8 +64,9 @@ impl<S: Store> State<S> {
     fn check_etcd_events<'a>(&self, change: &'a EtcdChange) -> Result<Vec<&'a EtcdEvent>, (ReplicaHalt, String)> {
         let (revision, next) = (change.revision, self.revision + 1);
         if !change.events.is_empty() && revision != next {
-            let problem =
-                format!("etcd sent revision {revision}, but this replica needs revision {next}: seed it again");
+            let problem = format!(
+                "etcd sent revision {revision}, but this replica needs revision {next}: seed the replica again"
+            );
             return Err((ReplicaHalt::Gap, problem));
         }
         let mut last = BTreeMap::new();

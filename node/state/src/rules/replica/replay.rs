@@ -28,7 +28,7 @@ impl<S: Store> State<S> {
             Some(Command::ClusterVersion(version)) if *version > self.cluster_version => {
                 let own = self.cluster_version;
                 let problem = format!(
-                    "the source is at cluster version {version}, and this replica at {own}: upgrade the replica"
+                    "the source is at cluster version {version}, but this replica is at version {own}: upgrade the replica"
                 );
                 Err((ReplicaHalt::SourceNewer, problem))
             }

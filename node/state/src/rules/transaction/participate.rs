@@ -123,7 +123,7 @@ impl<S: Store> State<S> {
     fn check_share(&self, message: Addressed, share: &Txn, keys: &[Bytes], bytes: usize) -> Result<(), AbortReason> {
         let keys_bytes: usize = keys.iter().map(Bytes::len).sum();
         if !self.catalog.usage(IN_DOUBT).has_capacity_for(bytes + keys_bytes) {
-            let why = "this cluster has too many transactions in doubt: check their coordinators";
+            let why = "this cluster has too many transactions in doubt: check that their coordinators are reachable";
             return Err(AbortReason::new(AbortKind::Unavailable, why));
         }
         if !self.may_take(message.id.coordinator) {

@@ -149,7 +149,7 @@ impl RebuildAttempt<'_> {
         }
         let restoring = self.inventory.pods.iter().find(|pod| pod.is_initializing && self.request_uid.is_none())?;
         Some(waiting(format!(
-            "the pod of {} is initializing, so its files may still be being restored; if not, run `kubectl quorate recover`",
+            "the pod of {} is initializing, so a restore of its files may be in progress; if no restore is running, run `kubectl quorate recover`",
             restoring.member
         )))
     }

@@ -144,14 +144,17 @@ pub(crate) fn switchover_obstacle(
 ) -> Option<String> {
     let Some(source) = source_report(cluster, observed) else {
         let cause = follower_error(cluster, observed).map(|error| error.message);
-        return Some(cause.unwrap_or_else(|| "the follower pod has not reached that cluster yet".to_owned()));
+        return Some(cause.unwrap_or_else(|| "the follower pod has not connected to the other cluster yet".to_owned()));
     };
     match source.lag_ms {
         _ if source.role != SourceRole::Replica || source.source_cluster_id != leader.cluster_id.0 => {
-            Some("that cluster does not follow this cluster".to_owned())
+            Some("the other cluster does not follow this cluster".to_owned())
         }
-        _ if source.halted => Some("that cluster has stopped following; see its condition Following".to_owned()),
-        None => Some("that cluster has not caught up yet".to_owned()),
+        _ if source.halted => Some(
+            "the other cluster has stopped following this cluster; see the other cluster's Following condition"
+                .to_owned(),
+        ),
+        None => Some("the other cluster has not caught up yet".to_owned()),
         Some(lag_ms) if lag_ms > SWITCHOVER_LAG_MS_MAX => Some(format!(
             "it is {} s behind, including any delay, and at most {} s are allowed",
             lag_ms / 1_000,

@@ -183,7 +183,7 @@ impl StepName {
         match self {
             StepName::AddLearner => "add a learner",
             StepName::Promote => "promote the learner to a voter",
-            StepName::SwapVoter => "exchange the outgoing voter for the learner",
+            StepName::SwapVoter => "replace the outgoing voter with the learner",
             StepName::RemoveMember => "remove a member from the cluster",
             StepName::TransferLeader => "transfer leadership",
             StepName::Configure => "change the cluster's settings",
@@ -215,7 +215,7 @@ impl StepName {
             StepName::InspectVolume => "inspect a copy of the data",
             StepName::RestoreVolume => "restore the data into the first member's volume",
             StepName::BecomeReplica => "make the cluster a replica",
-            StepName::DemoteCluster => "stop accepting writes and hand over to the replica",
+            StepName::DemoteCluster => "stop accepting writes and hand over the primary role to the replica",
             StepName::PromoteCluster => "take over from the demoted primary",
             StepName::Failover => "become the primary without a handover",
             StepName::CreateFollower => "create the follower pod",
