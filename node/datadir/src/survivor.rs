@@ -54,10 +54,7 @@ impl Survivor {
 
     fn read_files(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
         std::fs::read_dir(data_dir).context("it cannot be read")?;
-        ensure!(
-            !swap::is_interrupted(data_dir),
-            "a recovery was interrupted: start the member to complete the recovery"
-        );
+        ensure!(!swap::is_interrupted(data_dir), "a recovery was interrupted: start the member to complete it");
         ensure!(has_log(data_dir)?, "it has no write-ahead log: give the --data-dir of a member");
         let mut disk = RealDisk::read_only(&data_dir.join(LOG))?;
         match disk.exclude_writers() {
