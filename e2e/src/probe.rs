@@ -180,7 +180,7 @@ async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<String> {
             if side.disturbed > 0 {
                 let times = std::mem::take(&mut side.disturbed);
                 eprintln!(
-                    "{}: {times} measurements discarded, because the leader changed before the planned disruption",
+                    "    {}: {times} measurements discarded, because the leader changed before the planned disruption",
                     side.name
                 );
             }

@@ -45,7 +45,7 @@ fn lines(transaction: &pb::Transaction) -> Vec<String> {
     for one in &transaction.participants {
         let at = if one.revision > 0 { format!(" at revision {}", one.revision) } else { String::new() };
         let abandoned = if one.abandoned {
-            "(abandoned: this participant may not have applied the commit or abort decision)"
+            " (abandoned: this participant may not have applied the commit or abort decision)"
         } else {
             ""
         };

@@ -206,7 +206,7 @@ pub async fn self_test() -> Result<()> {
     ensure!(others, "the partition rule also drops packets from other senders");
     ensure!(reaches(0, 1).await?, "packets are still dropped after the partition was removed");
     eprintln!(
-        "self-test: a partition rule dropped {count} packet(s) from one sender to one receiver; none were dropped without it"
+        "    self-test: a partition rule dropped {count} packet(s) from one sender to one receiver; none were dropped without it"
     );
     Ok(())
 }

@@ -75,7 +75,7 @@ async fn lying_disks_lose(setting: &Setting) -> Result<()> {
     let lost = lost.with_context(|| {
         format!("{LYING_CUTS_MAX} power cuts lost no data, although flushes were disabled to provoke data loss")
     })?;
-    eprintln!("self-test: with flushes disabled, the data loss from a power cut is detected: {lost:#}");
+    eprintln!("    self-test: with flushes disabled, the data loss from a power cut is detected: {lost:#}");
     Ok(())
 }
 

@@ -300,7 +300,7 @@ impl Trial {
         }
         row.operations = self.bank.committed() - before;
         eprintln!(
-            "{name}: {} rounds, {} transfers, longest gap in writes to other keys {} ms{}",
+            "    {name}: {} rounds, {} transfers, longest gap in writes to other keys {} ms{}",
             row.rounds,
             row.operations,
             row.worst_gap.as_millis(),

@@ -221,7 +221,7 @@ async fn one(
             cluster.nothing_lost().await?;
             let writes = evidence.writes.take();
             false_status::check(&writes, &[])?;
-            eprintln!("the status agrees with all {} samples of the writers' progress", writes.len());
+            eprintln!("    the status agrees with all {} samples of the writers' progress", writes.len());
             Ok(remark)
         })
         .await;

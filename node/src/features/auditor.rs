@@ -186,8 +186,8 @@ mod tests {
             let readings: Vec<_> = (1..).zip(hashes).map(|(id, hash)| seen(id, Some(MARK), Some(*hash))).collect();
             kinds(&readings).into_iter().map(|(_, text)| text).collect::<Vec<_>>()
         };
-        assert_eq!(of(&[5, 9, 5]), ["at entry 50 the state of 2 differs from that of the others"]);
-        assert_eq!(of(&[5, 9]), ["at entry 50 the state of 1, 2 differs from that of the others"]);
+        assert_eq!(of(&[5, 9, 5]), ["at entry 50 the state of member(s) 2 differs from that of the others"]);
+        assert_eq!(of(&[5, 9]), ["at entry 50 the state of member(s) 1, 2 differs from that of the others"]);
         assert!(of(&[5, 5, 5]).is_empty());
     }
 }

@@ -129,7 +129,10 @@ async fn a_silently_diverged_member_is_identified_and_quarantined() {
     assert_eq!(violation(&cluster, "divergence").await, None);
     cluster.run(odd, "existing");
     let reported = until("the divergence is reported", || async { violation(&cluster, "divergence").await }).await;
-    assert!(reported.ends_with(&format!("the state of {id:x} differs from that of the others")), "{reported}");
+    assert!(
+        reported.ends_with(&format!("the state of member(s) {id:x} differs from that of the others")),
+        "{reported}"
+    );
     assert_quarantined_until_removed(&cluster, odd, id).await;
 }
 

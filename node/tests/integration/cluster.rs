@@ -154,19 +154,23 @@ async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
     let id = cluster.members[lost].status().await.expect("it runs").member_id;
     cluster.members[lost].kill();
     // The other members still reject the wiped member after they restart.
-    cluster.members[other].kill();
-    cluster.run(other, "new");
+    for at in [leader, other] {
+        cluster.members[at].kill();
+        cluster.run(at, "new");
+    }
+    cluster.members[other].put_surely("k0", "v").await;
     std::fs::remove_dir_all(cluster.data_dir(lost)).expect("the disk is lost");
     cluster.run(lost, "new");
-    until("both others refuse it", || async {
-        let refuses = |at: usize| cluster.log(at).contains("replace it under a new id").then_some(());
-        refuses(leader).and(refuses(other))
+    // The wiped member halts at the first refusal, so it may never reach the second peer.
+    until("a peer refuses the wiped member, which then halts", || async {
+        let is_refused = [leader, other].iter().any(|at| cluster.log(*at).contains("replace it under a new id"));
+        (is_refused && cluster.log(lost).contains("halted permanently")).then_some(())
     })
     .await;
     cluster.members[other].put_surely("k1", "v").await;
     let leader = cluster.leader().await;
     assert_ne!(leader, lost);
-    until("none of its words is heard", || async {
+    until("the leader reports the wiped member as inactive", || async {
         let reported = cluster.members[leader].status().await?;
         reported.progress.iter().find(|p| p.member_id == id && !p.active).cloned()
     })

@@ -146,7 +146,7 @@ async fn a_transaction_across_two_clusters_is_atomic() {
         .resolve(pb::ResolveRequest { id: first.id.clone(), ..Default::default() })
         .await
         .expect_err("it was decided");
-    assert!(resolved.message().contains("is COMMITTED: all have voted"), "{resolved:?}");
+    assert!(resolved.message().contains("is COMMITTED: all participants voted to commit"), "{resolved:?}");
     let commit = pb::ResolveRequest { id: first.id.clone(), decision: Decision::Commit.into(), ..Default::default() };
     let refused = transactions(here).resolve(commit).await.expect_err("the votes decide");
     assert!(refused.message().contains("commits it by itself"), "{refused:?}");

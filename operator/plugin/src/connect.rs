@@ -135,7 +135,7 @@ mod tests {
         let refused = std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "connection refused");
         let error = kube::Error::Service(anyhow::Error::new(refused).context("client error (Connect)").into());
         let error_text = explain(&error, "list pods").to_string();
-        assert!(error_text.contains("client error (Connect): connection refused. Is the API server"), "{error_text}");
+        assert!(error_text.contains("client error (Connect): connection refused. Check that the API"), "{error_text}");
         assert_eq!(error_text.matches("client error").count(), 1, "{error_text}");
     }
 

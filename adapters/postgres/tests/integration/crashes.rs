@@ -74,7 +74,7 @@ fn recovery_fetches_a_decision_that_the_coordinator_could_not_deliver() {
     shop.kill_adapter();
     let id = shop.open_transactions().remove(0).id;
     let refusal = shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err();
-    assert_contains(&refusal, "recorded it as committed");
+    assert_contains(&refusal, "recorded the transaction as committed");
     shop.config["clusters"][0]["secretDir"] = "missing".into();
     assert_contains(&shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err(), "could not be asked");
     shop.config["clusters"][0]["secretDir"].take();
