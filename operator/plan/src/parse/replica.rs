@@ -62,6 +62,10 @@ fn source_of(cluster: &str, source: &ReplicaSource, problems: &mut Vec<String>) 
                     "{SOURCE}.path is {path:?}; use the source cluster's folder in the repository, in the format NAMESPACE/NAME"
                 ));
             }
+            if let Some(history) = history.as_deref().filter(|history| !is_history_id(history)) {
+                problems
+                    .push(format!("{SOURCE}.history is {history:?}; copy a history ID from `quoratectl backup list`"));
+            }
             Some(SourceIntent::Repository { repository: repository.clone(), path, history: history.clone() })
         }
         _ => {
@@ -69,6 +73,14 @@ fn source_of(cluster: &str, source: &ReplicaSource, problems: &mut Vec<String>) 
             None
         }
     }
+}
+
+/// Whether `text` has the format of a backup history ID: a dataset ID, a cluster ID and an incarnation number.
+fn is_history_id(text: &str) -> bool {
+    let is_id = |id: &str| u64::from_str_radix(id, 16).is_ok_and(|number| format!("{number:016x}") == id);
+    let is_count = |count: &str| count.parse::<u64>().is_ok_and(|number| number.to_string() == count);
+    let parts: Vec<&str> = text.split('-').collect();
+    matches!(parts[..], [dataset, cluster, incarnation] if is_id(dataset) && is_id(cluster) && is_count(incarnation))
 }
 
 fn checked(kind: &str, remote: &RemoteCluster, problems: &mut Vec<String>) -> RemoteCluster {
@@ -102,6 +114,7 @@ mod tests {
     fn each_invalid_replica_spec_reports_one_error_that_names_the_field() {
         let remote = json!({"endpoints": ["https://a:2379"]});
         let plain = json!({"endpoints": ["http://a:2379"], "tlsSecretRef": {"name": "a"}});
+        let archive = |history| json!({"repository": {"claimName": "backups"}, "path": "a/b", "history": history});
         for (source, delay, expected) in [
             (json!(null), None, "spec.replica.source is required"),
             (json!({}), None, "exactly one of"),
@@ -111,6 +124,8 @@ mod tests {
             (json!({"quorate": {"endpoints": ["https://root:secret@a"]}}), None, "quorate.endpoints has"),
             (json!({"quorate": plain}), None, "does not use TLS"),
             (json!({"repository": {"claimName": "backups"}}), None, "source.path is \"\""),
+            (archive("latest"), None, "source.history is \"latest\""),
+            (archive("00000000000000a7-00000000000000b8-1"), Some("soon"), "spec.replica.delay is"),
             (json!({"etcd": remote}), Some("1h"), "delay cannot be used with an etcd source"),
             (json!({"quorate": remote}), Some("soon"), "spec.replica.delay is \"soon\""),
         ] {
