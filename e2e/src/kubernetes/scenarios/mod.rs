@@ -104,6 +104,8 @@ pub const TABLE: &[Scenario] = &[
     by_plugin(more("user_is_measured_limited_and_revoked", |c| Box::pin(users::accounting::run(c)))),
     by_plugin(more("replica_switches_over_ten_times_under_load", |c| Box::pin(replicas::switchovers(c)))),
     by_plugin(more("replica_fails_over_and_the_old_primary_rejoins", |c| Box::pin(replicas::failover(c)))),
+    by_plugin(on_nodes("replica_follows_etcd_until_the_migration", |c| Box::pin(replicas::migration(c)))),
+    by_plugin(on_nodes("replica_follows_an_archive_with_a_delay", |c| Box::pin(repositories::archive_followed(c)))),
     required("private_keys_are_never_exposed", |c| Box::pin(tls::keys_not_exposed(c))),
     by_plugin(required("drill_quorum_lost", |c| Box::pin(recovery::quorum_lost(c, "minority", 0)))),
     Scenario {

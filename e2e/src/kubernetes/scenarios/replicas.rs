@@ -1,6 +1,10 @@
-//! Scenarios for switchover and failover between a primary cluster and its replica cluster.
+//! Scenarios for replica clusters: switchover and failover between two Quorate clusters, and migration from etcd.
 
-use anyhow::{Result, ensure};
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result, ensure};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use serde_json::{Map, Value, json};
 
 use super::common::{beside, edit, event, object, ready_reason};
@@ -154,33 +158,37 @@ pub async fn switchovers(suite: &Cluster) -> Result<String> {
     finish(&sites, outcome).await
 }
 
+/// Runs a quoratectl command against the cluster `name` through the plugin.
+pub(super) async fn ctl(site: &Cluster, name: &str, command: &str) -> Result<String> {
+    let args: Vec<&str> = ["ctl", name, "--"].into_iter().chain(command.split(' ')).collect();
+    site.plugin(&args).await
+}
+
+/// Waits until the key `owner` has the value `expected` in the cluster `name`, which may be a replica.
+pub(super) async fn await_value(site: &Cluster, name: &str, expected: &str) -> Result<()> {
+    poll::until(&format!("{name} to have the value {expected}"), LIMIT, POLL, async || {
+        let found = ctl(site, name, "get owner --consistency eventual").await?;
+        ensure!(found.contains(expected), "{found}");
+        Ok(())
+    })
+    .await
+}
+
 async fn fail_over_and_rejoin(site: &Cluster) -> Result<String> {
     for (name, role, other) in [("west", "Primary", "east"), ("east", "Replica", "west")] {
         let mut manifest = beside(name, 1, json!({"size": "256Mi"}));
         manifest["spec"]["replica"] = json!({"role": role, "source": {"clusterName": other}});
         site.apply(&manifest).await?;
     }
-    let ctl = async |name: &str, command: &str| {
-        let args: Vec<&str> = ["ctl", name, "--"].into_iter().chain(command.split(' ')).collect();
-        site.plugin(&args).await
-    };
-    let await_value = async |name: &str, expected: &str| {
-        poll::until(&format!("{name} to have the value {expected}"), LIMIT, POLL, async || {
-            let found = ctl(name, "get owner --consistency eventual").await?;
-            ensure!(found.contains(expected), "{found}");
-            Ok(())
-        })
-        .await
-    };
     ready_reason(site, "west", "Reconciled").await?;
-    ctl("west", "put owner first").await?;
+    ctl(site, "west", "put owner first").await?;
     await_status(site, "east", "to follow", |status| has_reason(status, "Ready", "Following")).await?;
-    await_value("east", "first").await?;
+    await_value(site, "east", "first").await?;
 
     edit(site, "west", json!({"replicas": 0})).await?;
     site.plugin(&["failover", "east", "--yes"]).await?;
     event(site, "involvedObject.name=east", "FailedOver").await?;
-    ctl("east", "put owner second").await?;
+    ctl(site, "east", "put owner second").await?;
 
     edit(site, "west", json!({"replicas": 1})).await?;
     await_status(site, "west", "to be superseded", |status| has_reason(status, "Degraded", "Superseded")).await?;
@@ -190,7 +198,7 @@ async fn fail_over_and_rejoin(site: &Cluster) -> Result<String> {
     site.mine(&["annotate", "qcc/west", &format!("quorate.dev/reseed={}", text(&status, "/replica/reseedToken"))])
         .await?;
     await_status(site, "west", "to follow", |status| has_reason(status, "Ready", "Following")).await?;
-    await_value("west", "second").await?;
+    await_value(site, "west", "second").await?;
     Ok(String::new())
 }
 
@@ -199,5 +207,68 @@ async fn fail_over_and_rejoin(site: &Cluster) -> Result<String> {
 pub async fn failover(suite: &Cluster) -> Result<String> {
     let sites = [site(suite, "failover").await?];
     let outcome = fail_over_and_rejoin(&sites[0]).await;
+    finish(&sites, outcome).await
+}
+
+/// Starts a single etcd member from the image of the control plane. Returns a URL that both pods and this machine can reach.
+async fn start_etcd(site: &Cluster) -> Result<String> {
+    let pods = site.api.get("/api/v1/namespaces/kube-system/pods?labelSelector=component%3Detcd").await?;
+    let command = [
+        "etcd",
+        "--data-dir=/data/etcd",
+        "--listen-client-urls=http://0.0.0.0:2379",
+        "--advertise-client-urls=http://etcd:2379",
+    ];
+    let metadata = json!({"name": "etcd", "labels": {"app": "etcd"}});
+    let container = json!({
+        "name": "etcd", "image": text(&pods, "/items/0/spec/containers/0/image"), "command": command,
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}], "readinessProbe": {"tcpSocket": {"port": 2379}},
+    });
+    let spec = json!({
+        "nodeName": text(&pods, "/items/0/spec/nodeName"), "containers": [container],
+        "volumes": [{"name": "data", "emptyDir": {}}],
+    });
+    site.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})).await?;
+    let spec = json!({"type": "NodePort", "selector": {"app": "etcd"}, "ports": [{"port": 2379}]});
+    site.apply(&json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})).await?;
+    site.mine(&["wait", "--for=condition=Ready", "pod/etcd", "--timeout=120s"]).await?;
+    let port = site.mine(&["get", "service/etcd", "-o", "jsonpath={.spec.ports[0].nodePort}"]).await?;
+    Ok(format!("http://{}", SocketAddr::new(text(&pods, "/items/0/status/hostIP").parse()?, port.parse()?)))
+}
+
+async fn follow_etcd_and_migrate(site: &Cluster) -> Result<String> {
+    let url = start_etcd(site).await?;
+    let put = async |value: &'static str| {
+        let request = PutRequest { key: "owner".into(), value: value.into(), ..Default::default() };
+        let response = KvClient::connect(url.clone()).await?.put(request).await?;
+        anyhow::Ok(response.into_inner().header.unwrap_or_default().revision)
+    };
+    poll::until("etcd to accept a write", LIMIT, POLL, async || put("first").await).await?;
+    let mut manifest = beside(STORE, 1, json!({"size": "256Mi"}));
+    manifest["spec"]["replica"] = json!({"role": "Replica", "source": {"etcd": {"endpoints": [url]}}});
+    site.apply(&manifest).await?;
+    await_status(site, STORE, "to follow", |status| has_reason(status, "Ready", "Following")).await?;
+    await_value(site, STORE, "first").await?;
+    let revision = put("second").await?;
+    await_status(site, STORE, "to reach the revision of etcd", |status| status["replica"]["revision"] == revision)
+        .await?;
+    let refusal = ctl(site, STORE, "put owner early").await.err().context("the replica accepted a write")?;
+    ensure!(refusal.to_string().contains("replica"), "{refusal:#}");
+
+    put("third").await?;
+    site.plugin(&["migrate", STORE, "--source-endpoints", &url, "--switch-command", "true"]).await?;
+    ensure!(put("late").await.is_err(), "etcd accepted a write after the migration");
+    await_value(site, STORE, "third").await?;
+    ctl(site, STORE, "put owner fourth").await?;
+    edit(site, STORE, json!({"replica": null})).await?;
+    ready_reason(site, STORE, "Reconciled").await?;
+    await_value(site, STORE, "fourth").await?;
+    Ok(String::new())
+}
+
+/// A cluster follows etcd through `spec.replica`. `kubectl quorate migrate` then fences etcd and promotes the cluster.
+pub async fn migration(suite: &Cluster) -> Result<String> {
+    let sites = [site(suite, "migration").await?];
+    let outcome = follow_etcd_and_migrate(&sites[0]).await;
     finish(&sites, outcome).await
 }

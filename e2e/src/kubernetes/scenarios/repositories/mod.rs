@@ -3,6 +3,7 @@
 mod failures;
 mod losses;
 mod recover;
+mod replica;
 mod restore_watch;
 mod site;
 mod undo;
@@ -17,6 +18,7 @@ use crate::poll;
 pub use failures::failures;
 pub use losses::{bucket_emptied, losses_without_archiver};
 pub use recover::volumes_lost;
+pub use replica::archive_followed;
 use site::BackupSite;
 pub use undo::prefix_undone_online;
 
