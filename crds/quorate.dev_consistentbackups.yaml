@@ -48,7 +48,7 @@ spec:
                 pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                 type: string
               podMetadata:
-                description: Labels and annotations of these pods, in addition to those in the cluster's spec.podTemplate.
+                description: Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
                 properties:
                   annotations:
                     additionalProperties:
@@ -67,7 +67,9 @@ spec:
                 description: A bucket or volume that holds backups. Each cluster uses the folder NAMESPACE/NAME in it.
                 properties:
                   caSecretRef:
-                    description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                    description: |-
+                      A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                      defaults to ca.crt.
                     nullable: true
                     properties:
                       key:
@@ -102,7 +104,9 @@ spec:
                     - name
                     type: object
                   encryptionSecretRef:
-                    description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                    description: |-
+                      A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                      them are used to decrypt. The key within the Secret defaults to encryption.key.
                     nullable: true
                     properties:
                       key:
@@ -167,8 +171,8 @@ spec:
                   rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
               resources:
                 description: |-
-                  Resources of the backup, archiver and scan pods. A backup defaults to those of a member, because verification loads all data, with
-                  ephemeral storage in proportion to the quota.
+                  Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
+                  verification loads all data. It also gets ephemeral storage in proportion to the cluster's storage quota.
                 nullable: true
                 properties:
                   limits:
@@ -198,7 +202,9 @@ spec:
                     type: object
                   requests:
                     default: {}
-                    description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                    description: |-
+                      The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                      and 256Mi for memory.
                     properties:
                       cpu:
                         description: CPU cores, such as 500m, 2 or 0.5.
@@ -223,7 +229,9 @@ spec:
                     type: object
                 type: object
               retention:
-                description: Which backups remain in the repository after a successful backup. By default, all do. The last verified one always does.
+                description: |-
+                  Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last verified backup
+                  is always kept.
                 nullable: true
                 properties:
                   keep:
@@ -241,15 +249,18 @@ spec:
                     type: string
                   keepHistoriesFor:
                     description: |-
-                      Removes the backups and the archive of each history that the cluster was restored from. The period begins with the first verified
-                      backup of the current history that is taken with this field set. By default, earlier histories remain.
+                      How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
+                      earlier histories are removed after this period. The period starts with the first verified backup of the current history that is
+                      taken with this field set. By default, earlier histories are kept.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                 type: object
               togetherWith:
-                description: Other clusters in this namespace to back up at the same consistent cut, so that no transaction among them is restored in part.
+                description: |-
+                  Other clusters in this namespace to back up together with this cluster. The backups are consistent with each other, so a
+                  transaction among these clusters is restored either completely or not at all.
                 items:
                   maxLength: 40
                   minLength: 1
@@ -275,7 +286,7 @@ spec:
                 items:
                   properties:
                     history:
-                      description: The history that the backup belongs to. Every restore begins a new one.
+                      description: The backup history to which the backup belongs. Every restore of the cluster begins a new history.
                       type: string
                     keys:
                       description: Number of keys.
@@ -344,7 +355,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               lastCheck:
-                description: The last check that the completed backup is still in the repository.
+                description: The latest check of whether the completed backup is still in the repository.
                 nullable: true
                 properties:
                   message:
@@ -362,7 +373,9 @@ spec:
                 - time
                 type: object
               phase:
-                description: Pending, Running, Completed or Failed. Completed and Failed are final, so see Ready for whether the backup still exists.
+                description: |-
+                  Pending, Running, Completed or Failed. Completed and Failed are final. The phase therefore does not show whether a completed
+                  backup still exists; the condition Ready does.
                 enum:
                 - Pending
                 - Running

@@ -67,9 +67,9 @@ spec:
               approval:
                 default: Automatic
                 description: |-
-                  Which changes need your approval, given by the annotation quorate.dev/approve=<status.planHash>. Automatic: none.
-                  Disruptive: changes that restart or remove a healthy voter, or move leadership; repairs need none. Manual: every
-                  change to members and volumes, including repairs.
+                  Which changes need your approval. To approve a change, set the annotation quorate.dev/approve to the value of status.planHash.
+                  Automatic: no change needs approval. Disruptive: changes that restart or remove a healthy voter, or move leadership, need
+                  approval, but repairs do not. Manual: every change to members and volumes needs approval, including repairs.
                 enum:
                 - Automatic
                 - Disruptive
@@ -159,7 +159,7 @@ spec:
                         minLength: 1
                         type: string
                       history:
-                        description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                        description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
                         maxLength: 253
                         minLength: 1
                         nullable: true
@@ -174,8 +174,9 @@ spec:
                         type: string
                       path:
                         description: |-
-                          With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-                          of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                          With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+                          relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+                          cluster's folder, which defaults to NAMESPACE/NAME.
                         maxLength: 1024
                         type: string
                       repository:
@@ -183,7 +184,9 @@ spec:
                         nullable: true
                         properties:
                           caSecretRef:
-                            description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                            description: |-
+                              A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                              defaults to ca.crt.
                             nullable: true
                             properties:
                               key:
@@ -218,7 +221,9 @@ spec:
                             - name
                             type: object
                           encryptionSecretRef:
-                            description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                            description: |-
+                              A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                              them are used to decrypt. The key within the Secret defaults to encryption.key.
                             nullable: true
                             properties:
                               key:
@@ -312,7 +317,9 @@ spec:
                             type: object
                           requests:
                             default: {}
-                            description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                            description: |-
+                              The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                              and 256Mi for memory.
                             properties:
                               cpu:
                                 description: CPU cores, such as 500m, 2 or 0.5.
@@ -355,7 +362,9 @@ spec:
                 type: object
               consistency:
                 default: {}
-                description: How members answer the reads that etcd calls serializable. A read that does not request a level is always linearizable.
+                description: |-
+                  How members answer the reads that etcd calls serializable. Other reads are always linearizable, unless they request a consistency
+                  level.
                 properties:
                   followerReads:
                     description: |-
@@ -378,8 +387,8 @@ spec:
                   podDisruptionBudget:
                     default: Enabled
                     description: |-
-                      Whether the operator keeps a PodDisruptionBudget, with which a drain evicts at most one voter at a time and none that the quorum
-                      needs.
+                      Whether the operator maintains a PodDisruptionBudget. With the budget, a node drain evicts at most one voter at a time, and
+                      never evicts a voter that the quorum needs.
                     enum:
                     - Enabled
                     - Disabled
@@ -676,7 +685,9 @@ spec:
                     maxItems: 32
                     type: array
                   policy:
-                    description: Whether the operator creates a NetworkPolicy. Defaults to Enabled. Clusters created before that was the default keep Disabled.
+                    description: |-
+                      Whether the operator creates a NetworkPolicy. Defaults to Enabled. For clusters that were created before Enabled became the
+                      default, the default remains Disabled.
                     enum:
                     - Enabled
                     - Disabled
@@ -686,7 +697,7 @@ spec:
                 type: object
               options:
                 default: {}
-                description: Settings of the member program; most have the name of etcd's flag.
+                description: Settings of the member program. Most fields are named after the corresponding etcd flag.
                 properties:
                   auditLogLevel:
                     description: |-
@@ -727,8 +738,9 @@ spec:
                     type: string
                   leaseReads:
                     description: |-
-                      Lets the leader answer reads of level `lease` without asking the other members, as long as its lease lasts. This is faster, but safe only
-                      if the clocks of all nodes run at the same speed to within 5 % and do not stop when a machine is paused.
+                      Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as its leader
+                      lease is valid. This is faster, but it is safe only if the clocks of all nodes run at the same speed to within 5 % and do not
+                      stop when a machine is paused.
                     type: boolean
                   logFormat:
                     description: Format of the members' log lines. Defaults to text.
@@ -779,8 +791,9 @@ spec:
                     type: integer
                   quotaBackendBytes:
                     description: |-
-                      How much data the cluster may hold. Members keep it in memory. When it is reached, writes that add data fail until data is deleted
-                      and compacted. At least 16Mi. Defaults to a third of the memory limit or of the volume, whichever is less.
+                      The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is reached, writes that
+                      add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the memory limit or a third of the
+                      volume size, whichever is less.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -1022,7 +1035,7 @@ spec:
                                           type: object
                                       type: object
                                     namespaceSelector:
-                                      description: Labels of further namespaces of the other pods.
+                                      description: Selects additional namespaces of the other pods by their labels.
                                       nullable: true
                                       properties:
                                         matchExpressions:
@@ -1125,7 +1138,7 @@ spec:
                                       type: object
                                   type: object
                                 namespaceSelector:
-                                  description: Labels of further namespaces of the other pods.
+                                  description: Selects additional namespaces of the other pods by their labels.
                                   nullable: true
                                   properties:
                                     matchExpressions:
@@ -1226,7 +1239,7 @@ spec:
                                           type: object
                                       type: object
                                     namespaceSelector:
-                                      description: Labels of further namespaces of the other pods.
+                                      description: Selects additional namespaces of the other pods by their labels.
                                       nullable: true
                                       properties:
                                         matchExpressions:
@@ -1329,7 +1342,7 @@ spec:
                                       type: object
                                   type: object
                                 namespaceSelector:
-                                  description: Labels of further namespaces of the other pods.
+                                  description: Selects additional namespaces of the other pods by their labels.
                                   nullable: true
                                   properties:
                                     matchExpressions:
@@ -1645,14 +1658,16 @@ spec:
                           minimum: 1.0
                           type: integer
                         minDomains:
-                          description: Number of domains that must exist. With fewer, the emptiest domain counts as having no pods.
+                          description: Minimum number of domains. If fewer domains exist, the skew is calculated as if one domain had no pods.
                           format: int32
                           maximum: 1000.0
                           minimum: 1.0
                           nullable: true
                           type: integer
                         nodeAffinityPolicy:
-                          description: 'Whether nodes that the pod''s nodeSelector or affinity excludes are counted. Honor: they are not. Ignore: they are. Defaults to Honor.'
+                          description: |-
+                            Whether the skew includes nodes that do not match the pod's nodeSelector or affinity. Honor: these nodes are excluded. Ignore:
+                            they are included. Defaults to Honor.
                           enum:
                           - Honor
                           - Ignore
@@ -1660,7 +1675,9 @@ spec:
                           nullable: true
                           type: string
                         nodeTaintsPolicy:
-                          description: 'Whether nodes with taints that the pod does not tolerate are counted. Honor: they are not. Ignore: they are. Defaults to Ignore.'
+                          description: |-
+                            Whether the skew includes nodes with taints that the pod does not tolerate. Honor: these nodes are excluded. Ignore: they are
+                            included. Defaults to Ignore.
                           enum:
                           - Honor
                           - Ignore
@@ -1687,7 +1704,9 @@ spec:
                 type: object
               progressDeadline:
                 default: 10m
-                description: How long one step, or the addition of one voter, may take before the condition Stalled becomes True, such as 10m.
+                description: |-
+                  How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the condition Stalled
+                  becomes True.
                 maxLength: 20
                 pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                 type: string
@@ -1707,12 +1726,14 @@ spec:
                 type: object
               replica:
                 description: |-
-                  Makes this cluster a read-only replica of a source, or the primary of such a replica. While this is absent, the operator does not
-                  change the cluster's role and runs no follower. For the number of members, see replicas.
+                  Makes this cluster a read-only replica of a source, or the primary of such a replica. While this field is absent, the operator
+                  does not change the cluster's role and runs no follower pod to copy a source. To set the number of members, use spec.replicas.
                 nullable: true
                 properties:
                   delay:
-                    description: How long the replica holds back each write of a Quorate cluster or a repository, such as 1h. Defaults to no delay.
+                    description: |-
+                      How long the replica waits before it applies each write from a Quorate cluster or a repository, such as 1h. Defaults to no
+                      delay.
                     maxLength: 20
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
@@ -1751,7 +1772,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -1785,7 +1808,9 @@ spec:
                     - Replica
                     type: string
                   source:
-                    description: What this cluster follows while it is a replica. On a primary, name the replica that takes over in a switchover.
+                    description: |-
+                      The source that this cluster follows while it is a replica. On a primary, set this to the replica that takes over in a
+                      switchover.
                     nullable: true
                     properties:
                       clusterName:
@@ -1841,13 +1866,13 @@ spec:
                         - endpoints
                         type: object
                       history:
-                        description: With repository, selects one history in the folder. It is needed if unrelated clusters have used the folder.
+                        description: Selects one backup history in the folder. This field is needed if unrelated clusters have used the folder. Only with repository.
                         maxLength: 253
                         minLength: 1
                         nullable: true
                         type: string
                       path:
-                        description: With repository, the folder of the source, which is its NAMESPACE/NAME.
+                        description: The source cluster's folder in the repository, which is the source's NAMESPACE/NAME. Only with repository.
                         maxLength: 1024
                         minLength: 1
                         nullable: true
@@ -1903,7 +1928,9 @@ spec:
                         nullable: true
                         properties:
                           caSecretRef:
-                            description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                            description: |-
+                              A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                              defaults to ca.crt.
                             nullable: true
                             properties:
                               key:
@@ -1938,7 +1965,9 @@ spec:
                             - name
                             type: object
                           encryptionSecretRef:
-                            description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                            description: |-
+                              A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                              them are used to decrypt. The key within the Secret defaults to encryption.key.
                             nullable: true
                             properties:
                               key:
@@ -2014,8 +2043,8 @@ spec:
               replicas:
                 default: 3
                 description: |-
-                  Number of voters, 0 to 9; use an odd number. 0 stops every member and keeps the volumes, so that a later change to another number
-                  starts the same members with their data.
+                  Number of voters, from 0 to 9. Use an odd number. Setting this to 0 stops every member and keeps the volumes. A later change to
+                  a nonzero number starts the same members with their data.
                 format: int32
                 maximum: 9.0
                 minimum: 0.0
@@ -2028,8 +2057,8 @@ spec:
                 properties:
                   clientOverrides:
                     description: |-
-                      Which policies a client may choose for a request. Any: all. Stricter: a request that weakens this policy is denied; requires cluster
-                      version 0.3. Defaults to Any.
+                      Which replication policies a client may choose for a request. Any: the client may choose any policy. Stricter: a request with a
+                      weaker policy than this one is denied. Stricter requires cluster version 0.3. Defaults to Any.
                     enum:
                     - Any
                     - Stricter
@@ -2111,7 +2140,9 @@ spec:
                     type: object
                   requests:
                     default: {}
-                    description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                    description: |-
+                      The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                      and 256Mi for memory.
                     properties:
                       cpu:
                         description: CPU cores, such as 500m, 2 or 0.5.
@@ -2146,8 +2177,9 @@ spec:
                   changePolicy:
                     default: Expand
                     description: |-
-                      Which changes of size and class are allowed. Expand: volumes can only grow, in place. Replace: a smaller size, another class,
-                      or a larger size on a class that cannot expand is allowed too, and members are replaced one at a time by new ones with new volumes.
+                      Which changes of volume size and storage class are allowed. Expand: volumes can only grow, and they are expanded in place.
+                      Replace: also allows a smaller size, another class, or a larger size on a class that cannot expand. For these changes, members
+                      are replaced one at a time by new members with new volumes.
                     enum:
                     - Expand
                     - Replace
@@ -2171,8 +2203,8 @@ spec:
                   onClusterDelete:
                     default: Retain
                     description: |-
-                      Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret, and
-                      a new ConsistentCluster of the same name adopts both.
+                      Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret. A
+                      new ConsistentCluster of the same name adopts the retained volumes and the CA Secret.
                     enum:
                     - Retain
                     - Delete
@@ -2187,8 +2219,8 @@ spec:
                   size:
                     default: 1Gi
                     description: |-
-                      Size of each member's volume, such as 20Gi. It can be raised if the storage class allows expansion, and lowered again
-                      to status.expandingFrom while no volume has reached it.
+                      Size of each member's volume, such as 20Gi. The size can be raised if the storage class allows expansion. While no volume has
+                      reached the new size, it can be lowered again as far as status.expandingFrom.
                     maxLength: 20
                     nullable: false
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -2226,8 +2258,8 @@ spec:
                   profile:
                     default: LAN
                     description: |-
-                      LAN: a heartbeat every 50 ms, an election after 150 to 300 ms without one. WAN: 100 ms and 1 to 2 s. Custom: as set in heartbeat
-                      and election.
+                      LAN: the leader sends a heartbeat every 50 ms, and an election starts after 150 to 300 ms without a heartbeat. WAN: the
+                      heartbeat interval is 100 ms, and the election timeout is 1 to 2 s. Custom: the fields heartbeat and election set these values.
                     enum:
                     - LAN
                     - WAN
@@ -2244,8 +2276,8 @@ spec:
                   client: {}
                   peer: {}
                 description: |-
-                  TLS for clients and between members. The modes can be changed while the cluster runs. The operator's own connections to members use the
-                  stricter of the two modes.
+                  TLS settings for client connections and for connections between members. The TLS modes can be changed while the cluster runs. The
+                  operator's own connections to members use the client mode or the peer mode, whichever is stricter.
                 properties:
                   client:
                     default: {}
@@ -2470,7 +2502,7 @@ spec:
                     x-kubernetes-list-type: set
                   podAntiAffinity:
                     default: Preferred
-                    description: 'Whether two members may run on one node. Preferred: only if no other node has room. Required: never.'
+                    description: 'Whether two members may run on one node. Preferred: only if no other node has enough capacity. Required: never.'
                     enum:
                     - Preferred
                     - Required
@@ -2484,8 +2516,8 @@ spec:
                 properties:
                   allowedNamespaces:
                     description: |-
-                      Other namespaces whose clusters may name this one as a participant without being named here. Clusters in the same namespace must
-                      always name each other.
+                      Other namespaces whose clusters may list this cluster as a participant without being listed in this cluster's participants.
+                      Clusters in the same namespace must always list each other.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -2495,8 +2527,8 @@ spec:
                     x-kubernetes-list-type: set
                   participants:
                     description: |-
-                      The other clusters. Each of them must name this cluster too, or allow its namespace. The condition ParticipantsReady says what is
-                      missing.
+                      The other clusters. Each of them must list this cluster as a participant too, or allow this cluster's namespace. The condition
+                      ParticipantsReady reports missing configuration.
                     items:
                       description: Either a ConsistentCluster, or a cluster outside Kubernetes with its endpoints.
                       properties:
@@ -2565,7 +2597,9 @@ spec:
                 nullable: true
                 properties:
                   since:
-                    description: When the need arose, or when the voters last changed. spec.progressDeadline counts from here, however many learners are tried.
+                    description: |-
+                      When the cluster began to need a new voter, or when the set of voters last changed. spec.progressDeadline is measured from this
+                      time, regardless of how many learners are tried.
                     type: string
                   votersHash:
                     description: Hash of the IDs of the voters at that time.
@@ -2622,7 +2656,9 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               datasetID:
-                description: Identifies the data across restores and recoveries. It is assigned by the first backup, and begins the name of each history.
+                description: |-
+                  Identifies the cluster's data, and stays the same across restores and recoveries. The first backup assigns this ID. The name of
+                  each backup history starts with it.
                 nullable: true
                 type: string
               expandingFrom:
@@ -2668,7 +2704,7 @@ spec:
                     description: When the data was installed.
                     type: string
                   history:
-                    description: The history in the repository.
+                    description: The backup history in the repository from which the data was restored.
                     nullable: true
                     type: string
                   incarnation:
@@ -2693,7 +2729,9 @@ spec:
                     description: The repository folder, the claim and path, or the backup that a client uploaded.
                     type: string
                   time:
-                    description: The time at which the source had this revision. Not set if the source does not record it, as a member's volume does not.
+                    description: |-
+                      The time at which the source had this revision. Not set if the source does not record the time. For example, a member's volume
+                      does not record it.
                     nullable: true
                     type: string
                 required:
@@ -2764,8 +2802,8 @@ spec:
                       type: string
                     source:
                       description: |-
-                        Where this information comes from. Direct: the member itself. Leader: only the leader, because the member did not answer. None: no
-                        member.
+                        The source of this information. Direct: the member itself reported it. Leader: only the leader reported it, because the member
+                        did not answer. None: no member reported it.
                       type: string
                     version:
                       nullable: true
@@ -2816,7 +2854,7 @@ spec:
                     nullable: true
                     type: string
                   since:
-                    description: When this step became the next one. spec.progressDeadline counts from here.
+                    description: When this step became the next step of the plan. spec.progressDeadline is measured from this time.
                     nullable: true
                     type: string
                   step:
@@ -2829,7 +2867,9 @@ spec:
                 - type
                 type: object
               operator:
-                description: The operator that manages this cluster. Other operators do not touch the cluster while this one renews its entry.
+                description: |-
+                  The operator installation that manages this cluster. Other installations do not change the cluster as long as the managing
+                  operator keeps renewing this entry.
                 nullable: true
                 properties:
                   namespace:
@@ -2873,7 +2913,7 @@ spec:
                 items:
                   properties:
                     have:
-                      description: Current value of what the step waits for; need is the value that it waits for.
+                      description: The current value of the quantity that the step waits for. The field need has the required value.
                       format: int64
                       nullable: true
                       type: integer
@@ -2981,8 +3021,9 @@ spec:
                     type: string
                   failoverToken:
                     description: |-
-                      Set while spec.replica.role is Primary, and the source has neither handed over nor responded. To take over without it, set the
-                      annotation quorate.dev/failover to this value. The value expires when it is used, the source responds, or the spec is edited.
+                      Set while spec.replica.role is Primary but the source has not handed over and does not respond. To make this cluster the primary
+                      without the source, set the annotation quorate.dev/failover to this value. The value expires when it is used, when the source
+                      responds, or when the spec is edited.
                     nullable: true
                     type: string
                   followerPod:
@@ -3022,7 +3063,9 @@ spec:
                     nullable: true
                     type: integer
                   successorClusterID:
-                    description: On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica is ready to.
+                    description: |-
+                      On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica is ready to
+                      take over.
                     nullable: true
                     type: string
                 required:

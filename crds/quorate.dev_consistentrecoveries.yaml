@@ -36,8 +36,8 @@ spec:
             properties:
               acceptDataLoss:
                 description: |-
-                  Reads a volume whose log is damaged up to the damage, and reports the loss in status.possibleLoss. By default, such a volume is
-                  unusable.
+                  If a volume's log is damaged, uses the entries before the damage and reports the loss in status.possibleLoss. By default, such a
+                  volume is unusable.
                 type: boolean
               approve:
                 description: Set this to status.planHash to accept status.possibleLoss and rebuild the cluster.
@@ -63,7 +63,7 @@ spec:
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -78,8 +78,9 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+                      cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
@@ -87,7 +88,9 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                        description: |-
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                          defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -122,7 +125,9 @@ spec:
                         - name
                         type: object
                       encryptionSecretRef:
-                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        description: |-
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                          them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -216,7 +221,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -280,7 +287,7 @@ spec:
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -295,8 +302,9 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+                      cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
@@ -304,7 +312,9 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                        description: |-
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                          defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -339,7 +349,9 @@ spec:
                         - name
                         type: object
                       encryptionSecretRef:
-                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        description: |-
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                          them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -433,7 +445,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -475,8 +489,8 @@ spec:
                   rule: has(self.claimName) != has(self.repository)
               fromCluster:
                 description: |-
-                  Allows a backup of another cluster, by the ID that status.message reports for it. A history, or the folder of another cluster, in
-                  spec.backup allows it too.
+                  Allows recovery from a backup of another cluster. Set this to the ID that status.message reports for that cluster. It is not
+                  needed if spec.backup names a backup history or the folder of the other cluster.
                 maxLength: 16
                 minLength: 1
                 nullable: true
@@ -493,7 +507,7 @@ spec:
                 maxItems: 15
                 type: array
               replaceData:
-                description: Replaces the data of a cluster that still has a quorum with spec.backup. The cluster serves clients until the plan is approved.
+                description: Restores spec.backup over the data of a cluster that still has a quorum. The cluster serves clients until the plan is approved.
                 type: boolean
             required:
             - clusterName
@@ -542,7 +556,7 @@ spec:
                 - Failed
                 type: string
               planHash:
-                description: Identifies this source and this loss. See spec.approve.
+                description: A hash that identifies the recovery plan, including its source and its possible loss. See spec.approve.
                 nullable: true
                 type: string
               possibleLoss:
@@ -550,7 +564,7 @@ spec:
                 nullable: true
                 type: string
               source:
-                description: The copy from which the cluster is rebuilt.
+                description: The volume or backup from which the cluster is rebuilt.
                 nullable: true
                 properties:
                   acceptDataLoss:
@@ -568,7 +582,7 @@ spec:
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -583,8 +597,9 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+                      cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
@@ -592,7 +607,9 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                        description: |-
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                          defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -627,7 +644,9 @@ spec:
                         - name
                         type: object
                       encryptionSecretRef:
-                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        description: |-
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                          them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -721,7 +740,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.

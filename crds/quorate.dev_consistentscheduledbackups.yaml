@@ -89,7 +89,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -126,7 +128,7 @@ spec:
                 pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                 type: string
               podMetadata:
-                description: Labels and annotations of these pods, in addition to those in the cluster's spec.podTemplate.
+                description: Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
                 properties:
                   annotations:
                     additionalProperties:
@@ -149,7 +151,9 @@ spec:
                 description: A bucket or volume that holds backups. Each cluster uses the folder NAMESPACE/NAME in it.
                 properties:
                   caSecretRef:
-                    description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                    description: |-
+                      A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                      defaults to ca.crt.
                     nullable: true
                     properties:
                       key:
@@ -184,7 +188,9 @@ spec:
                     - name
                     type: object
                   encryptionSecretRef:
-                    description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                    description: |-
+                      A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                      them are used to decrypt. The key within the Secret defaults to encryption.key.
                     nullable: true
                     properties:
                       key:
@@ -249,8 +255,8 @@ spec:
                   rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
               resources:
                 description: |-
-                  Resources of the backup, archiver and scan pods. A backup defaults to those of a member, because verification loads all data, with
-                  ephemeral storage in proportion to the quota.
+                  Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
+                  verification loads all data. It also gets ephemeral storage in proportion to the cluster's storage quota.
                 nullable: true
                 properties:
                   limits:
@@ -280,7 +286,9 @@ spec:
                     type: object
                   requests:
                     default: {}
-                    description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                    description: |-
+                      The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                      and 256Mi for memory.
                     properties:
                       cpu:
                         description: CPU cores, such as 500m, 2 or 0.5.
@@ -305,7 +313,9 @@ spec:
                     type: object
                 type: object
               retention:
-                description: Which backups remain in the repository after a successful backup. By default, all do. The last verified one always does.
+                description: |-
+                  Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last verified backup
+                  is always kept.
                 nullable: true
                 properties:
                   keep:
@@ -323,8 +333,9 @@ spec:
                     type: string
                   keepHistoriesFor:
                     description: |-
-                      Removes the backups and the archive of each history that the cluster was restored from. The period begins with the first verified
-                      backup of the current history that is taken with this field set. By default, earlier histories remain.
+                      How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
+                      earlier histories are removed after this period. The period starts with the first verified backup of the current history that is
+                      taken with this field set. By default, earlier histories are kept.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
@@ -336,7 +347,7 @@ spec:
                 type: string
               suspend:
                 default: false
-                description: Starts no further backups. A running backup and the archive continue.
+                description: If true, no further backups are started. A running backup finishes, and log archiving continues.
                 type: boolean
               timeZone:
                 description: IANA time zone of the schedule, such as Europe/Paris. Defaults to UTC.
@@ -345,7 +356,9 @@ spec:
                 nullable: true
                 type: string
               togetherWith:
-                description: Other clusters in this namespace to back up at the same consistent cut, so that no transaction among them is restored in part.
+                description: |-
+                  Other clusters in this namespace to back up together with this cluster. The backups are consistent with each other, so a
+                  transaction among these clusters is restored either completely or not at all.
                 items:
                   maxLength: 40
                   minLength: 1
@@ -364,7 +377,7 @@ spec:
             nullable: true
             properties:
               conditions:
-                description: Ready is true if the latest backup is verified and still in the repository, and Archiving if the log is being archived.
+                description: Ready is true if the latest backup is verified and still in the repository. Archiving is true if the log is being archived.
                 items:
                   properties:
                     lastTransitionTime:
@@ -403,7 +416,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               lastCheck:
-                description: The last check of the repository for lostBackup, or otherwise for lastVerifiedBackup.
+                description: The latest check of the repository. It refers to lostBackup if that field is set, and to lastVerifiedBackup otherwise.
                 nullable: true
                 properties:
                   message:
@@ -425,7 +438,9 @@ spec:
                 nullable: true
                 type: string
               lastVerifiedBackup:
-                description: The newest backup that was restored into a scratch member, had the expected hash, and has not been lost since.
+                description: |-
+                  The newest verified backup that has not been lost. A backup is verified by restoring it into a temporary member and checking the
+                  hash of the data.
                 nullable: true
                 properties:
                   backupName:
@@ -436,7 +451,7 @@ spec:
                     items:
                       properties:
                         history:
-                          description: The history that the backup belongs to. Every restore begins a new one.
+                          description: The backup history to which the backup belongs. Every restore of the cluster begins a new history.
                           type: string
                         keys:
                           description: Number of keys.
@@ -462,7 +477,9 @@ spec:
                       type: object
                     type: array
                   sourceHash:
-                    description: Identifies the repository and the clusters' histories. When they change, a backup starts immediately.
+                    description: |-
+                      A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new backup starts
+                      immediately.
                     type: string
                   time:
                     description: When the backup was started. It contains every write that was acknowledged before then.
@@ -474,7 +491,9 @@ spec:
                 - time
                 type: object
               lostBackup:
-                description: The schedule's newest backup, if it is no longer in the repository or is damaged. Cleared when another one is verified.
+                description: |-
+                  The schedule's newest backup, if that backup is damaged or no longer in the repository. The field is cleared when another backup
+                  is verified.
                 nullable: true
                 properties:
                   backupName:
@@ -485,7 +504,7 @@ spec:
                     items:
                       properties:
                         history:
-                          description: The history that the backup belongs to. Every restore begins a new one.
+                          description: The backup history to which the backup belongs. Every restore of the cluster begins a new history.
                           type: string
                         keys:
                           description: Number of keys.
@@ -511,7 +530,9 @@ spec:
                       type: object
                     type: array
                   sourceHash:
-                    description: Identifies the repository and the clusters' histories. When they change, a backup starts immediately.
+                    description: |-
+                      A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new backup starts
+                      immediately.
                     type: string
                   time:
                     description: When the backup was started. It contains every write that was acknowledged before then.
@@ -531,7 +552,9 @@ spec:
                 format: int64
                 type: integer
               overdueTime:
-                description: 'When a successor of the last verified backup is overdue: its scheduled time plus spec.deadline.'
+                description: |-
+                  The time at which the next verified backup becomes overdue. This is the first scheduled time after the last verified backup,
+                  plus spec.deadline.
                 nullable: true
                 type: string
               window:

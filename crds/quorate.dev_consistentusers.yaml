@@ -53,7 +53,7 @@ spec:
                 nullable: true
                 type: string
               permissions:
-                description: The keys that the user may access. Permissions add up.
+                description: The keys that the user may access. The user has the union of all listed permissions.
                 items:
                   properties:
                     access:
@@ -83,17 +83,21 @@ spec:
                 maxItems: 64
                 type: array
               quota:
-                description: Limits on what the user may take of the cluster. An empty quota only reports the usage. Requires cluster version 0.4.
+                description: |-
+                  Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the usage. Requires
+                  cluster version 0.4.
                 nullable: true
                 properties:
                   bytes:
-                    description: Size of the current keys and values, such as 100Mi. Each key also counts 256 bytes.
+                    description: Total size of the current keys and values, such as 100Mi. Each key counts an additional 256 bytes.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
                   historyBytes:
-                    description: Size of the replaced and deleted versions that have not been compacted. Above it, puts are refused until the next compaction.
+                    description: |-
+                      Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
+                      until the next compaction.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -120,7 +124,9 @@ spec:
                     nullable: true
                     type: integer
                   prefixes:
-                    description: The keys that bytes, historyBytes and registerBytes apply to, for all writers. Defaults to the prefixes that the user may write.
+                    description: |-
+                      The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the prefixes,
+                      regardless of which user wrote them. Defaults to the prefixes that the user may write.
                     items:
                       maxLength: 1024
                       type: string
@@ -135,10 +141,12 @@ spec:
                     x-kubernetes-int-or-string: true
                   reportOnly:
                     default: false
-                    description: Counts breaches in the members' metrics, and refuses or delays nothing.
+                    description: |-
+                      If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and are neither
+                      refused nor delayed.
                     type: boolean
                   sessions:
-                    description: Number of leases that carry request IDs.
+                    description: Number of sessions. A session is a lease under which the cluster stores request IDs.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 0.0
@@ -183,7 +191,9 @@ spec:
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                   interval:
-                    description: Time between automatic rotations, such as 30d. At least 1m and at least gracePeriod. By default, there are none.
+                    description: |-
+                      Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By default,
+                      credentials are not rotated automatically.
                     maxLength: 20
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
@@ -297,13 +307,15 @@ spec:
                     type: object
                   reportOnly:
                     default: false
-                    description: Whether the limits are only reported.
+                    description: Whether the limits are only reported and not enforced.
                     type: boolean
                   used:
                     additionalProperties:
                       format: int64
                       type: integer
-                    description: The usage, under the same names. It is read about every 15 seconds. Rates, watchers and lock waiters are only in the members' metrics.
+                    description: |-
+                      The current usage, with the same field names as spec.quota. The operator reads it about every 15 seconds. The usage of rates,
+                      watchers and lock waiters is reported only in the members' metrics.
                     type: object
                 type: object
               secretName:

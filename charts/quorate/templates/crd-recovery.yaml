@@ -40,8 +40,8 @@ spec:
             properties:
               acceptDataLoss:
                 description: |-
-                  Reads a volume whose log is damaged up to the damage, and reports the loss in status.possibleLoss. By default, such a volume is
-                  unusable.
+                  If a volume's log is damaged, uses the entries before the damage and reports the loss in status.possibleLoss. By default, such a
+                  volume is unusable.
                 type: boolean
               approve:
                 description: Set this to status.planHash to accept status.possibleLoss and rebuild the cluster.
@@ -67,7 +67,7 @@ spec:
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -82,8 +82,9 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+                      cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
@@ -91,7 +92,9 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                        description: |-
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                          defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -126,7 +129,9 @@ spec:
                         - name
                         type: object
                       encryptionSecretRef:
-                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        description: |-
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                          them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -220,7 +225,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -284,7 +291,7 @@ spec:
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -299,8 +306,9 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+                      cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
@@ -308,7 +316,9 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                        description: |-
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                          defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -343,7 +353,9 @@ spec:
                         - name
                         type: object
                       encryptionSecretRef:
-                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        description: |-
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                          them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -437,7 +449,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -479,8 +493,8 @@ spec:
                   rule: has(self.claimName) != has(self.repository)
               fromCluster:
                 description: |-
-                  Allows a backup of another cluster, by the ID that status.message reports for it. A history, or the folder of another cluster, in
-                  spec.backup allows it too.
+                  Allows recovery from a backup of another cluster. Set this to the ID that status.message reports for that cluster. It is not
+                  needed if spec.backup names a backup history or the folder of the other cluster.
                 maxLength: 16
                 minLength: 1
                 nullable: true
@@ -497,7 +511,7 @@ spec:
                 maxItems: 15
                 type: array
               replaceData:
-                description: Replaces the data of a cluster that still has a quorum with spec.backup. The cluster serves clients until the plan is approved.
+                description: Restores spec.backup over the data of a cluster that still has a quorum. The cluster serves clients until the plan is approved.
                 type: boolean
             required:
             - clusterName
@@ -546,7 +560,7 @@ spec:
                 - Failed
                 type: string
               planHash:
-                description: Identifies this source and this loss. See spec.approve.
+                description: A hash that identifies the recovery plan, including its source and its possible loss. See spec.approve.
                 nullable: true
                 type: string
               possibleLoss:
@@ -554,7 +568,7 @@ spec:
                 nullable: true
                 type: string
               source:
-                description: The copy from which the cluster is rebuilt.
+                description: The volume or backup from which the cluster is rebuilt.
                 nullable: true
                 properties:
                   acceptDataLoss:
@@ -572,7 +586,7 @@ spec:
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -587,8 +601,9 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
-                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
+                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
+                      cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
@@ -596,7 +611,9 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                        description: |-
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
+                          defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -631,7 +648,9 @@ spec:
                         - name
                         type: object
                       encryptionSecretRef:
-                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        description: |-
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
+                          them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -725,7 +744,9 @@ spec:
                         type: object
                       requests:
                         default: {}
-                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        description: |-
+                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
+                          and 256Mi for memory.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
