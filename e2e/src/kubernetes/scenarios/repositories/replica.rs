@@ -40,6 +40,7 @@ pub async fn archive_followed(suite: &Cluster) -> Result<String> {
     ensure!(lag >= DELAY, "the replica applied a write after {lag:?}, although its delay is {DELAY:?}");
 
     site.archived(SCHEDULE, &["put", "owner", "third"]).await?;
+    cluster.stop_writer("orders-writer").await?;
     edit(cluster, "orders", json!({"replicas": 0})).await?;
     edit(cluster, "standby", json!({"replica": {"delay": null}})).await?;
     await_value(cluster, "standby", "third").await?;
