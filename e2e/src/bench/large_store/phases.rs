@@ -69,7 +69,7 @@ pub async fn run(options: &LargeStoreOptions, programs: &BenchPrograms, layout: 
     }
     if options.runs(LargeStorePhase::Replace) {
         let start = run.begin_row().await?;
-        run.cluster.replace(run.other_member(), run.serving).await?;
+        run.cluster.replace(run.other_member().await?, run.serving).await?;
         run.end_row("replace", start).await?;
     }
     let (file, saved_puts) = (dir.join("backup.db"), run.writers.acknowledged());
@@ -100,9 +100,11 @@ impl LargeStoreRun {
         &self.cluster.members[self.serving].client_url
     }
 
-    /// Returns a member to which no client connects, or the only member of a single-member cluster.
-    fn other_member(&self) -> usize {
-        (self.serving + 1) % self.cluster.members.len()
+    /// Returns a follower to which no client connects, or the only member of a single-member cluster. The leader is looked up each
+    /// time, because bulk writes can stall the disk and move the leadership.
+    async fn other_member(&self) -> Result<usize> {
+        let (leader, _) = self.cluster.leader().await?;
+        Ok((0..self.cluster.members.len()).find(|at| ![self.serving, leader].contains(at)).unwrap_or(self.serving))
     }
 
     async fn begin_row(&self) -> Result<RowStart> {
@@ -149,7 +151,7 @@ impl LargeStoreRun {
     }
 
     async fn restart(&mut self) -> Result<()> {
-        let (start, at) = (self.begin_row().await?, self.other_member());
+        let (start, at) = (self.begin_row().await?, self.other_member().await?);
         self.cluster.members[at].kill();
         self.cluster.members[at].spawn(|command| command)?;
         self.cluster.await_current(at).await?;
@@ -157,7 +159,7 @@ impl LargeStoreRun {
     }
 
     async fn snapshot(&mut self) -> Result<()> {
-        let at = self.other_member();
+        let at = self.other_member().await?;
         self.cluster.members[at].kill();
         self.overwrite().await?;
         let (start, log_offset) = (self.begin_row().await?, self.cluster.members[at].log_bytes());
