@@ -69,7 +69,8 @@ func poll(ctx context.Context, attempt func() error) error {
 	}
 }
 
-// findLeader waits until every endpoint knows a leader, and returns the leader's URL.
+// findLeader waits until every endpoint knows a leader, and returns the leader's URL. Without -leader, the endpoints need not
+// include the leader, and the URL is then empty.
 func findLeader(ctx context.Context, config clientv3.Config) (leader string, err error) {
 	client, err := clientv3.New(config)
 	if err != nil {
@@ -90,7 +91,7 @@ func findLeader(ctx context.Context, config clientv3.Config) (leader string, err
 				leader = url
 			}
 		}
-		if leader == "" {
+		if leader == "" && *leaderOnly {
 			return errors.New("-endpoints does not include the leader")
 		}
 		return nil
