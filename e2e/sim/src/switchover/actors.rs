@@ -175,8 +175,12 @@ impl Sites {
         let identity = self.clusters[source].identity();
         let followed = self.clusters[site].site().followed().filter(|followed| followed.source == Some(identity));
         let is_replica = self.clusters[source].site().followed().is_some();
+        // A replica stays halted if its source became a replica and then the primary again. Once the faults have ended, the
+        // administrator applies the documented remedy, which is to run the follower with `--discard-revision`.
+        let may_discard = !self.has_faults && self.clusters[source].site().is_primary();
+        let needs_copy = |halt| halt == ReplicaHalt::Gap || (halt == ReplicaHalt::SourceChanged && may_discard);
         let commands = match followed.map(|followed| (followed.position, followed.halt)) {
-            Some((Some(position), halt)) if halt != Some(ReplicaHalt::Gap) => self.push(source, identity, position),
+            Some((Some(position), halt)) if !halt.is_some_and(needs_copy) => self.push(source, identity, position),
             _ if is_replica || !self.rng.chance(300) => return,
             Some((position, _)) => self.seed(source, position.is_some()),
             None => vec![ReplicaCommand::Follow { request: self.follow_request(site, source) }],
