@@ -159,6 +159,19 @@ fn requiring_leader<T>(message: T) -> tonic::Request<T> {
     request
 }
 
+/// A deposed leader that renewed a lease would promise time that its successor does not grant.
+#[tokio::test]
+async fn a_leader_without_a_quorum_renews_no_lease() {
+    let mut cluster = Cluster::start(3, &[]);
+    until("a lease is granted", || async { grant(&cluster.members[0], 1, 600).await.ok() }).await;
+    until("the lease is renewed", || async { keep_alive(&cluster.members[0], [1]).await.ok() }).await;
+    let leader = cluster.leader().await;
+
+    (1..3).for_each(|offset| cluster.members[(leader + offset) % 3].kill());
+    let renewal = tokio::time::timeout(Duration::from_secs(1), keep_alive(&cluster.members[leader], [1])).await;
+    assert!(!matches!(renewal, Ok(Ok(_))), "{renewal:?}");
+}
+
 #[tokio::test]
 async fn streams_and_lock_calls_and_retryable_writes_all_end_when_the_leader_is_lost() {
     let mut cluster = Cluster::start(3, &[]);
