@@ -150,6 +150,21 @@ fn requires_own_node(pass: &Pass<'_>) -> bool {
         || own_rules.is_some_and(|rules| !rules.required_during_scheduling_ignored_during_execution.is_empty())
 }
 
+/// Whether the outgoing voter has freed its node, but the scheduler has not reconsidered the learner's older pod. If only the deleted
+/// pod's anti-affinity blocked that pod, kube-scheduler can take five minutes to do so (kubernetes/kubernetes#134393). A new pod is
+/// considered immediately.
+fn is_waiting_for_retry(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, pending: &Pod, outgoing: &MemberRecord) -> bool {
+    // A leader that never heard from the voter cannot tell when it stopped. Each new leader would recreate the pod, and so postpone
+    // the deadline at which the voter is restarted.
+    let was_heard = outgoing.member_id.is_some_and(|id| leader.matched(id) > 0);
+    let stopped_ms = silence_ms(leader, outgoing);
+    outgoing.pod.is_none() && was_heard && stopped_ms >= SPARE_NODE_WAIT_MS && age_ms(pass, pending) > stopped_ms
+}
+
+fn recreate(learner: &MemberRecord, pod: &Pod) -> Next {
+    act(ObjectStep::RestartMember { record: record_ref(learner), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
+}
+
 /// Stops the member that is being replaced, to free its node. With required anti-affinity and no spare node, its pod would keep the
 /// replacement from being scheduled. The member is stopped only if all other voters are caught up and form a quorum.
 pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, successor: &MemberRecord) -> Next {
@@ -159,6 +174,9 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     }
     let marked = pass.voter_records(leader).into_iter().find(|record| record.retirement.is_some());
     let outgoing = marked.or(pass.replaced.map(|replaced| replaced.record))?;
+    if is_waiting_for_retry(pass, leader, pending, outgoing) {
+        return recreate(successor, pending);
+    }
     let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
     if is_tied(successor) && has_run {
@@ -189,8 +207,7 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
         // The replacement's startup deadline counts from the creation of its pod. If that pod is already old, recreate it to restart
         // the deadline before stopping the voter.
         (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
-            let (record, pod_uid) = (record_ref(successor), pending.uid.clone());
-            act(ObjectStep::RestartMember { record, pod_uid, evict: Eviction::Delete })
+            recreate(successor, pending)
         }
         (Deletion::No, Running::Started) => act(ObjectStep::StopMember { record }),
     }

@@ -106,6 +106,8 @@ pub struct World {
     pub nodes: BTreeSet<String>,
     /// The member whose node is reserved, so that no other member may run on it.
     reserved_for: Option<String>,
+    /// When each node last ran a member that was marked for removal.
+    vacated_ms: BTreeMap<String, u64>,
     /// The node of each member's volume.
     volume_nodes: BTreeMap<String, String>,
     /// The maximum number of PersistentVolumeClaims, as a ResourceQuota would set it.
@@ -161,6 +163,7 @@ impl World {
             placed: BTreeMap::new(),
             nodes: BTreeSet::new(),
             reserved_for: None,
+            vacated_ms: BTreeMap::new(),
             volume_nodes: BTreeMap::new(),
             claims_max: None,
             over_quota: Vec::new(),

@@ -4,6 +4,9 @@ use quorate_plan::{Termination, VOLUME_ELSEWHERE};
 
 use super::World;
 
+/// How long kube-scheduler leaves a rejected pod in its queue if it misses the event that made the pod schedulable.
+const RETRY_MS: u64 = 300_000;
+
 impl World {
     /// The member whose pod is on this node.
     fn occupant(&self, node: &str) -> Option<&str> {
@@ -16,16 +19,22 @@ impl World {
         if self.nodes.is_empty() {
             return;
         }
+        let retiring = self.records.values().filter(|record| record.retirement.is_some());
+        self.vacated_ms.extend(retiring.filter_map(|record| Some((record.pod.as_ref()?.node.clone()?, self.now_ms))));
         let pods = self.records.values().filter_map(|record| Some((record.pod.as_ref()?, &record.name)));
         let pending = pods.filter(|(pod, _)| pod.node.is_none() && pod.termination == Termination::No);
         let mut pending: Vec<(u64, String)> = pending.map(|(pod, name)| (pod.created_ms, name.clone())).collect();
         pending.sort();
-        for (_, name) in pending {
+        for (created_ms, name) in pending {
             let bound = self.volume_nodes.get(&name).cloned();
             let reserved =
                 self.reserved_for.as_ref().filter(|owner| **owner != name).map(|owner| &self.volume_nodes[owner]);
+            // Like Kubernetes 1.34, miss the deletion of a retiring member's pod. The deletion of its volume wakes only pods that
+            // were also rejected because of their own volume.
+            let is_missed = |vacated_ms: &u64| created_ms <= *vacated_ms && self.now_ms < vacated_ms + RETRY_MS;
             let fits = |node: &&String| {
                 self.occupant(node).is_none()
+                    && (bound.is_some() || !self.vacated_ms.get(*node).is_some_and(is_missed))
                     && reserved != Some(*node)
                     && bound.as_ref().is_none_or(|own| own == *node)
             };
