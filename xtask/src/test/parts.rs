@@ -133,7 +133,7 @@ pub static PARTS: &[TestPart] = {
         full("linearizability", &[Build, Go], |run| linearizability::suite(&run.programs()?)),
         full("all-faults", &[Build], |_| {
             let mut tests = BuildProfile::Test.cargo("test")?;
-            tests.args(["--test=integration", "--test=log", "--"]);
+            tests.args(["--no-fail-fast", "--test=integration", "--test=log", "--"]);
             tests.args(["enumeration::", "cores::", "repair::", "seeds::", "fencing::", "leases::"]);
             cmd::run(tests.env("ALL_FAULTS", "1"))
         }),
