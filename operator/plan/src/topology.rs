@@ -49,6 +49,11 @@ fn within(places: &[VoterPlace<'_>], domain: &str) -> usize {
     places.iter().filter(|p| p.domain == Some(domain)).count()
 }
 
+/// Returns the number of voters in the largest domain whose loss breaks the quorum, or zero if there is no such domain.
+pub(crate) fn largest_majority(places: &[VoterPlace<'_>]) -> usize {
+    majorities(places).map(|(_, inside)| inside).max().unwrap_or(0)
+}
+
 /// Returns the failure domain that would gain a majority of the voters through a member replacement. A domain whose number of voters
 /// does not grow is ignored.
 pub fn builds_majority<'a>(before: &[VoterPlace<'a>], after: &[VoterPlace<'a>]) -> Option<(&'a str, usize)> {

@@ -5,7 +5,7 @@ use super::settings::FAILURE_DOMAIN;
 use crate::model::member::{MemberId, MemberRecord};
 use crate::model::report::Waiting;
 use crate::pass::Pass;
-use crate::topology::{VoterPlace, builds_majority, domain_of};
+use crate::topology::{VoterPlace, builds_majority, domain_of, largest_majority};
 use crate::view::{ConfirmedLeader, quorum};
 
 /// Returns the failure domain in which the member last ran, at the widest configured level (for example, its zone). The domain is
@@ -52,6 +52,7 @@ fn crowded_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, new: MemberId, af
     let current = |id: MemberId, key| domain_of(pass.record_of(id)?.pod.as_ref()?, key);
     let widest = pass.cluster.domains.iter().copied().find(|key| current(new, *key).is_some())?;
     let known = |id: MemberId, key| current(id, key).or_else(|| recorded_domain(leader, id).filter(|_| key == widest));
+    let is_growing = before.len() < pass.cluster.replicas;
     pass.cluster.domains.iter().copied().find_map(|key| {
         // Assume that the member `beside`, if any, is in the same failure domain as the new member.
         let majority = |beside: Option<MemberId>| {
@@ -60,7 +61,11 @@ fn crowded_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, new: MemberId, af
                 is_caught_up: true,
             };
             let places = |ids: &[MemberId]| ids.iter().map(place).collect::<Vec<_>>();
-            builds_majority(&places(&before), &places(after))
+            let before = places(&before);
+            // A scale-out passes through sizes at which some domain must hold a majority, such as four voters in three zones. Which
+            // domain holds it makes no difference.
+            let unavoidable = if is_growing { largest_majority(&before) } else { 0 };
+            builds_majority(&before, &places(after)).filter(|(_, inside)| *inside > unavoidable)
         };
         if let Some((domain, inside)) = majority(None) {
             let inside_max = after.len() - quorum(after.len());
