@@ -137,7 +137,13 @@ fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
 pub(crate) fn resume_outgoing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_stopped = |voter: &&MemberRecord| voter.running == Running::Stopped && can_resume(pass, voter);
     let voter = pass.voter_records(leader).into_iter().find(is_stopped)?;
-    if pass.joiners(leader).iter().any(|learner| learner.pod.is_some() && !has_failed(pass, learner)) {
+    // A learner has no pod for a moment while its pod is recreated.
+    let expects_pod = |learner: &MemberRecord| {
+        learner.running == Running::Started && learner.refused.is_none() && silence_ms(leader, voter) < RESTART_MS_MAX
+    };
+    let may_use_node =
+        |learner: &&MemberRecord| if learner.pod.is_some() { !has_failed(pass, learner) } else { expects_pod(learner) };
+    if pass.joiners(leader).iter().any(may_use_node) {
         return None;
     }
     pass.operate(Operation::ReplaceMember, Some(&voter.name));

@@ -1008,7 +1008,8 @@ impl World {
         }
     }
 
-    /// Checks that, with three or more voters, no zone gains a majority that it did not have before.
+    /// Checks that, with three or more voters, no zone gains a majority that it did not have before. No scenario covers the exception
+    /// for a growing cluster, which `domain_scale_out.txt` tests.
     fn check_domains(&mut self, next: &[ConfigMember]) {
         let inside = |members: &[ConfigMember], zone: &String| {
             members.iter().filter(|m| !m.is_learner && self.placed.get(&m.name) == Some(zone)).count()
