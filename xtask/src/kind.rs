@@ -230,7 +230,13 @@ impl KindCluster {
 
     fn create(&self, image: &NodeImage, config: &str) -> Result<()> {
         fresh_dir(&audit_dir())?;
-        write(&state_dir().join("audit-policy.yaml"), rig_file("audit-policy.yaml")?)?;
+        let policy = state_dir().join("audit-policy.yaml");
+        // If `down` ran while the engine was stopped, the engine later restarts the old nodes and creates their missing mounts as
+        // directories.
+        if policy.is_dir() {
+            fs::remove_dir(&policy).with_context(|| format!("cannot remove {}", policy.display()))?;
+        }
+        write(&policy, rig_file("audit-policy.yaml")?)?;
         let config_path = state_dir().join("kind.yaml");
         write(&config_path, config)?;
         step("kind", &format!("creating a cluster of three nodes from {}", image.name), || {
