@@ -96,8 +96,10 @@ fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
 /// indefinitely.
 pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let is_young = |pod: &Pod| pass.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX;
+    // The age of a terminating pod does not tell how long the restart has taken.
+    let is_stopping = ClusterView::is_ending(record) && !ClusterView::hangs(record, pass.now_ms);
     record.template_hash == pass.template_hash
-        && record.pod.as_ref().is_none_or(is_young)
+        && (record.pod.as_ref().is_none_or(is_young) || is_stopping)
         && record.running == Running::Started
         && !pass.is_fenced(record)
         && pass.view.disk(record) == DiskState::Sound
