@@ -144,8 +144,8 @@ pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     let node = text(&pod, "/spec/nodeName");
     let old = text(&follower(cluster).await?, HASH);
     cluster.kubectl(&["cordon", &node], None).await?;
-    cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
     let before = pods(cluster).await?;
+    cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
     cluster.edit(json!({"resources": {"requests": {"cpu": "24m"}}})).await?;
     poll::until("the unavailable member to get the new pod template", LIMIT, POLL, async || {
         let new = with_other_hash(cluster, &old).await?;
