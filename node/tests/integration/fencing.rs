@@ -102,7 +102,11 @@ async fn a_lock_holder_paused_beyond_its_lease_ttl_cannot_write() {
         assert_eq!(found.kvs[0].value, "third");
         assert_eq!(found.kvs[0].version, 3, "two writers and three writes");
     };
-    join_all((0..test_size(12, 100)).map(round)).await;
+    // Limit the concurrency. With more rounds at once, every lease of one second can expire before its first write.
+    let numbers: Vec<usize> = (0..test_size(12, 100)).collect();
+    for batch in numbers.chunks(12) {
+        join_all(batch.iter().copied().map(round)).await;
+    }
     let none = put(&members[0], ("a", "b"), &[(FENCE, "lock@1.7")]).await.expect_err("it has no line");
     assert_eq!(none.code(), Code::InvalidArgument);
     let old = put(&members[0], ("a", "b"), &[(FENCE, "lock/1@0.7")]).await.expect_err("of an earlier incarnation");
