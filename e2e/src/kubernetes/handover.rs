@@ -265,7 +265,7 @@ mod tests {
     fn asking_a_leader_to_remove_itself_is_a_violation() {
         let asked = |id: &str| {
             format!(
-                "2026-11-25T07:00:08.0Z  INFO quorate_node::api::admin: the operator asks for a change of the configuration \
+                "2026-11-25T07:00:08.0Z  INFO quorate_node::api::admin: the operator requested a membership change \
                  change=Remove {{ id: {id} }} expect=ConfigId {{ incarnation: 1, term: 2, index: 9 }}"
             )
         };

@@ -125,7 +125,7 @@ pub fn line(member: &str, text: &str) -> Option<MemberLogLine> {
         MemberEvent::HandingOver { to: field(rest, "to=")?.to_owned() }
     } else if rest.contains(": configuration committed ") {
         MemberEvent::Committed { at: config_at(rest)?, voters: ids(between(rest, "voters={", "}")?) }
-    } else if rest.contains(": the operator asks for a change of the configuration ") {
+    } else if rest.contains(": the operator requested a membership change ") {
         let change = between(rest, "change=", " expect=").unwrap_or(rest);
         let removed = between(change, "Remove { id: ", " ").or_else(|| between(change, "old: ", ","))?;
         MemberEvent::AskedToRemove { id: removed.to_owned() }
@@ -367,7 +367,7 @@ mod tests {
     fn all_relevant_log_lines_are_parsed() {
         assert_eq!(log(A, START).len(), 4);
         assert_eq!(log(A, GIVEN).len(), 2);
-        let asked = "2026-11-25T07:00:10.0Z  INFO quorate_node::api::admin: the operator asks for a change of the configuration \
+        let asked = "2026-11-25T07:00:10.0Z  INFO quorate_node::api::admin: the operator requested a membership change \
                      change=Remove { id: 2b } expect=ConfigId { incarnation: 1, term: 3, index: 9 }";
         assert_eq!(line(A, asked).unwrap().event, MemberEvent::AskedToRemove { id: "2b".to_owned() });
         let swap = asked.replace("Remove { id: 2b }", "Swap { new: 4d, old: 1a, lag_max: 1000 }");
