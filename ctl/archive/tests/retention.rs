@@ -141,3 +141,13 @@ fn a_base_snapshot_that_failed_replay_does_not_cause_an_older_base_to_expire() {
 fn no_archive_object_expires_while_there_is_no_base_snapshot() {
     assert_retention(0, &[base(1).part(0), segment(1, 2), segment(2, 30), registers(1), registers(2)], &[]);
 }
+
+#[test]
+fn the_followers_of_a_base_snapshot_end_at_the_next_base_of_its_timeline() {
+    let first = [base(1), base(1).part(0), segment(1, 2), failure(1, 2), segment(2, 3)];
+    let later = [base(5), segment(3, 7), registers(4), on(2, segment(7, 8)), on(2, base(9))];
+    let listing = listing(&[first, later].concat());
+    assert_eq!(listing.bases(), [base(1), base(5), on(2, base(9))]);
+    assert_eq!(listing.followers(base(1)), [segment(1, 2), segment(2, 3)]);
+    assert_eq!(listing.followers(base(5)), [segment(3, 7)]);
+}

@@ -152,3 +152,49 @@ impl Repository {
         locked.ensure_none()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BackupHealth, BackupManifest};
+
+    #[test]
+    fn a_history_has_ended_only_if_it_did_not_change_after_its_successor_began() {
+        // All times are in seconds since the epoch of incarnation numbers. The successor was restored in second 1000.
+        let at = |second: u64| timestamp(INCARNATION_EPOCH_US + second * 1_000_000);
+        let successor = HistoryId { incarnation: 1_000 * 1_000_000, ..HistoryId::default() };
+        for (last_change, marked, successor_oldest, has_ended) in [
+            (1_000, None, 1_000, true),
+            (1_001, None, 1_000, false),
+            // The last upload may follow the restore by five minutes.
+            (1_300, None, 2_000, true),
+            (1_301, None, 2_000, false),
+            (1_100, Some(1_100), 2_000, true),
+            (1_101, Some(1_100), 2_000, false),
+        ] {
+            let old = HistoryTimes { oldest: Some(at(0)), newest: Some(at(last_change)), superseded: marked.map(at) };
+            let new = HistoryTimes { oldest: Some(at(successor_oldest)), newest: Some(at(3_000)), superseded: None };
+            assert_eq!(old.ended_before(successor, &new), has_ended, "{last_change}");
+        }
+    }
+
+    #[test]
+    fn only_a_later_restore_of_the_same_known_dataset_supersedes_a_history() {
+        let id = |dataset_id, incarnation, cluster_id| HistoryId { dataset_id, incarnation, cluster_id };
+        let backup = |history| StoredBackup {
+            manifest: BackupManifest { history, keys: 1, cut: vec!["own".to_owned()], ..BackupManifest::default() },
+            health: BackupHealth::Verified(Timestamp::UNIX_EPOCH),
+        };
+        for (case, old, current, expected) in [
+            ("restored", id(7, 1, 1), id(7, 5, 2), true),
+            ("earlier", id(7, 9, 1), id(7, 5, 2), false),
+            ("same incarnation", id(7, 5, 1), id(7, 5, 2), false),
+            ("never restored", id(7, 0, 1), id(7, 1, 1), false),
+            ("another dataset", id(7, 1, 1), id(8, 5, 2), false),
+            ("no dataset ID", id(0, 1, 1), id(0, 5, 2), false),
+        ] {
+            let inventory = Inventory { backups: vec![backup(old), backup(current)], ..Inventory::default() };
+            assert_eq!(supersedes(&inventory, current, old), expected, "{case}");
+        }
+    }
+}

@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use quorate_archive::{ArchiveName, ArchiveObjectKind};
+
 use super::bucket::BucketFaults;
 use super::tests::{HISTORY, KEEP_ONE, OTHER_HISTORY, Rig, manifest, reasons, store};
 use super::*;
@@ -72,6 +74,15 @@ async fn partner_clusters_do_not_choose_different_cuts_when_a_backup_is_unreadab
 }
 
 #[tokio::test]
+async fn a_consistent_cut_is_not_pruned_while_the_backup_of_a_partner_cluster_from_that_cut_is_unreadable() {
+    let rig = Rig::new("1v 2v 3v", "1v 2v 3v").await;
+    let path = "partner/0000000000000007-0000000000000001-1/backups/2/";
+    rig.inject(BucketFaults { get: Some((path, COLD)), ..BucketFaults::default() });
+    assert_eq!(reasons(&rig.prune().await), []);
+    assert_eq!(rig.stored().await, "23");
+}
+
+#[tokio::test]
 async fn a_new_backup_needs_the_key_of_the_newest_backup_unless_the_key_file_allows_lost_keys() {
     let rig = Rig::new("", "").await;
     let [old, new] = ["old", "new"].map(|name| name.repeat(11));
@@ -137,6 +148,39 @@ async fn retention_of_an_old_history_starts_when_pruning_first_finds_it_supersed
 }
 
 #[tokio::test]
+async fn a_backup_history_is_marked_as_superseded_only_once_and_not_by_a_dry_run() {
+    let rig = Rig::new("av", "").await;
+    store(&rig.own, BackupManifest { history: SUCCESSOR, ..manifest('x') }, 'v').await;
+    let policy = RetentionPolicy { keep_histories_for: Some(Duration::from_hours(1)), ..KEEP_ONE };
+    let inventory = rig.own.inventory().await.unwrap();
+    for (dry_run, writes) in [(true, false), (false, true), (false, false)] {
+        let before = rig.own.list("").await.unwrap();
+        // Sleep so that a rewritten marker would get a different modification time.
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert_eq!(reasons(&rig.own.prune(&inventory, SUCCESSOR, policy, dry_run).await), []);
+        assert_eq!(rig.own.list("").await.unwrap() != before, writes, "{dry_run} {writes}");
+    }
+}
+
+#[tokio::test]
+async fn a_locked_backup_history_is_skipped_but_an_outage_ends_pruning() {
+    for (error, reason, removed, stored) in [
+        (ErrorKind::PermissionDenied, AccessDenied, vec![OTHER_HISTORY], "ax"),
+        (ErrorKind::TimedOut, StorageUnreachable, vec![], "abx"),
+    ] {
+        let rig = Rig::new("av", "").await;
+        for (name, history) in [('b', OTHER_HISTORY), ('x', SUCCESSOR)] {
+            store(&rig.own, BackupManifest { history, ..manifest(name) }, 'v').await;
+        }
+        rig.inject(BucketFaults { delete: Some(("/backups/a/", error)), ..BucketFaults::default() });
+        let policy = RetentionPolicy { keep_histories_for: Some(Duration::ZERO), ..KEEP_ONE };
+        let outcome = rig.own.prune(&rig.own.inventory().await.unwrap(), SUCCESSOR, policy, false).await;
+        assert_eq!((reasons(&outcome), outcome.histories), (vec![reason], removed));
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
 async fn a_restored_copy_does_not_supersede_a_backup_history_that_is_still_being_written() {
     // The copy's only backup is `x`. The original writes `b` after it in the first case. In the second case `x` is the newest backup,
     // but the incarnation of `OTHER_HISTORY` shows that the copy was restored long before the original's last backup.
@@ -163,5 +207,33 @@ async fn deleting_a_backup_history_needs_force_and_leaves_locked_backups_intact(
     rig.inject(BucketFaults::default());
     for existed in [true, false] {
         assert_eq!(rig.own.delete_history(HISTORY, true).await, Ok(existed));
+    }
+}
+
+#[tokio::test]
+async fn deleting_a_superseded_backup_history_needs_no_force() {
+    let rig = Rig::new("av", "").await;
+    for (name, history) in [('x', SUCCESSOR), ('y', HistoryId { cluster_id: 2, ..SUCCESSOR })] {
+        store(&rig.own, BackupManifest { history, ..manifest(name) }, 'v').await;
+    }
+    assert_eq!(rig.own.delete_history(HISTORY, false).await, Ok(true));
+    assert_eq!(rig.stored().await, "xy");
+}
+
+#[tokio::test]
+async fn deleting_a_backup_history_keeps_the_data_of_a_locked_manifest() {
+    let base = ArchiveName { timeline: 1, index: 1, time_us: 1, revision: 1, kind: ArchiveObjectKind::Base };
+    let segment = ArchiveName { index: 2, kind: ArchiveObjectKind::Segment { after: 1 }, ..base };
+    for (locked, stored, archived) in [("/manifest", "a", vec![]), (".base", "", vec![base, base.part(0)])] {
+        let (rig, log) = (Rig::new("av", "").await, HISTORY.log_prefix());
+        for name in [base, base.part(0), segment] {
+            rig.own.put(&format!("{log}/{name}"), "log".into()).await.unwrap();
+        }
+        rig.inject(BucketFaults { delete: Some((locked, ErrorKind::PermissionDenied)), ..BucketFaults::default() });
+        assert_eq!(rig.own.delete_history(HISTORY, true).await.unwrap_err().reason, AccessDenied);
+        assert_eq!(rig.stored().await, stored, "{locked}");
+        let objects = rig.own.list(&log).await.unwrap();
+        let names: Vec<_> = objects.iter().filter_map(|object| ArchiveName::parse(&object.path)).collect();
+        assert_eq!(names, archived, "{locked}");
     }
 }

@@ -6,6 +6,7 @@ use quorate_state::AuthError::{InvalidToken, PermissionDenied, UserEmpty};
 use quorate_state::KeyAccess::{Read, ReadWrite, Write};
 use quorate_state::request::access::{TokenRefusal, token_caller};
 use quorate_state::request::query::ReadQuery;
+use quorate_state::view::usage::{UsageGrouping, UsageOrder, UsageQuery};
 use quorate_state::{
     AuthCommand, BeginTransaction, Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, Guard,
     KeyRange, Machine, PendingWrite, Put, Range, RequestId, Response, RestoreCommand, StateError, TransactionCommand,
@@ -349,6 +350,25 @@ fn a_response_needs_read_access_to_every_key_in_it() {
         let response = administer(&mut machine.clone(), txn(TxnOp::Txn(txn(op))).into()).unwrap();
         assert_eq!(machine.overview().rights(&app).unwrap().response(&response).is_ok(), expected, "{response:?}");
     }
+}
+
+#[test]
+fn a_usage_report_needs_read_access_under_its_prefix_and_counts_only_readable_keys() {
+    let view = with_leases().view();
+    for (user, prefix, expected) in
+        [("root", "", Ok(8)), ("root", "w/", Ok(1)), ("app", "", Ok(6)), ("app", "w/", Err(PermissionDenied))]
+    {
+        let (caller, grouping, order) = (certificate(user), UsageGrouping::CommonPrefix, UsageOrder::Keys);
+        let query = UsageQuery { prefix: prefix.into(), grouping, order, limit: 10, depth: 1, start: Bytes::new() };
+        let report = view.usage_report(view.rights(&caller).unwrap(), &query);
+        assert_eq!(report.map(|report| report.total.keys), expected, "{user} {prefix}");
+    }
+}
+
+#[test]
+fn a_users_share_of_the_store_is_measured_over_the_writable_ranges() {
+    let ranges = secured().overview().share_ranges(&certificate("app"));
+    assert_eq!(ranges, Some(vec![KeyRange::prefix("rw/"), KeyRange::prefix("w/")]));
 }
 
 /// Executes or drops the pending write that was stored at log index `index`, and returns the write's outcome.

@@ -105,21 +105,35 @@ fn the_root_user_and_role_cannot_be_removed_while_authentication_is_enabled() {
     }
 }
 
-#[test]
-fn a_full_auth_store_rejects_additions_until_an_entry_is_removed() {
+/// Returns a machine whose users and roles are one byte below their size limit, and a machine in which they have reached it.
+fn almost_full_and_full() -> (Machine, Machine) {
     let (base, padding) = (changed(&secured(), &[add_user("large")]), Bytes::from(vec![0; 16 << 20]));
     let with_hash_of = |bytes| changed(&base, &[set_password("large", padding.slice(..bytes))]);
     // The state has five entries: the header, three users and a role. Subtract 5, because the size limit counts one byte less per entry
     // than `size_bytes` does.
     let trial = 2 << 20;
     let fitting = padding.len() - (usize::try_from(with_hash_of(trial).size_bytes()).unwrap() - 5 - trial);
-    let (almost_full, full) = (with_hash_of(fitting - 1), with_hash_of(fitting));
+    (with_hash_of(fitting - 1), with_hash_of(fitting))
+}
+
+#[test]
+fn a_full_auth_store_rejects_additions_until_an_entry_is_removed() {
+    let (almost_full, full) = almost_full_and_full();
     let freed = changed(&full, &[delete_user("large")]);
     for command in [add_user("new"), add_role("new"), grant_role("root", "app"), grant("app", Read, KeyRange::all())] {
         assert_outcome(&full, command.clone(), Err(StoreFull));
         assert_outcome(&almost_full, command.clone(), Ok(()));
         assert_outcome(&freed, command, Ok(()));
     }
+}
+
+#[test]
+fn token_signing_keys_do_not_count_toward_the_size_limit_of_the_auth_store() {
+    let (almost_full, full) = almost_full_and_full();
+    // The last of these 65 keys replaces the first.
+    let keys = Vec::from_iter((0..=64_u8).map(|number| AuthCommand::AddTokenKey { public_key: vec![number].into() }));
+    assert_outcome(&changed(&almost_full, &keys), add_role("new"), Ok(()));
+    assert_outcome(&changed(&full, &keys), add_role("new"), Err(StoreFull));
 }
 
 #[test]
