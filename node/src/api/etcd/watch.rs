@@ -36,7 +36,7 @@ use crate::features::watch::{Filters, ProgressAnswer, QueuedItem, Sink, WatcherK
 use crate::mailbox::channels::{EventBatch, value_bytes};
 use crate::replica::journal::unix_us;
 use crate::system::memory::budget::{BudgetKind, Reservation};
-use batching::{keep_bytes, parts};
+use batching::{Part, keep_bytes, parts};
 use permissions::WatchPermissions;
 
 /// The watch ID of responses that belong to no watcher.
@@ -107,10 +107,14 @@ struct StreamWatcher {
 
 impl StreamWatcher {
     fn pick(&self, batch: &EventBatch, span: Range<usize>) -> impl Iterator<Item = Event> {
-        batch.events[span]
-            .iter()
-            .filter(|event| self.filters.pass(event) && self.range.contains(event.kv.key()))
-            .cloned()
+        // The hub has already matched the first and the last event of the span.
+        let needs_check = span.len() > 2;
+        let is_wanted = |event: &Event| self.filters.pass(event) && self.range.contains(event.kv.key());
+        batch.events[span].iter().filter(move |event| !needs_check || is_wanted(event)).map(|event| Event {
+            kind: event.kind,
+            kv: event.kv.clone(),
+            replaced: event.replaced.as_ref().filter(|_| self.prev_kv).cloned(),
+        })
     }
 }
 
@@ -294,7 +298,7 @@ impl Session {
                     self.forget(key);
                     let revision = self.api.handle().overview().revision();
                     let canceled = pb::WatchResponse { canceled: true, ..self.response(request.watch_id, revision) };
-                    self.write(&canceled, Vec::new());
+                    self.write(&canceled, Part::default());
                 }
             }
             Some(RequestUnion::ProgressRequest(_)) => {
@@ -350,7 +354,7 @@ impl Session {
             self.behind.push_back((begun.key, from));
         }
         let created = pb::WatchResponse { created: true, ..self.response(id, begun.revision) };
-        self.write(&created, Vec::new());
+        self.write(&created, Part::default());
     }
 
     /// Counts a new watcher against the caller's quotas and the memory budget.
@@ -369,7 +373,7 @@ impl Session {
             cancel_reason: reason.to_owned(),
             ..self.response(NO_WATCH_ID, revision)
         };
-        self.write(&refused, Vec::new());
+        self.write(&refused, Part::default());
     }
 
     fn free_id(&mut self) -> i64 {
@@ -446,12 +450,12 @@ impl Session {
             QueuedItem::Progress { watcher: None, revision } => {
                 self.is_progress_queued = false;
                 let response = self.response(NO_WATCH_ID, revision);
-                self.write(&response, Vec::new());
+                self.write(&response, Part::default());
             }
             QueuedItem::Progress { watcher: Some(key), revision } => {
                 if let Some(watcher) = self.watchers.get(&key) {
                     let response = self.response(watcher.id, revision);
-                    self.write(&response, Vec::new());
+                    self.write(&response, Part::default());
                 }
             }
         }
@@ -504,13 +508,13 @@ impl Session {
         for part in parts {
             let mut response = self.response(id, part.events.last().map_or(0, Event::revision));
             response.fragment = part.is_fragment;
-            self.write(&response, part.events);
+            self.write(&response, part);
         }
         Ok(())
     }
 
-    fn write(&mut self, response: &pb::WatchResponse, events: Vec<Event>) {
-        let message = LazyMessage::of_events(response, events);
+    fn write(&mut self, response: &pb::WatchResponse, part: Part) {
+        let message = LazyMessage::of_events(response, part.events, part.bytes);
         let encoding = self.encoding.filter(|_| COMPRESSED_BYTES.contains(&message.length));
         message.write(&mut self.outbox, encoding);
     }
@@ -538,7 +542,7 @@ impl Session {
                     compact_revision: view.compact_revision(),
                     ..self.response(id, view.revision())
                 };
-                self.write(&response, Vec::new());
+                self.write(&response, Part::default());
             }
         }
         Ok(())

@@ -58,11 +58,12 @@ impl LazyMessage {
         message
     }
 
-    /// Builds a watch response that contains `events`. [`Event::replaced`] is sent as `prev_kv`.
-    pub(crate) fn of_events(response: &pb::WatchResponse, events: Vec<Event>) -> LazyMessage {
+    /// Builds a watch response that contains `events`. `length` must be the sum of their [`event_bytes`]. [`Event::replaced`] is sent
+    /// as `prev_kv`.
+    pub(crate) fn of_events(response: &pb::WatchResponse, events: Vec<Event>, length: usize) -> LazyMessage {
+        debug_assert_eq!(length, events.iter().map(event_bytes).sum::<usize>());
         let mut message = LazyMessage::default();
         message.add_fields(response);
-        let length = events.iter().map(event_bytes).sum();
         message.length += length;
         if length < CHUNK_BYTES {
             message.body.tail().reserve(length);
@@ -118,18 +119,23 @@ pub(super) fn operation_field(result: &Response) -> (u32, &'static str) {
 
 /// The bytes that an event adds to a watch response.
 pub(crate) fn event_bytes(event: &Event) -> usize {
-    field_bytes(event_length(event))
+    field_bytes(event_length(event, kv_length(&event.kv)))
 }
 
-fn event_length(event: &Event) -> usize {
+/// The encoded length of an event whose new version takes `new_length` bytes.
+fn event_length(event: &Event, new_length: usize) -> usize {
     let replaced = event.replaced.as_ref().map_or(0, |kv| field_bytes(kv_length(kv)));
-    integer_bytes(i64::from(event.kind == EventKind::Delete)) + field_bytes(kv_length(&event.kv)) + replaced
+    integer_bytes(i64::from(event.kind == EventKind::Delete)) + field_bytes(new_length) + replaced
 }
 
 fn write_event(out: &mut ChunkedBody, event: &Event) {
-    begin_field(out, 11, event_length(event));
+    // This runs once for each watcher of the event, so decode and measure the version only once.
+    let fields = event.kv.fields();
+    let length = fields_length(&fields);
+    begin_field(out, 11, event_length(event, length));
     write_integer(out, 1, i64::from(event.kind == EventKind::Delete));
-    write_kv(out, 2, &event.kv);
+    begin_field(out, 2, length);
+    write_fields(out, &event.kv, &fields);
     if let Some(replaced) = &event.replaced {
         write_kv(out, 3, replaced);
     }
@@ -148,6 +154,11 @@ fn fields_length(kv: &KeyValueFields<'_>) -> usize {
 fn write_kv(out: &mut ChunkedBody, number: u32, kv: &KeyValue) {
     let fields = kv.fields();
     begin_field(out, number, fields_length(&fields));
+    write_fields(out, kv, &fields);
+}
+
+/// Writes the decoded `fields` of `kv`.
+fn write_fields(out: &mut ChunkedBody, kv: &KeyValue, fields: &KeyValueFields<'_>) {
     write_bytes(out, 1, fields.key, &|| kv.copy_key());
     write_integer(out, 2, fields.create_revision);
     write_integer(out, 3, fields.mod_revision);
@@ -262,7 +273,8 @@ mod tests {
                 expected.events.push(mvccpb::Event { r#type, kv: Some(convert::kv(&event.kv)), prev_kv });
                 events.push(event);
             }
-            let message = LazyMessage::of_events(&head, events);
+            let length = events.iter().map(event_bytes).sum();
+            let message = LazyMessage::of_events(&head, events, length);
             assert!(message.length == expected.encoded_len() && joined(message.body) == expected.encode_to_vec());
         }
     }

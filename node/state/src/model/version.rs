@@ -268,6 +268,11 @@ fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 
 #[inline]
 fn take_varint(input: &mut &[u8]) -> u64 {
+    // Most numbers in a header take one byte.
+    if let [byte @ ..0x80, rest @ ..] = *input {
+        *input = rest;
+        return u64::from(*byte);
+    }
     let (mut number, mut shift) = (0_u64, 0_u32);
     loop {
         let bytes = *input;

@@ -4,7 +4,7 @@ use quorate_state::{Event, Events};
 
 use crate::api::response::wire::event_bytes;
 
-#[derive(PartialEq, Debug)]
+#[derive(PartialEq, Default, Debug)]
 pub(super) struct Part {
     pub events: Vec<Event>,
     /// The encoded size of the events.
@@ -16,6 +16,10 @@ pub(super) struct Part {
 /// Splits events into responses of about `bytes_max` each, including the events' previous values. A revision is split only if the
 /// client allows fragments.
 pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Vec<Part> {
+    let bytes = events.iter().map(event_bytes).sum();
+    if !events.is_empty() && bytes <= bytes_max {
+        return vec![Part { events, bytes, is_fragment: false }];
+    }
     let mut all: Vec<Part> = Vec::new();
     let (mut part, mut bytes) = (Vec::new(), 0);
     for event in events {

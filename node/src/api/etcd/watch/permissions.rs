@@ -4,6 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_state::{AuthError, KeyAccess, KeyRange, Overview};
 use tonic::Status;
 
+use super::batching::Part;
 use super::{Session, watched_range};
 use crate::api::request::status;
 
@@ -69,7 +70,7 @@ impl Session {
                 cancel_reason: cancel_reason(denied),
                 ..self.response(id, overview.revision())
             };
-            self.write(&response, Vec::new());
+            self.write(&response, Part::default());
         }
     }
 }
