@@ -406,6 +406,25 @@ fn a_waiting_transaction_is_reported_as_waiting_until_the_lock_is_free() {
 }
 
 #[test]
+fn the_timeout_of_a_lock_wait_does_not_abort_a_transaction_that_has_voted_since() {
+    let mut clusters = Clusters::new();
+    let (holder, voter, waiting) = (to_first(9, 1), to_first(9, 2), to_first(9, 3));
+    let timeout = |message| TransactionCommand::Abort(Addressed { to: ClusterHistory::default(), ..message });
+    clusters.transact(0, prepare(holder, 1)).unwrap();
+    clusters.transact(0, prepare(voter, 2)).unwrap();
+    clusters.transact(0, prepare(waiting, 3)).unwrap();
+    clusters.transact(0, TransactionCommand::Abort(holder)).unwrap();
+    let vote = clusters.transact(0, prepare(voter, 2)).unwrap();
+    assert!(matches!(vote, TransactionAnswer::Voted(Ok(_))), "{vote:?}");
+
+    clusters.transact(0, timeout(voter)).unwrap();
+    clusters.transact(0, timeout(waiting)).unwrap();
+    let committed = clusters.transact(0, TransactionCommand::Commit(voter)).unwrap();
+    assert!(matches!(committed, TransactionAnswer::Ended(Ok(_))), "{committed:?}");
+    assert_eq!(clusters.transact(0, prepare(waiting, 3)).unwrap(), TransactionAnswer::Voted(Err(NoVote::Ended)));
+}
+
+#[test]
 fn a_restored_cluster_reports_a_transaction_that_it_committed_before_the_restore() {
     let mut clusters = Clusters::new();
     let message = to_first(9, 1);
