@@ -74,21 +74,21 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             let leader = c.members.led().await?;
             let others = [(leader + 1) % 3, (leader + 2) % 3];
             let cuts = others.map(|o| [Cut::between(o, leader), Cut::between(leader, o)]);
-            cut_for_a_while(cuts.as_flattened(), &mut rng).await
+            cut_for_a_while(cuts.as_flattened(), &[], &mut rng).await
         })
         .await?;
     campaign
         .class("leader cannot receive", rounds, async |c, _| {
             let leader = c.members.led().await?;
             let cuts = [(leader + 1) % 3, (leader + 2) % 3].map(|from| Cut::between(from, leader));
-            cut_for_a_while(&cuts, &mut rng).await
+            cut_for_a_while(&cuts, &[], &mut rng).await
         })
         .await?;
     campaign
         .class("leader cannot send", rounds, async |c, _| {
             let leader = c.members.led().await?;
             let cuts = [(leader + 1) % 3, (leader + 2) % 3].map(|at| Cut::between(leader, at));
-            cut_for_a_while(&cuts, &mut rng).await
+            cut_for_a_while(&cuts, &[], &mut rng).await
         })
         .await?;
     // Cut each of the six directed links in turn.
@@ -96,7 +96,7 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
         .class("one directed link", rounds.max(6), async |_, n| {
             let from = n as usize % 3;
             let at = (from + 1 + n as usize / 3 % 2) % 3;
-            cut_for_a_while(&[Cut::between(from, at)], &mut rng).await
+            cut_for_a_while(&[Cut::between(from, at)], &[], &mut rng).await
         })
         .await?;
     // Disconnect only one pair of members. The third member can still reach both. Depending on the round, the leader is either in the
@@ -104,27 +104,27 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
     campaign
         .class("partial partition", rounds, async |_, n| {
             let (a, b) = (n as usize % 3, (n as usize + 1) % 3);
-            cut_for_a_while(&[Cut::between(a, b), Cut::between(b, a)], &mut rng).await
+            cut_for_a_while(&[Cut::between(a, b), Cut::between(b, a)], &[], &mut rng).await
         })
         .await?;
     let loss = ["-m", "statistic", "--mode", "random", "--probability", LOSS];
     campaign
-        .class("random loss", rounds, async |_, _| {
-            let cuts = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)].map(|(from, at)| Cut::between(from, at));
-            // The two links between the followers are almost idle, so they may lose no packet.
-            cut_at_least(cuts.len() - 2, &cuts, &loss, &mut rng).await
+        .class("random loss", rounds, async |c, _| {
+            let leader = c.members.led().await?;
+            let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
+            let busy = [a, b].map(|follower| [Cut::between(follower, leader), Cut::between(leader, follower)]);
+            // The links between the followers are almost idle, so they need not lose a packet.
+            let idle = [Cut::between(a, b), Cut::between(b, a)];
+            cut(&idle, &loss).await?;
+            let seen = cut_for_a_while(busy.as_flattened(), &loss, &mut rng).await;
+            mend(&idle, &loss).await.and(seen)
         })
         .await
 }
 
-async fn cut_for_a_while(cuts: &[Cut], rng: &mut Rng) -> Result<u32> {
-    cut_at_least(cuts.len(), cuts, &[], rng).await
-}
-
-/// Applies the firewall rules for a random time. Fails unless `needed` of them dropped a packet.
-async fn cut_at_least(needed: usize, cuts: &[Cut], condition: &[&str], rng: &mut Rng) -> Result<u32> {
+async fn cut_for_a_while(cuts: &[Cut], condition: &[&str], rng: &mut Rng) -> Result<u32> {
     let seen = cut_for(Duration::from_millis(FAULT_MS / 2 + rng.u64(..FAULT_MS)), cuts, condition).await?;
-    ensure!(seen >= needed, "only {seen} of these firewall rules dropped a packet: {cuts:?}");
+    ensure!(seen == cuts.len(), "only {seen} of these firewall rules dropped a packet: {cuts:?}");
     Ok(u32::try_from(seen)?)
 }
 
