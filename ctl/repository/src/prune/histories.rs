@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use quorate_archive::{ArchiveName, ArchiveObjectKind, timestamp};
 
 use super::PruneOutcome;
-use crate::error::FailureReason::{LastVerifiedBackup, StorageUnreachable};
-use crate::error::Result;
+use crate::error::FailureReason::{Corrupt, LastVerifiedBackup, StorageUnreachable};
+use crate::error::{RepositoryError, Result};
 use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::{HistoryId, MANIFEST};
 use crate::store::{RefusedDeletions, Repository, StoredObject};
@@ -54,6 +54,13 @@ fn supersedes(inventory: &Inventory, current: HistoryId, old: HistoryId) -> bool
         && (!had_cut || verified.iter().any(|manifest| !manifest.cut.is_empty()))
 }
 
+/// Returns the name and the error of a backup in `history` that cannot be read now, but may be intact.
+fn unreadable_backup(inventory: &Inventory, history: HistoryId) -> Option<(&str, &RepositoryError)> {
+    let mut all = inventory.unreadable.iter();
+    let (folder, error) = all.find(|(folder, error)| folder.history == history && error.reason != Corrupt)?;
+    Some((&folder.name, error))
+}
+
 /// If `path` is the manifest of a backup or of an archived base snapshot, returns the path prefix that all objects of that backup or
 /// snapshot share.
 fn committed_prefix(path: &str) -> Option<&str> {
@@ -74,7 +81,9 @@ impl Repository {
         // Use the earlier of the local time and the storage service's time, so that a clock that runs ahead cannot expire a history
         // early.
         let now = inventory.modified.min(Timestamp::now());
-        for old in self.histories().await?.into_iter().filter(|old| supersedes(inventory, current, *old)) {
+        let is_replaced =
+            |old: &HistoryId| supersedes(inventory, current, *old) && unreadable_backup(inventory, *old).is_none();
+        for old in self.histories().await?.into_iter().filter(is_replaced) {
             let times = self.history_times(old).await?;
             if !times.ended_before(current, &self.history_times(current).await?) {
                 continue;
@@ -108,6 +117,9 @@ impl Repository {
         }
         if !force {
             let inventory = self.inventory().await?;
+            if let Some((name, error)) = unreadable_backup(&inventory, history) {
+                return Err(error.clone().about(format!("backup {name} is unreadable, so deleting it needs --force")));
+            }
             let (times, mut is_replaced) = (self.history_times(history).await?, false);
             for later in histories.into_iter().filter(|later| supersedes(&inventory, *later, history)) {
                 is_replaced |= times.ended_before(later, &self.history_times(later).await?);

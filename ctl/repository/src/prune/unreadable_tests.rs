@@ -211,6 +211,21 @@ async fn deleting_a_backup_history_needs_force_and_leaves_locked_backups_intact(
 }
 
 #[tokio::test]
+async fn a_superseded_backup_history_is_kept_while_one_of_its_backups_is_unreadable() {
+    let rig = Rig::new("av", "").await;
+    for (name, history) in [('b', OTHER_HISTORY), ('x', SUCCESSOR)] {
+        store(&rig.own, BackupManifest { history, ..manifest(name) }, 'v').await;
+    }
+    rig.inject(BucketFaults { get: Some(("/backups/a/", COLD)), ..BucketFaults::default() });
+    let policy = RetentionPolicy { keep_histories_for: Some(Duration::ZERO), ..KEEP_ONE };
+    let outcome = rig.own.prune(&rig.own.inventory().await.unwrap(), SUCCESSOR, policy, false).await;
+    assert_eq!((reasons(&outcome), outcome.histories), (vec![], vec![OTHER_HISTORY]));
+    assert_eq!(rig.own.delete_history(HISTORY, false).await.unwrap_err().reason, ColdStorage);
+    rig.inject(BucketFaults::default());
+    assert_eq!(rig.stored().await, "ax");
+}
+
+#[tokio::test]
 async fn deleting_a_superseded_backup_history_needs_no_force() {
     let rig = Rig::new("av", "").await;
     for (name, history) in [('x', SUCCESSOR), ('y', HistoryId { cluster_id: 2, ..SUCCESSOR })] {
