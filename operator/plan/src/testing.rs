@@ -15,6 +15,7 @@ pub fn record(tls_modes: TlsModes) -> MemberRecord {
         running: Running::Started,
         retirement: None,
         marked_ms: 0,
+        stopped_ms: None,
         deletion: Deletion::No,
         created_ms: 0,
         tls_modes,

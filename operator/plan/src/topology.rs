@@ -49,9 +49,10 @@ fn within(places: &[VoterPlace<'_>], domain: &str) -> usize {
     places.iter().filter(|p| p.domain == Some(domain)).count()
 }
 
-/// Returns the number of voters in the largest domain whose loss breaks the quorum, or zero if there is no such domain.
-pub(crate) fn largest_majority(places: &[VoterPlace<'_>]) -> usize {
-    majorities(places).map(|(_, inside)| inside).max().unwrap_or(0)
+/// Whether neither the number nor the largest size of the domains whose loss breaks the quorum grows.
+pub(crate) fn is_no_worse(before: &[VoterPlace<'_>], after: &[VoterPlace<'_>]) -> bool {
+    let largest = |places: &[VoterPlace<'_>]| majorities(places).map(|(_, inside)| inside).max();
+    majorities(after).count() <= majorities(before).count() && largest(after) <= largest(before)
 }
 
 /// Returns the failure domain that would gain a majority of the voters through a member replacement. A domain whose number of voters

@@ -196,6 +196,7 @@ fn member_record(file: &RecordFile, supervisor: &Supervisor) -> MemberRecord {
         running: file.running(),
         retirement: file.retirement(),
         marked_ms: 0,
+        stopped_ms: None,
         deletion: Deletion::No,
         created_ms: file.created_ms,
         tls_modes: TlsModes::default(),

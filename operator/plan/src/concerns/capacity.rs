@@ -8,12 +8,12 @@ use quorate_api::PodAntiAffinity;
 
 use super::health::{LEARNER_DEADLINE_MS, is_tied, is_unplaced};
 use super::placement::{may_share_domain, recorded_domain};
-use super::records::start;
+use super::records::{recreate_pod, start};
 use super::removal::{abandon, mark};
 use super::repair::RESTART_MS_MAX;
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running, Termination, record_ref};
 use crate::model::report::{Decision, Operation, Waiting};
-use crate::model::step::{Eviction, ObjectStep};
+use crate::model::step::ObjectStep;
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState};
 
@@ -31,6 +31,11 @@ fn age_ms(pass: &Pass<'_>, pod: &Pod) -> u64 {
 
 fn silence_ms(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> u64 {
     record.member_id.map_or(0, |id| leader.silence_ms(id))
+}
+
+/// The time since the operator stopped this outgoing voter, if that is recorded. The voter may have been silent for longer.
+fn stopped_for_ms(pass: &Pass<'_>, voter: &MemberRecord) -> Option<u64> {
+    voter.stopped_ms.filter(|_| voter.running == Running::Stopped).map(|at_ms| pass.now_ms.saturating_sub(at_ms))
 }
 
 fn exceeds_quota(record: &MemberRecord) -> bool {
@@ -137,9 +142,10 @@ fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
 pub(crate) fn resume_outgoing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_stopped = |voter: &&MemberRecord| voter.running == Running::Stopped && can_resume(pass, voter);
     let voter = pass.voter_records(leader).into_iter().find(is_stopped)?;
+    let down_ms = stopped_for_ms(pass, voter).unwrap_or_else(|| silence_ms(leader, voter));
     // A learner has no pod for a moment while its pod is recreated.
     let expects_pod = |learner: &MemberRecord| {
-        learner.running == Running::Started && learner.refused.is_none() && silence_ms(leader, voter) < RESTART_MS_MAX
+        learner.running == Running::Started && learner.refused.is_none() && down_ms < RESTART_MS_MAX
     };
     let may_use_node =
         |learner: &&MemberRecord| if learner.pod.is_some() { !has_failed(pass, learner) } else { expects_pod(learner) };
@@ -160,15 +166,11 @@ fn requires_own_node(pass: &Pass<'_>) -> bool {
 /// pod's anti-affinity blocked that pod, kube-scheduler can take five minutes to do so (kubernetes/kubernetes#134393). A new pod is
 /// considered immediately.
 fn is_waiting_for_retry(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, pending: &Pod, outgoing: &MemberRecord) -> bool {
-    // A leader that never heard from the voter cannot tell when it stopped. Each new leader would recreate the pod, and so postpone
-    // the deadline at which the voter is restarted.
+    // Without a recorded time, use the voter's silence, but only if this leader has heard from it. Otherwise each new leader would
+    // recreate the pod, and so postpone the deadline at which the voter is restarted.
     let was_heard = outgoing.member_id.is_some_and(|id| leader.matched(id) > 0);
-    let stopped_ms = silence_ms(leader, outgoing);
-    outgoing.pod.is_none() && was_heard && stopped_ms >= SPARE_NODE_WAIT_MS && age_ms(pass, pending) > stopped_ms
-}
-
-fn recreate(learner: &MemberRecord, pod: &Pod) -> Next {
-    act(ObjectStep::RestartMember { record: record_ref(learner), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
+    let down_ms = stopped_for_ms(pass, outgoing).or_else(|| was_heard.then(|| silence_ms(leader, outgoing)));
+    outgoing.pod.is_none() && down_ms.is_some_and(|ms| ms >= SPARE_NODE_WAIT_MS && age_ms(pass, pending) > ms)
 }
 
 /// Stops the member that is being replaced, to free its node. With required anti-affinity and no spare node, its pod would keep the
@@ -181,7 +183,7 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     let marked = pass.voter_records(leader).into_iter().find(|record| record.retirement.is_some());
     let outgoing = marked.or(pass.replaced.map(|replaced| replaced.record))?;
     if is_waiting_for_retry(pass, leader, pending, outgoing) {
-        return recreate(successor, pending);
+        return recreate_pod(successor, pending);
     }
     let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
@@ -213,7 +215,7 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
         // The replacement's startup deadline counts from the creation of its pod. If that pod is already old, recreate it to restart
         // the deadline before stopping the voter.
         (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
-            recreate(successor, pending)
+            recreate_pod(successor, pending)
         }
         (Deletion::No, Running::Started) => act(ObjectStep::StopMember { record }),
     }

@@ -5,7 +5,7 @@ use super::settings::FAILURE_DOMAIN;
 use crate::model::member::{MemberId, MemberRecord};
 use crate::model::report::Waiting;
 use crate::pass::Pass;
-use crate::topology::{VoterPlace, builds_majority, domain_of, largest_majority};
+use crate::topology::{VoterPlace, builds_majority, domain_of, is_no_worse};
 use crate::view::{ConfirmedLeader, quorum};
 
 /// Returns the failure domain in which the member last ran, at the widest configured level (for example, its zone). The domain is
@@ -61,11 +61,10 @@ fn crowded_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, new: MemberId, af
                 is_caught_up: true,
             };
             let places = |ids: &[MemberId]| ids.iter().map(place).collect::<Vec<_>>();
-            let before = places(&before);
+            let (before, after) = (places(&before), places(after));
             // A scale-out passes through sizes at which some domain must hold a majority, such as four voters in three zones. Which
             // domain holds it makes no difference.
-            let unavoidable = if is_growing { largest_majority(&before) } else { 0 };
-            builds_majority(&before, &places(after)).filter(|(_, inside)| *inside > unavoidable)
+            builds_majority(&before, &after).filter(|_| !(is_growing && is_no_worse(&before, &after)))
         };
         if let Some((domain, inside)) = majority(None) {
             let inside_max = after.len() - quorum(after.len());

@@ -2,12 +2,18 @@
 
 use quorate_api::{DataOrigin, names};
 
-use crate::model::member::{Deletion, MemberRecord, Running, StartAs, record_ref, volume_ref};
+use crate::model::member::{Deletion, MemberRecord, Pod, Running, StartAs, record_ref, volume_ref};
 use crate::model::member_report::MemberReport;
 use crate::model::report::{Blocked, Decision, Operation};
-use crate::model::step::{ObjectStep, RecordFor};
+use crate::model::step::{Eviction, ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ConfirmedLeader, DiskState};
+
+/// Deletes the pod, so that its StatefulSet creates a new one. This bypasses the disruption budget, so no quorum may depend on the
+/// member.
+pub(crate) fn recreate_pod(record: &MemberRecord, pod: &Pod) -> Next {
+    act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
+}
 
 /// Starts members that were stopped manually or by scaling to zero, or whose StatefulSet was recreated. Each such member reads its
 /// identity from its own disk.

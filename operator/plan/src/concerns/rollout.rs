@@ -5,7 +5,7 @@
 //! member, which recovers automatically when the spec is reverted.
 
 use super::health::{is_up, runs};
-use super::records::is_needed_to_wake;
+use super::records::{is_needed_to_wake, recreate_pod};
 use super::repair::pending_loss;
 use crate::model::member::{MemberRecord, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
@@ -64,6 +64,8 @@ fn canary(record: &MemberRecord) -> Decision {
     let member = record.name.clone();
     if ClusterView::refusal(record).is_some() {
         Decision::Blocked(Blocked::CanaryFailed { member, reason })
+    } else if ClusterView::is_ending(record) {
+        Decision::Wait(Waiting::PodStopping { member })
     } else {
         Decision::Wait(Waiting::MemberStarting { member, reason })
     }
@@ -113,7 +115,7 @@ pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     }
     let pod =
         record.pod.as_ref().filter(|p| p.template_hash != pass.template_hash && p.termination == Termination::No)?;
-    act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
+    recreate_pod(record, pod)
 }
 
 /// Applies the pod template updates that do not interrupt a running member. If a member's pod already runs the current template but its

@@ -62,6 +62,8 @@ pub struct MemberRecord {
     pub retirement: Option<Retirement>,
     /// When `retirement` was written, in milliseconds since the Unix epoch; 0 if that is not recorded.
     pub marked_ms: u64,
+    /// When the operator last stopped the member after marking it for removal, in milliseconds since the Unix epoch.
+    pub stopped_ms: Option<u64>,
     /// Whether the member record (StatefulSet) is being deleted. Deleting it requests the replacement of its member.
     pub deletion: Deletion,
     /// The creation time, in milliseconds since the Unix epoch.

@@ -72,7 +72,7 @@ impl KubernetesPlatform {
             ObjectStep::MarkRetiring { record, member_id, config_at, reason } => {
                 act.mark_retiring(record, *member_id, *config_at, *reason).await
             }
-            ObjectStep::StopMember { record } => act.edit_record(record, |set| set_replicas(set, 0)).await,
+            ObjectStep::StopMember { record } => act.edit_record(record, stop).await,
             ObjectStep::DeleteRecord { record } => act.drop_record(record).await,
             ObjectStep::RestartMember { record, pod_uid, evict } => {
                 act.restart(record, pod_uid, *evict, |uid| self.eviction_refused(uid)).await
@@ -412,10 +412,10 @@ impl Act<'_> {
             index: config_at.index,
             reason: reason.as_str().to_owned(),
             marked_ms: crate::clock::now_ms(),
+            stopped_ms: None,
         };
-        let mark = serde_json::to_string(&mark).expect("plain data has a JSON form");
         self.edit_record(record, |set| {
-            annotate(set, names::ANNOTATION_RETIRING, mark);
+            annotate_mark(set, &mark);
             set.metadata.labels.get_or_insert_default().remove(names::LABEL_VOTER);
             if let Some(meta) = set.spec.as_mut().and_then(|s| s.template.metadata.as_mut()) {
                 meta.labels.get_or_insert_default().remove(names::LABEL_VOTER);
@@ -566,6 +566,18 @@ fn post_params() -> PostParams {
 
 fn annotate(set: &mut StatefulSet, key: &str, value: String) {
     set.metadata.annotations.get_or_insert_default().insert(key.to_owned(), value);
+}
+
+fn annotate_mark(set: &mut StatefulSet, mark: &RetirementMark) {
+    annotate(set, names::ANNOTATION_RETIRING, serde_json::to_string(mark).expect("plain data has a JSON form"));
+}
+
+/// Scales the StatefulSet to zero, and records the time in the member's mark for removal, if it has one.
+fn stop(set: &mut StatefulSet) {
+    set_replicas(set, 0);
+    if let Some(mark) = RetirementMark::of(set) {
+        annotate_mark(set, &RetirementMark { stopped_ms: Some(crate::clock::now_ms()), ..mark });
+    }
 }
 
 fn annotate_id(set: &mut StatefulSet, id: MemberId) {

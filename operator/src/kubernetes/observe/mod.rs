@@ -54,6 +54,15 @@ pub struct RetirementMark {
     /// When the member was marked, in milliseconds since the Unix epoch. Operators before 0.4 did not write this field.
     #[serde(default)]
     pub marked_ms: u64,
+    /// When the operator last stopped the marked member, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped_ms: Option<u64>,
+}
+
+impl RetirementMark {
+    pub fn of(set: &StatefulSet) -> Option<RetirementMark> {
+        serde_json::from_str(annotation(&set.metadata, names::ANNOTATION_RETIRING)?).ok()
+    }
 }
 
 /// How long a node's zone is cached. A node can be re-created with the same name in another zone.
@@ -372,8 +381,7 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
     let text = |key| annotation(meta, key);
     let replicas = set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1);
     let template = set.spec.as_ref().map(|s| &s.template);
-    let mark: Option<RetirementMark> =
-        text(names::ANNOTATION_RETIRING).and_then(|mark| serde_json::from_str(mark).ok());
+    let mark = RetirementMark::of(set);
     MemberRecord {
         name: meta.name.clone().unwrap_or_default(),
         uid: meta.uid.clone().unwrap_or_default(),
@@ -391,6 +399,7 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
             .to_owned(),
         running: if replicas == 0 { Running::Stopped } else { Running::Started },
         marked_ms: mark.as_ref().map_or(0, |mark| mark.marked_ms),
+        stopped_ms: mark.as_ref().and_then(|mark| mark.stopped_ms),
         retirement: mark.and_then(retirement),
         deletion: deletion(meta),
         created_ms: millis(meta.creation_timestamp.as_ref()),
@@ -405,7 +414,7 @@ fn parse_id(text: &str) -> Option<MemberId> {
 }
 
 fn retirement(mark: RetirementMark) -> Option<Retirement> {
-    let RetirementMark { member_id, incarnation, term, index, reason, marked_ms: _ } = mark;
+    let RetirementMark { member_id, incarnation, term, index, reason, .. } = mark;
     Some(Retirement {
         member_id: member_id.as_deref().and_then(parse_id),
         config_at: ConfigId { incarnation, term, index },

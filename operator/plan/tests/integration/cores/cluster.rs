@@ -526,6 +526,7 @@ impl Cluster {
             running: Running::Stopped,
             retirement: None,
             marked_ms: 0,
+            stopped_ms: None,
             deletion: Deletion::No,
             created_ms: self.now_ms(),
             tls_modes: TlsModes::default(),

@@ -316,6 +316,11 @@ impl Stage {
             ["marked-for", name, seconds] => {
                 self.get(&full(name))?.marked_ms = NOW_MS - seconds.parse::<u64>().ok()? * 1_000
             }
+            ["stopped-for", name, seconds] => {
+                let record = self.get(&full(name))?;
+                record.running = Running::Stopped;
+                record.stopped_ms = Some(NOW_MS - seconds.parse::<u64>().ok()? * 1_000);
+            }
             ["scheduled-for", name, seconds] => {
                 self.get(&full(name))?.pod.as_mut()?.scheduled_ms = Some(NOW_MS - seconds.parse::<u64>().ok()? * 1_000);
             }
@@ -435,6 +440,7 @@ impl Stage {
             running: Running::Stopped,
             retirement: None,
             marked_ms: 0,
+            stopped_ms: None,
             deletion: Deletion::No,
             created_ms: NOW_MS - 100_000 + older * 1_000,
             tls_modes: TlsModes::default(),

@@ -746,7 +746,10 @@ impl World {
             }
             ObjectStep::StopMember { record } => {
                 self.check_stop(&record.name);
-                self.write(record)?.running = Running::Stopped;
+                let now_ms = self.now_ms;
+                let stopped = self.write(record)?;
+                stopped.running = Running::Stopped;
+                stopped.stopped_ms = stopped.retirement.is_some().then_some(now_ms);
             }
             ObjectStep::DeletePod { record, pod_uid } => {
                 self.check_stop(&record.name);
@@ -840,6 +843,7 @@ impl World {
                 running: Running::Stopped,
                 retirement: None,
                 marked_ms: 0,
+                stopped_ms: None,
                 deletion: Deletion::No,
                 created_ms: self.now_ms,
                 tls_modes: TlsModes::default(),
