@@ -12,22 +12,22 @@ pub(super) mod inventory;
 pub(super) mod participants;
 mod pod_events;
 mod volume_task;
+mod zones;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1 as core;
-use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Secret, Service};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ListParams;
 use kube::{Api, Client, Resource};
-use quorate_api::{ConsistentCluster, ConsistentRecovery, FailureDomainKey, TlsMode, names, units};
+use quorate_api::{ConsistentCluster, ConsistentRecovery, TlsMode, names, units};
 use quorate_plan::{
     ClusterId, ClusterIdentity, ConfigId, Defaults, Deletion, Intent, MemberId, MemberRecord, Observation, Pod,
     PodPhase, PodReadiness, Presence, RetireReason, Retirement, Running, StartAs, Termination, TlsModes,
@@ -41,6 +41,7 @@ use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
 use super::render::{network, objects, pod};
 use crate::platform::{ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
 use cache::Cache;
+pub use zones::Zones;
 
 /// The JSON form of the annotation that marks a member for removal.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
@@ -65,9 +66,6 @@ impl RetirementMark {
     }
 }
 
-/// How long a node's zone is cached. A node can be re-created with the same name in another zone.
-const ZONE_KEPT: Duration = Duration::from_secs(60);
-
 /// The prefixes of the entries in `Observation::unread` for unreadable member records and pods.
 const RECORDS: &str = "member records";
 const PODS: &str = "pods";
@@ -80,10 +78,6 @@ pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
 pub(super) fn knows_members(observed: &Observation) -> bool {
     !observed.unread.iter().any(|what| [RECORDS, PODS].iter().any(|members| what.starts_with(members)))
 }
-
-/// A cache of the zone of each node.
-#[derive(Debug, Default)]
-pub struct Zones(Mutex<HashMap<String, (Instant, Option<String>)>>);
 
 /// The objects that carry one cluster's name.
 #[derive(Debug, Default)]
@@ -594,39 +588,6 @@ pub(super) fn volume(claim: &PersistentVolumeClaim) -> Option<Volume> {
         is_class_explicit: annotation(meta, names::ANNOTATION_CLASS).is_some(),
         deletion: deletion(meta),
     })
-}
-
-impl Zones {
-    /// Returns the zones of the nodes that run these pods. A node that the operator may not read has no zone.
-    async fn of(&self, client: &Client, pods: &[Arc<core::Pod>]) -> BTreeMap<String, String> {
-        let nodes = pods.iter().filter_map(|p| p.spec.as_ref()?.node_name.clone());
-        let mut found = BTreeMap::new();
-        for node in nodes {
-            if let Some(zone) = self.zone(client, &node).await {
-                found.insert(node, zone);
-            }
-        }
-        found
-    }
-
-    async fn zone(&self, client: &Client, node: &str) -> Option<String> {
-        let known = self.0.lock().expect("the lock is not poisoned").get(node).cloned();
-        if let Some((_, zone)) = known.as_ref().filter(|(read, _)| read.elapsed() < ZONE_KEPT) {
-            return zone.clone();
-        }
-        let zone = match timed(Api::<Node>::all(client.clone()).get_opt(node)).await {
-            // A missing zone label is not cached, because it may still be added.
-            Ok(found) => Some(found.and_then(|n| n.metadata.labels?.remove(FailureDomainKey::Zone.as_str()))?),
-            // An operator that is restricted to one namespace may lack permission to read nodes, so cache the zone as unknown. Other
-            // errors are not cached, so the read is retried.
-            Err(kube::Error::Api(status)) if status.code == 403 => None,
-            Err(_) => return known.and_then(|(_, zone)| zone),
-        };
-        let mut zones = self.0.lock().expect("the lock is not poisoned");
-        zones.retain(|_, (read, _)| read.elapsed() < 2 * ZONE_KEPT);
-        zones.insert(node.to_owned(), (Instant::now(), zone.clone()));
-        zone
-    }
 }
 
 #[cfg(test)]
