@@ -35,7 +35,8 @@ pub(crate) async fn read(
             None => Some(uid).filter(|_| wants_pod(set))?,
             Some(pod) => pod.metadata.uid.as_ref().filter(|_| is_held_up(pod))?,
         };
-        let about = format!("involvedObject.uid={subject},type=Warning");
+        // A StatefulSet's normal Events show whether a pod was created after a rejection.
+        let about = format!("involvedObject.uid={subject}{}", if pod.is_some() { ",type=Warning" } else { "" });
         let found = timed(api.list(&ListParams::default().fields(&about).limit(EVENTS_MAX))).await.ok()?;
         let why = if pod.is_some() { obstacle(&found.items) } else { refusal(set, &found.items) };
         Some((uid.clone(), why?))
@@ -61,14 +62,15 @@ fn obstacle(events: &[Event]) -> Option<String> {
     dated.max().map(|(_, message)| message.to_owned())
 }
 
-/// Returns the most recent reason why the API server rejected the pod. Events from before the StatefulSet's last update are ignored,
-/// because they may be obsolete.
+/// Returns the most recent reason why the API server rejected the pod. A rejection is obsolete if the StatefulSet was updated, or
+/// created a pod, after it.
 fn refusal(set: &StatefulSet, events: &[Event]) -> Option<String> {
     let ours = set.metadata.managed_fields.iter().flatten().filter(|f| f.manager.as_deref() == Some(MANAGER));
     let written = ours.filter_map(|field| Some(field.time.as_ref()?.0)).max();
-    let refused = events.iter().filter(|event| event.reason.as_deref() == Some("FailedCreate"));
-    let dated = refused.filter_map(|event| Some((last_seen_at(event)?, event.message.as_deref()?)));
-    let (_, message) = dated.filter(|(at, _)| written.is_none_or(|written| *at >= written)).max()?;
+    let with_reason = |reason| events.iter().filter(move |event| event.reason.as_deref() == Some(reason));
+    let created = with_reason("SuccessfulCreate").filter_map(last_seen_at).max();
+    let dated = with_reason("FailedCreate").filter_map(|event| Some((last_seen_at(event)?, event.message.as_deref()?)));
+    let (_, message) = dated.filter(|(at, _)| Some(*at) >= written && Some(*at) > created).max()?;
     // Strip the prefix, which only names the pod and the StatefulSet.
     Some(message.split_once("failed error: ").map_or(message, |(_, words)| words).to_owned())
 }
@@ -113,6 +115,16 @@ mod tests {
             "an Event from before the StatefulSet's last update must be ignored"
         );
         assert_eq!(refusal(&set, &[old, newest, between, other]).as_deref(), Some(words));
+    }
+
+    #[test]
+    fn a_pod_rejection_is_obsolete_once_a_pod_has_been_created() {
+        let rejected = |at| event(at, "FailedCreate", "exceeded quota");
+        let created = event("2026-01-01T10:02:00Z", "SuccessfulCreate", "create Pod orders-x-0 successful");
+        let reported = |at| refusal(&StatefulSet::default(), &[rejected(at), created.clone()]);
+        assert_eq!(reported("2026-01-01T10:01:00Z"), None);
+        assert_eq!(reported("2026-01-01T10:02:00Z"), None);
+        assert_eq!(reported("2026-01-01T10:03:00Z").as_deref(), Some("exceeded quota"));
     }
 
     #[test]
