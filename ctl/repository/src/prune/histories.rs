@@ -159,7 +159,9 @@ impl Repository {
             return self.delete_folder(&folder).await;
         }
         let kept: Vec<_> = locked.0.iter().filter_map(|(path, _)| committed_prefix(path)).collect();
-        let is_unneeded = |path: &str| !kept.iter().any(|prefix| path.starts_with(prefix));
+        // Keep the marker, because the retention period of the locked backups would start again without it.
+        let marker = format!("{history}/{SUPERSEDED}");
+        let is_unneeded = |path: &str| path != marker && !kept.iter().any(|prefix| path.starts_with(prefix));
         self.delete_matching(&folder, None, is_unneeded, &mut RefusedDeletions::default()).await?;
         locked.ensure_none()
     }

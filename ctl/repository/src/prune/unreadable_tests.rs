@@ -181,6 +181,20 @@ async fn a_locked_backup_history_is_skipped_but_an_outage_ends_pruning() {
 }
 
 #[tokio::test]
+async fn a_locked_manifest_does_not_restart_the_retention_period_of_its_history() {
+    let rig = Rig::new("av", "").await;
+    store(&rig.own, BackupManifest { history: SUCCESSOR, ..manifest('x') }, 'v').await;
+    rig.inject(BucketFaults { delete: Some(("/manifest", ErrorKind::PermissionDenied)), ..BucketFaults::default() });
+    for (period, failures) in [(Duration::MAX, vec![]), (Duration::ZERO, vec![AccessDenied])] {
+        let policy = RetentionPolicy { keep_histories_for: Some(period), ..KEEP_ONE };
+        let outcome = rig.own.prune(&rig.own.inventory().await.unwrap(), SUCCESSOR, policy, false).await;
+        assert_eq!(reasons(&outcome), failures);
+        let objects = rig.own.list(&HISTORY.to_string()).await.unwrap();
+        assert!(objects.iter().any(|object| object.path.ends_with("/superseded")), "{period:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_restored_copy_does_not_supersede_a_backup_history_that_is_still_being_written() {
     // The copy's only backup is `x`. The original writes `b` after it in the first case. In the second case `x` is the newest backup,
     // but the incarnation of `OTHER_HISTORY` shows that the copy was restored long before the original's last backup.
