@@ -89,7 +89,7 @@ pub fn has_engine() -> bool {
 pub fn down() -> Result<()> {
     let lock = tools::lock(CLUSTER_LOCK)?;
     // Without a state directory, no cluster was ever created here, so there is no need to contact an engine.
-    if let Some(engine) = state_dir().exists().then(Engine::answering).flatten() {
+    if let Some(engine) = state_dir().exists().then(Engine::answering_or_restarted).flatten() {
         let own = engine.is_own();
         let cluster = KindCluster {
             kubeconfig: kubeconfig(),

@@ -59,6 +59,18 @@ impl Engine {
         [socket().exists().then_some(own), Some(system)].into_iter().flatten().find(Engine::answers)
     }
 
+    /// Like `answering`, but first restarts a private engine that stopped without `down`, for example in a reboot. The nodes are still
+    /// in its data directory, and only the engine can remove them.
+    pub fn answering_or_restarted() -> Option<Engine> {
+        if log_file().exists()
+            && own_pid().is_none()
+            && let Err(error) = step("kind", "restarting the private Docker engine", start)
+        {
+            eprintln!("[kind] the nodes may remain in {}: {error:#}", data_dir().display());
+        }
+        Engine::answering()
+    }
+
     /// Returns a running engine, starting a private one if necessary.
     pub fn ensure() -> Result<Engine> {
         let _lock = crate::tools::lock("engine")?;
