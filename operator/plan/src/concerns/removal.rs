@@ -179,7 +179,11 @@ pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
         let Some(member) = record.member_id.and_then(|id| leader.member(id)) else { continue };
         if member.is_learner {
             pass.operate(Operation::ScaleIn, Some(&record.name));
-            return act(removal(record, member.id, leader));
+            // A mark has no member ID if it was decided before the addition of the learner was observed.
+            return match record.retirement.as_ref().filter(|retirement| retirement.member_id.is_none()) {
+                Some(retirement) => act(mark(record, leader, retirement.reason)),
+                None => act(removal(record, member.id, leader)),
+            };
         }
         if enough {
             pass.operate(Operation::ScaleIn, Some(&record.name));

@@ -8,7 +8,7 @@ use std::num::NonZero;
 use std::sync::Mutex;
 
 use crate::world::World;
-use crate::world::run::{Phase, Scenario, enumerate, run, run_with_two};
+use crate::world::run::{Fault, Phase, Scenario, enumerate, run, run_with_two};
 use crate::world::scenarios;
 
 /// All scenarios, or those whose names contain the value of the variable SCENARIO.
@@ -55,6 +55,20 @@ fn fault_at_any_step_leads_to_the_same_state_as_a_fault_free_run() {
     println!("{runs} runs");
     let shown: Vec<_> = failures.iter().take(5).cloned().collect();
     assert!(failures.is_empty(), "{} of {runs} runs failed:\n{}", failures.len(), shown.join("\n\n"));
+}
+
+/// With a stale observation, a member can be marked for removal just after it was added, so that the mark lacks its ID.
+#[test]
+fn a_learner_that_was_marked_without_its_id_is_marked_again_before_its_removal() {
+    let scenario = scenarios::all().into_iter().find(|s| s.name == "bootstrap_spec_change_midway").unwrap();
+    let mut is_covered = false;
+    for at in 0..run(&scenario, None).unwrap().steps {
+        let trace = run(&scenario, Some((at, Fault::StaleEverything))).unwrap_or_else(|text| panic!("{text}")).trace;
+        let marks: Vec<_> =
+            trace.iter().filter(|step| step.contains("MarkRetiring") && !step.contains("refused")).collect();
+        is_covered |= matches!(marks[..], [first, second] if first.contains("None") && second.contains("Some"));
+    }
+    assert!(is_covered, "no run marked a learner before its ID was recorded");
 }
 
 fn next_unless_hopeless(
