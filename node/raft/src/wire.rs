@@ -47,7 +47,8 @@ pub enum Msg {
         matched: Index,
     },
     /// The sender's log does not contain the append's `prev`. `hint` is the last position in the sender's log whose index and term are
-    /// both at most those of `prev`. The hint lets the leader skip whole terms.
+    /// both at most those of `prev`. The hint lets the leader skip whole terms. `prev_index` is 0 in the response to an append
+    /// or a snapshot of an earlier term.
     AppendReject {
         term: Term,
         prev_index: Index,
@@ -60,6 +61,7 @@ pub enum Msg {
         commit: Index,
         round: u64,
     },
+    /// - `round` is the heartbeat's round, or 0 if the heartbeat belongs to an earlier term.
     /// - `received` and `durable` are capped at the highest index that an append of this term has matched, or 0 if none
     ///   has.
     /// - `promise_us` is how long after the heartbeat the sender refuses votes. It is 0 if the sender acts on

@@ -11,6 +11,11 @@ use crate::wire::Msg;
 
 use super::{INDEX_MAX, Node, Role};
 
+/// The heartbeat round or append index in the response to a request from an earlier term. Such a response carries the current term,
+/// and its receiver may have become the leader of that term. If the response named the old request's round, the leader would count it
+/// toward a read lease or a read index. A leader never waits for a response with this value.
+const NO_REQUEST: u64 = 0;
+
 impl Node {
     /// Records a message from the leader of `term`. Returns false if that term is over, in which case the caller responds with the
     /// current term.
@@ -50,8 +55,7 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         if !self.hear_leader(from, term, out) {
-            self.reject(from, prev.index, LogPosition::ZERO, out);
-            return;
+            return self.reject_earlier_term(from, out);
         }
         if self.installing.is_some() || !is_well_formed(term, prev, &entries) {
             return;
@@ -68,6 +72,11 @@ impl Node {
         self.follow_commit(commit.min(matched), out);
         let after = self.durable.promise(matched);
         out.push(Effect::Send { to: from, msg: Msg::AppendReply { term, matched }, after });
+    }
+
+    /// Sends the current term to the leader of an earlier term.
+    fn reject_earlier_term(&self, to: MemberId, out: &mut Vec<Effect>) {
+        self.reject(to, NO_REQUEST, LogPosition::ZERO, out);
     }
 
     fn reject(&self, to: MemberId, prev_index: Index, hint: LogPosition, out: &mut Vec<Effect>) {
@@ -147,7 +156,7 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         if !self.hear_leader(from, term, out) {
-            self.answer_heartbeat(from, round, 0, 0, out);
+            self.answer_heartbeat(from, NO_REQUEST, 0, 0, out);
             return;
         }
         self.follow_matched_commit(commit, out);
@@ -181,7 +190,7 @@ impl Node {
     /// only the commit index advances. Otherwise the snapshot replaces both the state and the log.
     pub(super) fn on_snapshot_ready(&mut self, from: MemberId, term: Term, meta: SnapshotMeta, out: &mut Vec<Effect>) {
         if !self.hear_leader(from, term, out) {
-            return self.answer_snapshot(from, 0, out);
+            return self.reject_earlier_term(from, out);
         }
         if self.installing.is_some() {
             return;
