@@ -79,6 +79,11 @@ impl World {
     fn disk_is_bounded(&self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let Some(process) = member.process.as_ref() else { return Ok(()) };
+        // The core has already dropped the entries of a compaction, but the disk keeps them until the compaction's record is written.
+        let mut unwritten = process.to_write.iter().chain(process.flushing.iter().flatten());
+        if unwritten.any(|(_, record)| matches!(record, Record::SnapshotMark(_))) {
+            return Ok(());
+        }
         let entries = process.member.node().status().last_index - process.member.node().status().compacted;
         let needed = (entries + OTHER_BATCHES) * BLOCK_BYTES * 2;
         let limit = EXTRA_SEGMENTS * self.shape.segment_bytes + needed;

@@ -80,6 +80,7 @@ impl Process {
             installing: None,
             persisting: false,
             latest: time,
+            resumed_at: 0,
             over_since: None,
             has_sent_snapshot: false,
             fed: BTreeMap::new(),
@@ -312,6 +313,9 @@ impl World {
             return Ok(());
         }
         member.wake_up(now);
+        if let Some(process) = member.process.as_mut() {
+            process.resumed_at = now;
+        }
         self.work_off(id);
         // Reschedule the member's wakeup, because a wakeup time that was computed while the clock was stopped lies far in the future.
         self.plan_wake(id);

@@ -107,6 +107,8 @@ pub(crate) struct Process {
     pub(crate) persisting: bool,
     /// The highest clock reading so far. If the clock jumps back, the process keeps using this value until the clock catches up.
     pub(crate) latest: Time,
+    /// When the last pause of this process ended. Requests do not time out during a pause.
+    pub(crate) resumed_at: u64,
     /// The index of the checkpoint that was current when the in-memory log first exceeded its size limit.
     pub(crate) over_since: Option<Index>,
     /// Whether a snapshot transfer started since the last check of the bounds.
@@ -952,7 +954,8 @@ impl World {
             // while it has no leader.
             let wait_us =
                 |asked: &TokenPurpose| if matches!(asked, TokenPurpose::Read(_, None)) { ENTRY_WITHIN_US } else { 0 };
-            let is_lost = |(at, asked): &(u64, TokenPurpose)| at + age_us + wait_us(asked) < self.now;
+            let is_lost =
+                |(at, asked): &(u64, TokenPurpose)| process.resumed_at.max(*at) + age_us + wait_us(asked) < self.now;
             if let Some((token, (since, asked))) = process.asked.iter().find(|(_, waiting)| is_lost(waiting)) {
                 return Err(SimViolation(format!(
                     "I18 {id} has not answered {token:?} ({asked:?}) for {} µs; {}",
