@@ -3,7 +3,8 @@
 use std::process::{Child, Command, ExitStatus};
 
 use anyhow::{Context, Result};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 /// A child process that is killed and waited for when this value is dropped.
 #[derive(Debug)]
@@ -19,7 +20,7 @@ impl OwnedProcess {
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(Pid::from_child(&self.0), signal)?)
+        signal_child(&self.0, signal)
     }
 
     pub(crate) fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
@@ -37,4 +38,16 @@ impl Drop for OwnedProcess {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+/// Sends a signal to a child process. For SIGSTOP, also waits until the child has stopped or exited, because on a busy machine its
+/// threads can keep serving requests for some time after the signal is sent.
+pub(crate) fn signal_child(child: &Child, signal: Signal) -> Result<()> {
+    let pid = Pid::from_child(child);
+    kill_process(pid, signal)?;
+    if signal == Signal::STOP {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        retry_on_intr(|| waitid(WaitId::Pid(pid), options))?;
+    }
+    Ok(())
 }

@@ -5,9 +5,10 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::process::signal_child;
 use crate::{TempCa, free_port, wait_for};
 
 pub const BUCKET: &str = "backups";
@@ -117,11 +118,11 @@ impl S3Server {
 
     /// Suspends the process, so that connections are accepted but never answered.
     pub fn freeze(&self) {
-        kill_process(Pid::from_child(&self.child), Signal::STOP).expect("a signal");
+        signal_child(&self.child, Signal::STOP).expect("a signal");
     }
 
     pub fn resume(&self) {
-        kill_process(Pid::from_child(&self.child), Signal::CONT).expect("a signal");
+        signal_child(&self.child, Signal::CONT).expect("a signal");
     }
 
     /// Sends a signed request and returns the response body: as `Ok` if the status indicates success, and as `Err` otherwise.
