@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use k8s_openapi::jiff::Timestamp;
+use serde::Deserialize;
 use serde_json::Value;
 
 /// One API request for a Kubernetes resource, as recorded in the audit log.
@@ -26,7 +27,7 @@ pub struct AuditedRequest {
     /// Whether this entry records the completion of the response. A watch has an additional entry for its start.
     pub is_complete: bool,
     pub code: u64,
-    /// The request body, if the audit policy records it.
+    /// The request body, if the audit policy records it and the JSON parser can handle its depth.
     pub body: Value,
 }
 
@@ -36,25 +37,44 @@ impl AuditedRequest {
     }
 }
 
+/// The fields of an audit entry, except for the request body.
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "camelCase")]
+struct AuditEntry {
+    request_received_timestamp: String,
+    stage: String,
+    verb: String,
+    user: Value,
+    object_ref: Value,
+    response_status: Value,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "camelCase")]
+struct AuditedBody {
+    request_object: Value,
+}
+
 /// Parses a line. Returns `None` for non-resource requests.
 pub fn parse(line: &str) -> Result<Option<AuditedRequest>> {
-    let entry: Value = serde_json::from_str(line).with_context(|| format!("invalid audit entry: {line}"))?;
-    let target = &entry["objectRef"];
+    let entry: AuditEntry = serde_json::from_str(line).with_context(|| format!("invalid audit entry: {line}"))?;
+    let target = &entry.object_ref;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let Some(resource) = target["resource"].as_str() else { return Ok(None) };
-    let at = text(&entry["requestReceivedTimestamp"]);
+    let at = &entry.request_received_timestamp;
     Ok(Some(AuditedRequest {
         at: at.parse().with_context(|| format!("requestReceivedTimestamp {at:?} of an audit entry"))?,
-        user: text(&entry["user"]["username"]),
-        verb: text(&entry["verb"]),
+        user: text(&entry.user["username"]),
+        verb: entry.verb,
         group: text(&target["apiGroup"]),
         resource: resource.to_owned(),
         subresource: text(&target["subresource"]),
         namespace: text(&target["namespace"]),
         name: text(&target["name"]),
-        is_complete: entry["stage"] == "ResponseComplete",
-        code: entry["responseStatus"]["code"].as_u64().unwrap_or_default(),
-        body: entry["requestObject"].clone(),
+        is_complete: entry.stage == "ResponseComplete",
+        code: entry.response_status["code"].as_u64().unwrap_or_default(),
+        // The line is valid JSON, so this fails only for a body that exceeds the parser's nesting limit.
+        body: serde_json::from_str::<AuditedBody>(line).unwrap_or_default().request_object,
     }))
 }
 
@@ -97,5 +117,15 @@ mod tests {
         assert!(request.succeeded());
         assert_eq!(parse(r#"{"requestURI":"/readyz","verb":"get"}"#).unwrap(), None);
         assert!(parse("{").is_err());
+    }
+
+    #[test]
+    fn an_entry_with_a_deeply_nested_body_is_parsed_without_the_body() {
+        let body_at_depth = |depth: usize| {
+            let body = format!("{}{}", "[".repeat(depth), "]".repeat(depth));
+            parse(&EVICTION.replacen('{', &format!(r#"{{"requestObject":{body},"#), 1)).unwrap().unwrap().body
+        };
+        assert_eq!(body_at_depth(1), Value::Array(Vec::new()));
+        assert_eq!(body_at_depth(1000), Value::Null);
     }
 }
