@@ -25,6 +25,7 @@ func TestWaitApplied(t *testing.T) {
 
 	// Cluster a votes, and then gets a policy under which it cannot confirm the commit.
 	check(b.Process.Signal(syscall.SIGSTOP))
+	must(syscall.Wait4(b.Process.Pid, nil, syscall.WUNTRACED, nil))
 	tx := write("new")
 	tx.ClientID = errorOf(client.Execute(within(t, time.Second), tx)).(*Error).Details["client_id"]
 	waitFor(t, func() bool {

@@ -200,6 +200,19 @@ def test_interceptors_change_calls_and_older_members_are_recognized(quorate_memb
             client.lock("lock", shared=True)
 
 
+class DeadlineExceededError(grpc.RpcError):
+    """The error of a call whose deadline has passed. A real call with a timeout of zero can still succeed."""
+
+    def code(self) -> grpc.StatusCode:
+        return grpc.StatusCode.DEADLINE_EXCEEDED
+
+    def details(self) -> str:
+        return "Deadline Exceeded"
+
+    def trailing_metadata(self) -> None:
+        return None
+
+
 class RefuseThenStall(grpc.UnaryUnaryClientInterceptor):
     """Refuses the first read as an overloaded member would, and delays every later read until its deadline."""
 
@@ -213,7 +226,7 @@ class RefuseThenStall(grpc.UnaryUnaryClientInterceptor):
             self.has_refused = True
             raise NotAppliedError(Reason.OVERLOADED, "too many requests")
         time.sleep(details.timeout)
-        return continuation(details._replace(timeout=0), request)
+        raise DeadlineExceededError
 
 
 def test_a_deadline_does_not_hide_the_error_of_an_earlier_attempt(quorate_member: testing.Member) -> None:

@@ -1,5 +1,6 @@
 """A commit that a participant has yet to apply."""
 
+import os
 import signal
 import subprocess
 from collections.abc import Callable
@@ -32,6 +33,7 @@ def test_wait_applied(cluster: Callable[[], list[Member]], connect: Callable[[Me
 
     # Cluster a votes, and then gets a policy under which it cannot confirm the commit.
     b.process.send_signal(signal.SIGSTOP)
+    os.waitpid(b.process.pid, os.WUNTRACED)
     with fails(Reason.UNAVAILABLE, UnknownOutcomeError) as undecided:
         client.execute(*write("new"), timeout=1)
     wait_for(lambda: "in doubt here" in ctl("list").stdout)
