@@ -18,11 +18,14 @@ impl ClusterVersion {
         ClusterVersion { major, minor }
     }
 
-    /// The first version after release 0.3. [`Feature::since`] must return this version for any newly added [`Feature`].
+    /// The version of release 0.4. Its set of features is final.
     pub const V0_4: ClusterVersion = ClusterVersion::new(0, 4);
 
+    /// The first version after release 0.4. [`Feature::since`] must return this version for any newly added [`Feature`].
+    pub const V0_5: ClusterVersion = ClusterVersion::new(0, 5);
+
     /// The highest version that this program supports. A test checks that it equals the package version.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_4;
+    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_5;
 }
 
 impl fmt::Display for ClusterVersion {
@@ -120,7 +123,7 @@ mod tests {
     #[test]
     fn the_supported_version_equals_the_package_version() {
         let package = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR")].join(".");
-        assert_eq!(ClusterVersion::SUPPORTED.to_string(), package, "set SPOKEN when the package's version moves");
+        assert_eq!(ClusterVersion::SUPPORTED.to_string(), package, "set `SUPPORTED` to the package version");
     }
 
     #[test]
