@@ -158,7 +158,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["auth"],
     &["mailbox"],
     &["transport"],
-    &["replica"],
+    &["engine"],
     &["features"],
     &["recovery"],
     &["api"],

@@ -1,20 +1,20 @@
 //! The I/O layer of a member: threads, sockets and files. Consensus logic is in `quorate-raft`, and data logic in
 //! `quorate-state`.
 //!
-//! `replica::driver` is the only loop that drives the Raft core. Its module documentation describes the threads.
+//! `engine::driver` is the only loop that drives the Raft core. Its module documentation describes the threads.
 //!
 //! Each module imports only from the modules before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`, `config`,
-//! `auth`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
+//! `auth`, `mailbox`, `transport`, `engine`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
 
 pub mod api;
 pub mod auth;
 pub mod config;
+pub mod engine;
 pub mod features;
 #[doc(hidden)]
 pub mod fuzzing;
 mod mailbox;
 mod recovery;
-pub mod replica;
 pub mod startup;
 pub mod system;
 pub mod tls;

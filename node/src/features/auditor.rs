@@ -19,8 +19,8 @@ use quorate_raft::types::{Index, MemberId};
 use quorate_state::{AuditMark, Command, Feature};
 use tokio::time::{sleep, timeout};
 
-use crate::replica::findings::{AuditViolation, ViolationKind};
-use crate::replica::handle::Handle;
+use crate::engine::findings::{AuditViolation, ViolationKind};
+use crate::engine::handle::Handle;
 use crate::system::clock;
 use crate::transport::frame::{AuditAnswer, AuditQuestion};
 use crate::transport::{Local, ask_auditor};

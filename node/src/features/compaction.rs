@@ -14,7 +14,7 @@ use quorate_state::Command;
 use tokio::time::{Instant, sleep};
 
 use crate::config::compaction::Retention;
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 
 /// The number of compaction commands that are proposed together. Together they discard a few thousand changes in a few milliseconds.
 const STEPS_AT_ONCE: usize = 16;

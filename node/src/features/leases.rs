@@ -14,8 +14,8 @@ use quorate_raft::types::Term;
 use quorate_state::{Command, Feature};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::replica::handle::{CallError, Handle};
-use crate::replica::leader_watch::KnownLeader;
+use crate::engine::handle::{CallError, Handle};
+use crate::engine::leader_watch::KnownLeader;
 use crate::system::clock;
 use crate::transport::frame::LeaseAnswer;
 pub(crate) use crate::transport::frame::LeaseQuestion;

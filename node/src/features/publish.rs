@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberInfo, Membership};
 
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 use crate::tls::Mode;
 
 /// How often the member checks that its entry in the configuration is current.

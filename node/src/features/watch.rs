@@ -18,7 +18,7 @@ use quorate_state::{Event, EventKind, KeyRange};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 
-use crate::replica::handle::{EventBatch, Handle};
+use crate::engine::handle::{EventBatch, Handle};
 use crate::system::tasks;
 use index::WatcherIndex;
 pub use queue::{QueuedItem, Sink};

@@ -13,8 +13,8 @@ use tokio::sync::watch;
 
 use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
 use crate::config::urls::{host_and_port, parse_cluster};
+use crate::engine::repair;
 use crate::hash;
-use crate::replica::repair;
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 

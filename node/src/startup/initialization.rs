@@ -7,8 +7,8 @@ use quorate_member::cluster_version::INITIAL_MEMBERS_WAIT_US;
 use quorate_raft::types::MemberId;
 use tokio::time::{Instant, sleep};
 
+use crate::engine::handle::{Handle, INITIALIZATION_POLL};
 use crate::features::registers::Registers;
-use crate::replica::handle::{Handle, INITIALIZATION_POLL};
 use crate::transport::Local;
 
 /// The longest wait for the initial log entries while a leader is known. The limit is needed because a leader of release 0.1 writes

@@ -9,10 +9,10 @@ use quorate_raft::types::SnapshotMeta;
 use quorate_state::StateWriter;
 
 use crate::config::args::Args;
+use crate::engine::driver::{Driver, Outlets};
+use crate::engine::handle::Shared;
+use crate::engine::{apply, checkpoint_thread, log_thread};
 use crate::mailbox::inbox::{Inbox, Inputs};
-use crate::replica::driver::{Driver, Outlets};
-use crate::replica::handle::Shared;
-use crate::replica::{apply, checkpoint_thread, log_thread};
 use crate::startup::{halted_file, stall_us};
 use crate::system::threads::spawn;
 use crate::system::{clock, memory};

@@ -19,7 +19,7 @@ use crate::api::request::headers::{self, CONSISTENCY};
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::config::consistency;
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 
 /// The size of each chunk in which a backup is streamed, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
@@ -45,7 +45,7 @@ impl Api {
     pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         self.seen_by(metadata)?;
-        let time_us = crate::replica::journal::unix_us();
+        let time_us = crate::engine::journal::unix_us();
         let (view, registers, mut warnings) = match self.confirmed_view(metadata).await? {
             Some(view) => match self.registers().export().await {
                 Ok(registers) => (view, Ok(registers), Vec::new()),

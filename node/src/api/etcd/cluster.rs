@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status};
 
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
+use crate::engine::handle::CallError;
 use crate::features::registers::change_members;
-use crate::replica::handle::CallError;
 
 /// A learner can be promoted only if it is at most this many entries behind.
 const PROMOTE_LAG_MAX: u64 = 1_000;

@@ -21,7 +21,7 @@ use crate::api::response::StreamedResponse;
 use crate::api::response::kv::{KvMessage, KvResponder, version_count};
 use crate::api::response::wire::LazyMessage;
 use crate::api::{Api, ForLearner};
-use crate::replica::handle::CallError;
+use crate::engine::handle::CallError;
 
 /// How often a compaction request with `physical` set checks whether the compacted revisions have been freed.
 const FORGOTTEN_POLL: Duration = Duration::from_millis(5);

@@ -20,9 +20,9 @@ use crate::api::Api;
 use crate::api::etcd::lock_terms::{LockTerms, busy};
 use crate::api::request::status;
 use crate::config::synchronous::{self, OwnTerms};
+use crate::engine::handle::CallError;
 use crate::features::tenants::TenantSlot;
 use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
-use crate::replica::handle::CallError;
 use crate::system::tasks;
 
 /// The TTL in seconds of the lease that is granted to a contender without a lease of its own, as in etcd.

@@ -31,7 +31,7 @@ use crate::api::middleware::{gateway, quarantine};
 use crate::api::request::headers;
 use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
 use crate::api::response::wire::PREFIX_BYTES;
-use crate::replica::handle::Shared;
+use crate::engine::handle::Shared;
 use crate::tls::CallRights;
 
 /// Services whose responses carry a session token. The lock services are included, because a new lock holder must see the previous

@@ -15,7 +15,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::request::{headers, status};
-use crate::replica::handle::{CallError, Shared};
+use crate::engine::handle::{CallError, Shared};
 
 /// Calls that change nothing.
 const READS: [&str; 6] = [

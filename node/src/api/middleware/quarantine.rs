@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::request::details::ErrorDetails;
-use crate::replica::handle::Shared;
+use crate::engine::handle::Shared;
 
 pub(crate) const REASON: &str = "etcdserver: this member has a CORRUPT alarm, because its data differs from the majority's: use another member, and replace this one";
 

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::http::ProbeCounts;
 use crate::api::middleware::quarantine;
 use crate::api::{Api, is_learner};
-use crate::replica::handle::NodeStatus;
+use crate::engine::handle::NodeStatus;
 use crate::system::clock;
 
 /// The Raft event loop (the driver) publishes its status many times a second. If it publishes nothing for this long, it is considered

@@ -5,7 +5,7 @@ use quorate_state::View;
 use quorate_state::replica::{ClusterRole, ReplicaHalt};
 
 use super::page::Page;
-use crate::replica::journal::unix_us;
+use crate::engine::journal::unix_us;
 use crate::system::durations::seconds;
 
 pub(super) fn add(page: &mut Page, view: &View) {

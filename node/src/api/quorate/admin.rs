@@ -16,8 +16,8 @@ use crate::config::settings::{
     PARTICIPANT, PARTICIPANT_SECRET, REGISTER_QUORUM, UNCONFIRMED_PARTICIPANT, check_distinct_secrets, displayed,
 };
 use crate::config::synchronous::OVERRIDES;
+use crate::engine::handle::NodeStatus;
 use crate::features::registers::change_members;
-use crate::replica::handle::NodeStatus;
 use crate::system::clock;
 use crate::tls::ListenerGroup;
 

@@ -24,8 +24,8 @@ use tonic::{Request, Response, Status};
 use crate::api::etcd::backup::{BackupPacer, spawn_background};
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
+use crate::engine::journal::unix_us;
 use crate::mailbox::channels::DriverInput;
-use crate::replica::journal::unix_us;
 use crate::system::clock;
 
 /// A response message ends after the entry that brings it to this size.

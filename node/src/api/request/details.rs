@@ -12,7 +12,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::headers;
-use crate::replica::handle::CallError;
+use crate::engine::handle::CallError;
 
 const REVISION: &str = "quorate-revision";
 const SUCCEEDED: &str = "quorate-succeeded";

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::api::Api;
 use crate::api::request::status;
-use crate::replica::handle::CallError;
+use crate::engine::handle::CallError;
 
 impl Api {
     pub(crate) async fn latest_overview(&self) -> Result<Arc<Overview>, Status> {

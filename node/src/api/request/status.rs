@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::headers;
-use crate::replica::handle::CallError;
+use crate::engine::handle::CallError;
 
 pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
 const LEADER_CHANGED: &str = "etcdserver: leader changed";

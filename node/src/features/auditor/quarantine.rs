@@ -9,7 +9,7 @@ use quorate_raft::types::{MemberId, Membership};
 use quorate_state::{AlarmOrigin, Command, CorruptAlarm, Feature};
 
 use super::RoundAnswer;
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 use crate::transport::frame::AuditAnswer;
 
 type StateHashes = BTreeMap<MemberId, u64>;

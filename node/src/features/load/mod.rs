@@ -17,7 +17,7 @@ use quorate_raft::types::MemberId;
 use quorate_state::ClusterVersion;
 use tokio::sync::Semaphore;
 
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 use crate::system::clock;
 use crate::transport::{LoadLinks, Local};
 

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use super::closure::ClosureTimer;
 use super::{RegisterCallError, Registers};
 use crate::config::settings::{REGISTER_QUORUM, REGISTERS_LOST};
-use crate::replica::handle::{CallError, Handle};
+use crate::engine::handle::{CallError, Handle};
 
 /// How often a member checks whether the epoch needs to change.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

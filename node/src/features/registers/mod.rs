@@ -20,7 +20,7 @@ use quorate_raft::types::MemberId;
 use quorate_register::{Ask, Asked, Done, Epoch, Operation, Reply, Task, Unreached, register_bytes};
 use tokio::sync::Semaphore;
 
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 use crate::system::clock;
 use crate::transport::{Local, RegisterLinks};
 

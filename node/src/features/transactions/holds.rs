@@ -12,7 +12,7 @@ use quorate_state::{KeyRange, Txn};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 use crate::system::clock;
 use crate::transport::{HoldLinks, Local};
 

@@ -24,7 +24,7 @@ use tower::service_fn;
 use super::confirmation;
 use super::wire::{SECRET_HEADER, history_of};
 use crate::config::settings::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS};
-use crate::replica::handle::Handle;
+use crate::engine::handle::Handle;
 use crate::tls::{Stream, Tls};
 
 /// The timeout for one request to one member of another cluster. That member may first have to wait for its cluster's leader.

@@ -32,7 +32,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::replica::handle::{CallError, Handle};
+use crate::engine::handle::{CallError, Handle};
 use crate::system::tasks;
 use crate::tls::Tls;
 pub(crate) use holds::VoteHoldService;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 use super::WatcherKey;
-use crate::replica::handle::EventBatch;
+use crate::engine::handle::EventBatch;
 
 /// The base capacity of a stream's queue, in items. Each watcher of the stream adds [`allowance`] items to this capacity.
 pub(super) const QUEUED_MAX: usize = 1024;

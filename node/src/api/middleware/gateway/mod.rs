@@ -33,7 +33,7 @@ use crate::api::middleware::schema::TYPES;
 use crate::api::request::{headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::wire::PREFIX_BYTES;
-use crate::replica::handle::{CallError, Shared};
+use crate::engine::handle::{CallError, Shared};
 use crate::tls::IdleExemption;
 
 /// Maps each path under `/v3/` to its gRPC method.

@@ -12,7 +12,7 @@ use super::{nonce, wire};
 use crate::api::Api;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::of_call;
-use crate::replica::journal::unix_us;
+use crate::engine::journal::unix_us;
 
 /// The maximum number of entries that one call has in flight. All entries that are in flight at the same time share one round of
 /// replication.

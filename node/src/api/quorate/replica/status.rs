@@ -7,7 +7,7 @@ use quorate_state::Feature;
 use quorate_state::replica::{ClusterRole, FollowedSource, ReplicaSourceKind, SourceIdentity};
 
 use crate::api::Api;
-use crate::replica::journal::unix_us;
+use crate::engine::journal::unix_us;
 
 impl Api {
     /// Returns the cluster's role and replication status, or `None` if the cluster version does not support replica clusters.

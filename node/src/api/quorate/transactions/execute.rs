@@ -19,9 +19,9 @@ use crate::api::Api;
 use crate::api::etcd::kv;
 use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::{headers, status};
+use crate::engine::handle::{CallError, TransactionNotice};
 use crate::features::transactions::wire::ShareCaller;
 use crate::features::transactions::{PREPARE_TIMEOUT, aborts, unix_ms};
-use crate::replica::handle::{CallError, TransactionNotice};
 
 fn hash_of(shares: &[pb::Share]) -> u64 {
     let mut context = ring::digest::Context::new(&ring::digest::SHA256);

@@ -16,7 +16,7 @@ use super::messages::summary;
 use crate::api::Api;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
-use crate::replica::handle::TransactionNotice;
+use crate::engine::handle::TransactionNotice;
 
 pub(crate) type TransactionStates = Pin<Box<dyn Stream<Item = Result<pb::Transaction, Status>> + Send>>;
 

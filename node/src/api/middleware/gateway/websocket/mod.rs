@@ -27,7 +27,7 @@ use crate::api::KEEPALIVE_EVERY;
 use crate::api::middleware::gate::Gated;
 use crate::api::middleware::server::ShutdownGuard;
 use crate::api::request::status;
-use crate::replica::handle::CallError;
+use crate::engine::handle::CallError;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 use crate::system::tasks;
 pub(super) use handshake::is_requested;

@@ -7,7 +7,7 @@ use quorate_raft::io::RaftEvent;
 use quorate_raft::types::Time;
 
 use super::Driver;
-use crate::replica::status::NodeStatus;
+use crate::engine::status::NodeStatus;
 
 /// How often the status is published while the member is busy.
 const STATUS_EVERY_US: u64 = 20_000;

@@ -20,12 +20,12 @@ use quorate_state::request::provenance::{ChangeAuthor, TimeMark};
 use quorate_state::{Applied, ClusterVersion, Command, KeyValue, Machine, StateTurn, StateWriter, View};
 use tokio::sync::oneshot;
 
+use crate::engine::shared::Shared;
+use crate::engine::timeline::RevisionTimeline;
+use crate::engine::transaction_notices::TransactionNotice;
+use crate::engine::{checkpoint_policy, journal};
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
-use crate::replica::shared::Shared;
-use crate::replica::timeline::RevisionTimeline;
-use crate::replica::transaction_notices::TransactionNotice;
-use crate::replica::{checkpoint_policy, journal};
 use crate::system::clock;
 
 /// The memory that an entry occupies in addition to its command.

@@ -16,9 +16,9 @@ use quorate_log::{
 use quorate_raft::types::{Entry, SnapshotMeta};
 use tokio::sync::oneshot;
 
+use crate::engine::shared::Shared;
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::replica::shared::Shared;
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Hello};
 

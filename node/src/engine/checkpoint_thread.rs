@@ -5,9 +5,9 @@ use std::sync::mpsc::{Receiver, Sender};
 use quorate_datadir::checkpoints::{Checkpoint, Snapshots};
 use quorate_member::MemberInput;
 
+use crate::engine::shared::Shared;
 use crate::mailbox::channels::{ApplyInput, DriverInput};
 use crate::mailbox::inbox::Inbox;
-use crate::replica::shared::Shared;
 
 /// Writes checkpoints in the background. Each checkpoint waits until the local log is durable up to the checkpoint's index, because a
 /// leader can commit entries before its own flush, and a checkpoint must not be ahead of the log.

@@ -21,9 +21,9 @@ use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta
 use quorate_raft::wire::Msg;
 use tokio::sync::oneshot;
 
+use crate::engine::shared::Shared;
 use crate::mailbox::channels::{ApplyInput, DriverInput, PeerInput};
 use crate::mailbox::inbox::Inputs;
-use crate::replica::shared::Shared;
 use crate::transport::{ANSWER_BYTES_MAX, Peers};
 
 use status::Counts;

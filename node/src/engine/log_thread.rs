@@ -9,9 +9,9 @@ use quorate_log::{Disk, ErrorVerdict, Log, LogError};
 use quorate_member::MemberInput;
 use quorate_raft::types::{Record, Time, WriteSeq};
 
+use crate::engine::shared::Shared;
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::replica::shared::Shared;
 use crate::system::clock;
 
 /// After this long without a write, the thread seals the log's tail and does background work.
