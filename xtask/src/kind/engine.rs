@@ -83,6 +83,8 @@ impl Engine {
             });
         }
         apt(&[("dockerd", "docker.io"), ("iptables", "iptables"), ("jq", "jq"), ("ip", "iproute2")])?;
+        // Debian 13 packages the client separately. On Debian 12 and Ubuntu, `docker.io` has already provided it.
+        apt(&[("docker", "docker-cli")])?;
         step("kind", "starting a private Docker engine", start)
     }
 

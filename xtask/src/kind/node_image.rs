@@ -239,7 +239,10 @@ fn busybox_program() -> Result<PathBuf> {
     let download = Run::new("apt-get", "downloading busybox-static").args(["download", "-q", "busybox-static"]);
     download.dir(&work).limit(120).run()?;
     Run::new("sh", "unpacking busybox-static").args(["-c", "dpkg-deb -x *.deb unpacked"]).dir(&work).run()?;
-    copy(&work.join("unpacked/bin/busybox"), &path)?;
+    // Debian 12 has the first path. Debian 13 and Ubuntu 24.04 have the second.
+    let mut candidates = ["bin/busybox", "usr/bin/busybox"].map(|file| work.join("unpacked").join(file)).into_iter();
+    let program = candidates.find(|file| file.is_file());
+    copy(&program.context("the package busybox-static contains neither /bin/busybox nor /usr/bin/busybox")?, &path)?;
     fs::remove_dir_all(&work).with_context(|| format!("cannot remove {}", work.display()))?;
     Ok(path)
 }
