@@ -18,17 +18,20 @@ pub struct Baseline {
 }
 
 /// The latest release.
+pub const RELEASE_0_4: Baseline = Baseline { commit: "30add8ed08c17c25e7fc72a4b3694f890cba7a61", version: "0.4" };
 pub const RELEASE_0_3: Baseline = Baseline { commit: "e9a9ecd58d24b0e90d2006cb46ef43a835d0ed9a", version: "0.3" };
 pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6340b290d706548", version: "0.1" };
 /// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster as members of a
 /// released version.
 pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
+pub const BASELINES: [Baseline; 4] = [PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4];
 
 /// Returns the path of an optimized member binary for the release that `name` identifies by version or short commit hash. Returns
 /// `None` if there is no such release.
 pub fn optimized_member(name: &str) -> Result<Option<PathBuf>> {
-    let release =
-        [RELEASE_0_3, RELEASE_0_1].into_iter().find(|release| [release.version, release.name()].contains(&name));
+    let release = [RELEASE_0_4, RELEASE_0_3, RELEASE_0_1]
+        .into_iter()
+        .find(|release| [release.version, release.name()].contains(&name));
     release.map(|release| Ok(release.cached(BuildProfile::Release, &["quorate-node"])?.node())).transpose()
 }
 
@@ -89,6 +92,10 @@ impl Baseline {
         let target = work.join("target");
         let mut command = profile.cargo("build")?;
         command.current_dir(&work).env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", cmd::target_dir());
+        // Since 0.4, a quick build omits the Kubernetes client, which the operator and the plugin need in these tests.
+        if fs::read_to_string(work.join("operator/Cargo.toml"))?.contains("\nkubernetes = [") {
+            command.arg("--features=quorate-kubectl/kubernetes");
+        }
         cmd::run(command.arg("--quiet").args(names.iter().flat_map(|name| ["--bin", name])))?;
         for name in names {
             let partial = bin.join(name).with_extension("partial");

@@ -35,7 +35,7 @@ Benchmarks:
   failover         The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:
-  --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3) or a build of quorate-node instead of etcd
+  --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3, 0.4) or a build of quorate-node instead of etcd
   --programs <DIR>             Use the programs in this directory instead of building them
   --sections <NAME,...>        With all: measure only these sections
   --alone                      With failover: leave etcd out
@@ -125,7 +125,7 @@ fn other_member(name: &str) -> Result<PathBuf> {
     let program = baseline::optimized_member(name)?.unwrap_or_else(|| name.into());
     ensure!(
         program.is_file(),
-        "--against {name}: specify a release, such as 0.3, or the path of a quorate-node binary"
+        "--against {name}: specify a release, such as 0.4, or the path of a quorate-node binary"
     );
     Ok(std::path::absolute(program)?)
 }

@@ -5,10 +5,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3};
+use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4};
 use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
-use crate::suite;
+use crate::{suite, tools};
 
 /// The program of an earlier release that the rolling upgrade runs.
 pub const PREVIOUS_MEMBER: &str = "quorate-node";
@@ -18,10 +18,11 @@ const TOOLS_0_1: [&str; 4] = ["quorate-backup", "quorate-tx", "quorate-audit", "
 const TOOLS_SINCE_0_3: [&str; 2] = ["quoratectl", "quorate-postgres"];
 
 /// Each version that has fixtures, with the programs that record them.
-const FIXTURES: [(&Baseline, &[&[&str]]); 3] = [
+const FIXTURES: [(&Baseline, &[&[&str]]); 4] = [
     (&PRERELEASE, &[&["quorate-node"]]),
     (&RELEASE_0_1, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1]),
     (&RELEASE_0_3, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
+    (&RELEASE_0_4, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
 ];
 
 pub fn rolling_upgrade(programs: &Programs, from: &Baseline) -> Result<()> {
@@ -52,7 +53,7 @@ pub fn record_fixtures(release: &str) -> Result<()> {
     let (baseline, names) = found.with_context(|| format!("unknown release {release:?}; choose one of {known}"))?;
     let current = cmd::build_programs(&suite::PROGRAMS)?;
     let previous = baseline.programs(&names.concat())?;
-    cmd::run(stored_data(&current, baseline, &previous)?.arg("--record"))?;
+    cmd::run(stored_data(&current, baseline, &previous)?.args(["--record", "--etcd"]).arg(tools::etcd()?))?;
     if is_release(baseline) {
         let mut names = driver(&current, "public-names", baseline.name(), &previous)?;
         names.args(["--record", baseline.version, "--list"]).arg(names_file(baseline));

@@ -70,7 +70,7 @@ enum Command {
     Release(release::ReleaseArgs),
     /// Regenerates the fixtures of an earlier version by building and running it
     Fixtures {
-        /// The version, such as 0.3, or its short commit
+        /// The version, such as 0.4, or its short commit
         release: String,
     },
     /// Regenerates docs/console.png, the screenshot of the web console in the README

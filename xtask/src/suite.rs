@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
-use crate::baseline::RELEASE_0_3;
+use crate::baseline::RELEASE_0_4;
 use crate::cmd::{self, Programs};
 use crate::{compatibility, kind, release, tools};
 
@@ -50,6 +50,9 @@ pub struct E2eArgs {
     /// On Kubernetes, run only the scenarios whose names contain one of these comma-separated words
     #[arg(long)]
     only: Option<String>,
+    /// On Kubernetes, divide the scenarios into N shards and run only shard K
+    #[arg(long, value_name = "K/N")]
+    shard: Option<String>,
     /// Test optimized, statically linked programs
     #[arg(long)]
     release: bool,
@@ -78,8 +81,10 @@ enum Which {
 impl E2eArgs {
     /// Returns the options that `cargo xtask test` uses. They leave the kind cluster running, because `cargo xtask test` removes that
     /// cluster itself after its last test part.
-    pub fn on_kind(all: bool) -> E2eArgs {
-        E2eArgs { which: Which::Kubernetes, current_context: false, keep: true, all, only: None, release: false }
+    /// Without a `shard` of all scenarios, they select the required scenarios.
+    pub fn on_kind(shard: Option<&str>) -> E2eArgs {
+        let (all, shard) = (shard.is_some(), shard.map(str::to_owned));
+        E2eArgs { which: Which::Kubernetes, current_context: false, keep: true, all, only: None, shard, release: false }
     }
 }
 
@@ -96,10 +101,10 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
         Which::Hosted => hosted_suite(&programs, args),
         Which::Clients => crate::clients::suite(&programs).and_then(|()| crate::clients::applications(&programs)),
         Which::Fixtures => compatibility::check_fixtures(&programs),
-        Which::Upgrade => compatibility::rolling_upgrade(&programs, &crate::baseline::RELEASE_0_3),
+        Which::Upgrade => compatibility::rolling_upgrade(&programs, &RELEASE_0_4),
         Which::Release => {
             release::check::files(&programs)?;
-            let result = release::check::on_kind(&programs, &RELEASE_0_3, args.all);
+            let result = release::check::on_kind(&programs, &RELEASE_0_4, args.all);
             take_down(args);
             result
         }
@@ -262,6 +267,9 @@ impl TestCluster {
         }
         if let Some(only) = &args.only {
             command.args(["--only", only]);
+        }
+        if let Some(shard) = &args.shard {
+            command.args(["--shard", shard]);
         }
         cmd::run(&mut command)
     }

@@ -22,7 +22,7 @@ pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut Scenario
     }
     let handed_over = report.scenario(PROOFS[0], async { hand_overs(cluster, evidence) }).await;
     let one_by_one = report.scenario(PROOFS[1], async { one_by_one(cluster, evidence) }).await;
-    let used = if cluster.args.only.is_empty() {
+    let used = if !cluster.args.selection.is_partial() {
         report.scenario(PROOFS[2], rights(cluster)).await
     } else {
         report.left_out(PROOFS[2], "only some of the scenarios were run");
@@ -63,7 +63,7 @@ fn hand_overs(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
         );
     }
     let asked = verdict.handed_over.iter().filter(|h| h.took_ms.is_some()).count();
-    if asked == 0 && !cluster.args.only.is_empty() {
+    if asked == 0 && cluster.args.selection.is_partial() {
         return Ok(NOTHING_TO_PROVE.to_owned());
     }
     ensure!(
@@ -84,7 +84,7 @@ fn one_by_one(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     if !verdict.violations.is_empty() {
         bail!("{} of {}: {}", verdict.violations.len(), verdict.taken_down, verdict.violations.join("; "));
     }
-    if verdict.taken_down == 0 && !cluster.args.only.is_empty() {
+    if verdict.taken_down == 0 && cluster.args.selection.is_partial() {
         return Ok(NOTHING_TO_PROVE.to_owned());
     }
     ensure!(verdict.taken_down > 0, "no running voter was disrupted, so the check proves nothing");

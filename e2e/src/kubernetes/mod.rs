@@ -15,6 +15,7 @@ mod follow;
 mod handover;
 mod rbac;
 mod scenarios;
+mod selection;
 mod status_lag;
 mod timeline;
 mod write_watch;
@@ -74,9 +75,8 @@ pub struct KubernetesArgs {
     /// Run all scenarios, not only the required ones, and continue after a failure
     #[arg(long)]
     all: bool,
-    /// Run only scenarios whose name contains one of these comma-separated words, plus setup and teardown
-    #[arg(long, value_delimiter = ',')]
-    only: Vec<String>,
+    #[command(flatten)]
+    selection: selection::ScenarioSelection,
     /// Path of the API server's audit log on this machine. Without this flag, the checks that need the audit log are reported as
     /// skipped
     #[arg(long)]
@@ -161,11 +161,9 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
             gap.fetch_max(reported_gap.unwrap_or_default(), Ordering::SeqCst);
         },
     );
-    let wanted =
-        |name: &str| cluster.args.only.is_empty() || cluster.args.only.iter().any(|part| name.contains(part.as_str()));
     let (mut failed, mut delays) = (None, Delays::default());
-    for row in scenarios::TABLE {
-        if !(cluster.args.all || row.is_required) || !wanted(row.name) {
+    for (position, row) in scenarios::TABLE.iter().enumerate() {
+        if !(cluster.args.all || row.is_required) || !cluster.args.selection.includes(position, row.name) {
             continue;
         }
         if row.needs_plugin && cluster.args.plugin.is_none() {
@@ -194,7 +192,7 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
     let mut keep = |shown: Result<()>| failed = failed.take().or(shown.err());
     keep(report.scenario("nothing_acknowledged_is_lost", scenarios::writer_verdict(cluster)).await);
     keep(report.scenario("status_tells_the_truth_within_ten_seconds", async { check_delays(&delays) }).await);
-    if cluster.args.only.is_empty() {
+    if !cluster.args.selection.is_partial() {
         keep(report.scenario("events_and_columns_tell_the_story", scenarios::story(cluster)).await);
     }
     keep(report.scenario("deletion_ends", scenarios::deletion(cluster)).await);

@@ -1,8 +1,8 @@
-//! Tests an upgrade from 0.3 with authentication enabled, including restores and alarms while members run different releases.
+//! Tests an upgrade from 0.3 or later with authentication enabled, including restores and alarms while members run different releases.
 //!
 //! These operations interrupt other clients, so they run on a separate cluster.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb as pb;
@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{alarm_request::AlarmAction, maintenance_client
 use tonic::Code;
 
 use super::cluster::MixedCluster;
-use super::rolling::audit;
+use super::rolling::{RollingArgs, audit};
 use super::{CURRENT_VERSION, contents, eventually, users};
 use crate::chaos::members::Program;
 
@@ -30,16 +30,16 @@ pub struct AuthenticatedUpgrade<'a> {
 
 impl<'a> AuthenticatedUpgrade<'a> {
     /// Enables authentication under the previous release, and upgrades one member.
-    pub async fn start(dir: PathBuf, old: &'a Program, new: &'a Program, programs: &'a Path) -> Result<Self> {
-        let mut cluster = MixedCluster::launch(dir, 0, &[old; 3]).await?;
-        cluster.expect_version("0.3").await?;
+    pub async fn start(args: &'a RollingArgs, old: &'a Program, new: &'a Program) -> Result<Self> {
+        let mut cluster = MixedCluster::launch(args.work.join("authenticated"), 0, &[old; 3]).await?;
+        cluster.expect_version(args.previous_version.as_str()).await?;
         let root = cluster.connect_as_root(OLD).await?;
         for name in [users::ROOT, USER] {
             users::add(&root, name, true).await?;
         }
         users::enable(&root).await?;
         cluster.roll(&[NEW], new).await?;
-        Ok(AuthenticatedUpgrade { cluster, old, new, programs })
+        Ok(AuthenticatedUpgrade { cluster, old, new, programs: &args.programs })
     }
 
     pub async fn permissions(&self) -> Result<String> {

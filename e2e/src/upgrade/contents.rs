@@ -17,11 +17,15 @@ const SCRATCH_SLOT: u16 = 3;
 pub async fn all_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
     // A linearizable range read would block on keys locked by in-doubt transactions. Instead, make the member catch up with a
     // linearizable read of another key, and then read its local state.
-    let mut kv = KvClient::new(channel.clone());
-    let one = pb::RangeRequest { key: "\0".into(), ..Default::default() };
-    kv.range(one.clone()).await?;
-    let range = pb::RangeRequest { range_end: "\0".into(), revision, serializable: true, ..one };
-    Ok(kv.range(range).await?.into_inner().kvs)
+    KvClient::new(channel.clone()).range(pb::RangeRequest { key: "\0".into(), ..Default::default() }).await?;
+    local_keys(channel, revision).await
+}
+
+/// Reads all keys from the member's own state. Replicas and demoted clusters serve this read too.
+pub async fn local_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
+    let (key, range_end) = ("\0".into(), "\0".into());
+    let range = pb::RangeRequest { key, range_end, revision, serializable: true, ..Default::default() };
+    Ok(KvClient::new(channel.clone()).range(range).await?.into_inner().kvs)
 }
 
 pub fn describe(kv: &KeyValue) -> String {

@@ -36,6 +36,8 @@ enum EarlierRelease {
     V0_1,
     #[value(name = "0.3")]
     V0_3,
+    #[value(name = "0.4")]
+    V0_4,
 }
 
 impl EarlierRelease {
@@ -44,6 +46,7 @@ impl EarlierRelease {
         match self {
             EarlierRelease::V0_1 => "0.1",
             EarlierRelease::V0_3 => "0.3",
+            EarlierRelease::V0_4 => "0.4",
         }
     }
 }

@@ -1,12 +1,13 @@
-//! Checks that quotas require cluster version 0.4. Without this requirement, a member of an earlier release would apply an over-quota
+//! Checks quotas across releases. They require cluster version 0.4, because a member of an earlier release would apply an over-quota
 //! write that the other members reject.
 
 use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::quorate::v1::quotas_client::QuotasClient;
-use quorate_proto::quorate::v1::{Quota, QuotaAmount, SetQuotaRequest};
+use quorate_proto::quorate::v1::{ListQuotasRequest, Quota, QuotaAmount, SetQuotaRequest};
 use tonic::Status;
+use tonic::transport::Channel;
 
 use super::cluster::MixedCluster;
 use super::eventually;
@@ -56,9 +57,31 @@ pub async fn expect_refused(cluster: &MixedCluster, at: usize) -> Result<String>
     Ok(String::new())
 }
 
-/// Checks that a quota is enforced once all members run the current build and the cluster version has been raised.
+/// Checks that every member enforces a quota. The cluster version must be 0.4 or later.
 pub async fn expect_enforced(cluster: &MixedCluster) -> Result<String> {
     eventually("the quota to be set", async || Ok(set_quota(cluster, 0).await??)).await?;
     expect_large_puts(cluster, "after", Some("QUOTA_EXCEEDED")).await?;
     Ok(String::new())
+}
+
+/// Limits the user `name` and the keys below `name/`.
+pub async fn set(channel: &Channel, name: &str) -> Result<()> {
+    let limits = [("bytes", 1 << 20), ("leases", 10), ("writes-per-second", 10_000)];
+    let limits = limits.map(|(resource, amount)| QuotaAmount { resource: resource.into(), amount }).into();
+    let (users, prefixes) = (vec![name.to_owned().into()], vec![format!("{name}/").into()]);
+    let quota = Some(Quota { name: name.into(), users, prefixes, limits, report_only: false });
+    Ok(QuotasClient::new(channel.clone()).set(SetQuotaRequest { quota }).await.map(drop)?)
+}
+
+/// Lists each quota with its limits and its usage.
+pub async fn describe(channel: &Channel) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for status in QuotasClient::new(channel.clone()).list(ListQuotasRequest::default()).await?.into_inner().quotas {
+        let Quota { name, users, prefixes, limits, report_only } = status.quota.unwrap_or_default();
+        lines.push(format!("quota {name} users={users:?} prefixes={prefixes:?} report-only={report_only}"));
+        for (label, amounts) in [("limit", limits), ("used", status.used)] {
+            lines.extend(amounts.iter().map(|of| format!("quota {name} {label} {}={}", of.resource, of.amount)));
+        }
+    }
+    Ok(lines)
 }

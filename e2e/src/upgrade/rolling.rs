@@ -27,7 +27,7 @@ pub struct RollingArgs {
     #[arg(long)]
     pub(super) previous: PathBuf,
     /// The version of those programs
-    #[arg(long, default_value = "0.3")]
+    #[arg(long, default_value = "0.4")]
     pub(super) previous_version: EarlierRelease,
     /// Directory with the current programs
     #[arg(long)]
@@ -61,7 +61,7 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     report.scenario("mixed_members_bootstrap_a_cluster", bootstrap(args, "mixed", [&old, &new, &new], &old)).await?;
     report.scenario("cluster_created_under_hold_rolls_back", bootstrap(args, "held", [&held; 3], &old)).await?;
     if from >= EarlierRelease::V0_3 {
-        let test = AuthenticatedUpgrade::start(args.work.join("authenticated"), &old, &new, &args.programs).await?;
+        let test = AuthenticatedUpgrade::start(args, &old, &new).await?;
         report.scenario("mixed_members_enforce_permissions", test.permissions()).await?;
         report.scenario("mixed_members_restore_keys_and_users", test.restores()).await?;
         report.scenario("mixed_members_obey_the_corruption_alarm", test.corruption_alarm()).await?;
@@ -83,7 +83,11 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     report.scenario("previous_release_serves_every_pattern", test.serve(&[0], previous_version)).await?;
     report.scenario("one_new_member_with_either_leader", test.upgrade(0)).await?;
     report.scenario("two_new_members_with_either_leader", test.upgrade(1)).await?;
-    report.scenario("mixed_members_refuse_a_quota", quotas::expect_refused(&test.cluster, 0)).await?;
+    if from >= EarlierRelease::V0_4 {
+        report.scenario("mixed_members_enforce_a_quota", quotas::expect_enforced(&test.cluster)).await?;
+    } else {
+        report.scenario("mixed_members_refuse_a_quota", quotas::expect_refused(&test.cluster, 0)).await?;
+    }
     report.scenario("snapshot_from_old_to_new", test.snapshot(2, 0, test.new.clone())).await?;
     report.scenario("snapshot_from_new_to_old", test.snapshot(0, 2, test.old.clone())).await?;
     report.scenario("learner_joins_a_leader_of_the_other_version", test.learners()).await?;

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use super::manifests::helm;
 use super::platform::ReleasePlatform;
 use super::{CHECKSUMS, INSTALL_YAML, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image, programs};
-use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3};
+use crate::baseline::{BASELINES, Baseline};
 use crate::cmd::{self, Programs};
 use crate::compatibility::PREVIOUS_PROGRAMS;
 use crate::suite::{DRIVER_IMAGE, NAMESPACE, TEST_NAMESPACE};
@@ -47,7 +47,7 @@ fn chart() -> Result<()> {
     }
     let work = tempfile::tempdir()?;
     Run::new("cp", "copying the chart").arg("-RT").arg(&chart).arg(work.path()).run()?;
-    for baseline in [PRERELEASE, RELEASE_0_1, RELEASE_0_3] {
+    for baseline in BASELINES {
         kind::copy(&baseline.source()?.join("charts/quorate/values.yaml"), &work.path().join("values.yaml"))?;
         ensure!(
             render(work.path())?.output()? == expected,

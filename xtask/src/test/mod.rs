@@ -13,7 +13,7 @@ use std::time::Instant;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 
-use crate::baseline::RELEASE_0_3;
+use crate::baseline::RELEASE_0_4;
 use crate::compatibility::PREVIOUS_MEMBER;
 use crate::{cmd, kind, suite};
 use parts::{Lane, Needs, PARTS, TestPart, TestRun, Tier};
@@ -144,7 +144,7 @@ fn set_up(needs: &[Needs]) -> Result<()> {
             cmd::build_programs(&suite::PROGRAMS)?;
         }
         if needs.contains(&Needs::History) {
-            RELEASE_0_3.programs(&[PREVIOUS_MEMBER])?;
+            RELEASE_0_4.programs(&[PREVIOUS_MEMBER])?;
         }
         anyhow::Ok(())
     };

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::baseline::{RELEASE_0_1, RELEASE_0_3};
+use crate::baseline::{RELEASE_0_1, RELEASE_0_3, RELEASE_0_4};
 use crate::build::{BuildProfile, Programs};
 use crate::suite::{self, E2eArgs, PROGRAMS};
 use crate::{chores, clients, cmd, compatibility, console, guard_mutants, kind, linearizability, release, tools};
@@ -99,7 +99,7 @@ pub static PARTS: &[TestPart] = {
             compatibility::check_fixtures(&run.programs()?)
         }),
         part("upgrade", Default, Foreground, &[Build, History], |run| {
-            compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)
+            compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_4)
         }),
         part("clients", Default, Foreground, &[Build, Servers, Go, Python], |run| {
             clients::suite(&run.programs()?).and(linearizability::check_model())
@@ -111,11 +111,15 @@ pub static PARTS: &[TestPart] = {
         // The `kubernetes` part runs before `integration` because the Kubernetes scenarios mostly wait. That leaves the processors free
         // for the background lane, which builds the tests in the meantime.
         part("kubernetes", Default, Foreground, &[Build, Kind, Servers, Go], |run| {
-            suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false)).and(kind::down())
+            suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(None)).and(kind::down())
         }),
         part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
         full("applications", &[Build, Servers, Go, Python], |run| clients::applications(&run.programs()?)),
         full("install", &[Build, History, Kind, Go, Python], |run| {
+            release::check::on_kind(&run.programs()?, &RELEASE_0_4, false)
+        }),
+        full("upgrade-0.3", &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)),
+        full("install-0.3", &[Build, History, Kind, Go, Python], |run| {
             release::check::on_kind(&run.programs()?, &RELEASE_0_3, false)
         }),
         full("upgrade-0.1", &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_1)),
@@ -123,12 +127,13 @@ pub static PARTS: &[TestPart] = {
             release::check::on_kind(&run.programs()?, &RELEASE_0_1, true)
         }),
         full("install-all", &[History, Kind, Go, Python], |_| {
-            release::check::on_kind(&optimized()?, &RELEASE_0_3, true)
+            release::check::on_kind(&optimized()?, &RELEASE_0_4, true)
         }),
-        full("kubernetes-all", &[Kind, Servers, Go], |_| {
-            suite::kubernetes_suite(&optimized()?, &E2eArgs::on_kind(true))
-        }),
-        full("hosted", &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(false))),
+        full("kubernetes-all-1", &[Kind, Servers, Go], |_| kubernetes_shard("1/4")),
+        full("kubernetes-all-2", &[Kind, Servers, Go], |_| kubernetes_shard("2/4")),
+        full("kubernetes-all-3", &[Kind, Servers, Go], |_| kubernetes_shard("3/4")),
+        full("kubernetes-all-4", &[Kind, Servers, Go], |_| kubernetes_shard("4/4")),
+        full("hosted", &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(None))),
         full("monitoring", &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
         full("linearizability", &[Build, Go], |run| linearizability::suite(&run.programs()?)),
         full("all-faults", &[Build], |_| {
@@ -176,6 +181,11 @@ impl TestRun {
 
 fn optimized() -> Result<Programs> {
     cmd::release_programs(&PROGRAMS)
+}
+
+/// Runs a share of all scenarios on a new kind cluster. Together they exceed the time limit of one release job.
+fn kubernetes_shard(shard: &str) -> Result<()> {
+    suite::kubernetes_suite(&optimized()?, &E2eArgs::on_kind(Some(shard))).and(kind::down())
 }
 
 fn xtask(args: &[&str]) -> Result<()> {

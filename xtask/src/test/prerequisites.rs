@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::parts::Needs;
-use crate::baseline::{PRERELEASE, RELEASE_0_1, RELEASE_0_3};
+use crate::baseline::BASELINES;
 use crate::{build, cmd, console, kind, tools};
 
 /// The minimum Go version. Go 1.21 and later automatically download a newer toolchain if a module requires one.
@@ -59,7 +59,7 @@ impl HostFacts {
             python: output("python3", &["--version"]).as_deref().and_then(version_in),
             node: tools::found("npm").and_then(|_| output("node", &["--version"])).as_deref().and_then(version_in),
             has_browser: console::find_browser().is_some(),
-            has_history: [RELEASE_0_3, RELEASE_0_1, PRERELEASE].iter().all(|baseline| baseline.is_in(&cmd::root())),
+            has_history: BASELINES.iter().all(|baseline| baseline.is_in(&cmd::root())),
             is_root,
             can_install_packages: tools::found("apt-get").is_some()
                 && (is_root || output("sudo", &["-n", "true"]).is_some()),
