@@ -8,7 +8,8 @@
 # image without pulling anything, given a builder that leaves out the stages it does not need (BuildKit).
 ARG PROGRAMS=compiled
 
-FROM docker.io/library/rust:1.95-bookworm AS compiled
+# This is the compiler of rust-toolchain.toml. .dockerignore omits that file, because rustup would download its extra components.
+FROM docker.io/library/rust:1.95.0-bookworm AS compiled
 WORKDIR /source
 COPY . .
 ENV RUSTFLAGS="-C target-feature=+crt-static"

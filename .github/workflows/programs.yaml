@@ -25,7 +25,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install stable --no-self-update --profile minimal
+      # Installs the compiler that rust-toolchain.toml names.
+      - run: rustup toolchain install --no-self-update
       # Releases are built without a cache.
       - if: github.ref_type != 'tag'
         uses: actions/cache@v4
@@ -33,7 +34,7 @@ jobs:
           path: |
             ~/.cargo/registry
             target
-          key: programs-${{ matrix.platform }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
+          key: programs-${{ matrix.platform }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
       - name: Build for Linux
         if: runner.os == 'Linux'
         env:

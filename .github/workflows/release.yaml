@@ -49,7 +49,7 @@ jobs:
             echo "RELEASE_PUBLIC_KEY is not the public key of RELEASE_SIGNING_KEY" >&2
             exit 1
           fi
-      - run: rustup toolchain install stable --no-self-update --profile minimal
+      - run: rustup toolchain install --no-self-update
       - id: list
         name: List the parts of the full test
         run: |
@@ -164,6 +164,12 @@ jobs:
         run: |
           docker login --username "$REGISTRY_USERNAME" --password-stdin "${IMAGE_REPOSITORY%%/*}" <<<"$REGISTRY_PASSWORD"
           ../.github/scripts/push-image.sh "$IMAGE_REPOSITORY:${GITHUB_REF_NAME#v}"
+      - name: Check that the image can be pulled without credentials
+        run: |
+          if ! skopeo inspect --no-creds --raw "docker://$IMAGE_REPOSITORY:${GITHUB_REF_NAME#v}" > /dev/null; then
+            echo "cannot pull $IMAGE_REPOSITORY without credentials; make the repository public, then run this job again" >&2
+            exit 1
+          fi
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}

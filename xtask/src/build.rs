@@ -199,6 +199,20 @@ mod tests {
     }
 
     #[test]
+    fn the_checkout_the_image_and_the_workflows_use_one_compiler() {
+        let read = |file: &str| std::fs::read_to_string(cmd::root().join(file)).unwrap();
+        let toolchain = read("rust-toolchain.toml");
+        let version = toolchain.lines().find_map(|line| line.strip_prefix("channel = ")).unwrap().trim_matches('"');
+        assert_eq!(version.split('.').filter_map(|number| number.parse::<u32>().ok()).count(), 3, "{version}");
+        assert!(read("Dockerfile").contains(&format!("/rust:{version}-")), "the Dockerfile must use Rust {version}");
+        for file in ["actions/setup/action", "workflows/programs", "workflows/release", "workflows/test"] {
+            for line in read(&format!(".github/{file}.yaml")).lines().filter(|line| line.contains("rustup")) {
+                assert!(line.ends_with("rustup toolchain install --no-self-update"), "{file} names a compiler: {line}");
+            }
+        }
+    }
+
+    #[test]
     fn every_build_resolves_the_same_features() {
         let tests = dependencies(&["--workspace"]);
         for selection in [&["--package=xtask"][..], &["--workspace", "--no-default-features"]] {

@@ -1,5 +1,5 @@
 name: Set up the runner
-description: Installs the Rust and Go toolchains on an Ubuntu runner, and frees disk space for the build and for kind.
+description: Installs Go and the Rust toolchain of rust-toolchain.toml on an Ubuntu runner, and frees disk space for the build and for kind.
 runs:
   using: composite
   steps:
@@ -9,5 +9,5 @@ runs:
         cache: false
     - shell: bash
       run: |
-        rustup toolchain install stable --no-self-update --profile minimal --component clippy,rustfmt
+        rustup toolchain install --no-self-update
         sudo rm -rf /usr/local/lib/android /usr/share/dotnet
