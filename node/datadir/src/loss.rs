@@ -142,7 +142,24 @@ fn collect_keys(command: &Command, keys: &mut BTreeSet<String>) {
         }
         Command::KeepWrite(pending) => collect_keys(&pending.write, keys),
         Command::Guarded { write: command, .. } | Command::As { command, .. } => collect_keys(command, keys),
-        _ => {}
+        Command::Compact { .. }
+        | Command::BumpRevision { .. }
+        | Command::Restore(_)
+        | Command::ClusterVersion(_)
+        | Command::Alarm { .. }
+        | Command::CorruptAlarm { .. }
+        | Command::DecideWrite(_)
+        | Command::Configure(_)
+        | Command::SetQuotas(_)
+        | Command::Transaction(_)
+        | Command::RegisterEpoch { .. }
+        | Command::Audit { .. }
+        | Command::LeaseGrant { .. }
+        | Command::LeaseRevoke { .. }
+        | Command::LeaseExpire { .. }
+        | Command::LeaseRemainders(_)
+        | Command::Auth(_)
+        | Command::Replica(_) => {}
     }
 }
 

@@ -124,7 +124,29 @@ impl Authenticator {
                 Command::Auth(_) => &self.last_logged_users,
                 Command::Replica(command) if command.replaces_users() => &self.last_logged_restore,
                 command if command.replaces_keys() => &self.last_logged_restore,
-                _ => continue,
+                Command::Put(_)
+                | Command::DeleteRange(_)
+                | Command::Txn(_)
+                | Command::Compact { .. }
+                | Command::BumpRevision { .. }
+                | Command::Restore(_)
+                | Command::ClusterVersion(_)
+                | Command::Alarm { .. }
+                | Command::CorruptAlarm { .. }
+                | Command::KeepWrite(_)
+                | Command::DecideWrite(_)
+                | Command::Configure(_)
+                | Command::SetQuotas(_)
+                | Command::Transaction(_)
+                | Command::RegisterEpoch { .. }
+                | Command::Audit { .. }
+                | Command::LeaseGrant { .. }
+                | Command::LeaseRevoke { .. }
+                | Command::LeaseExpire { .. }
+                | Command::LeaseRemainders(_)
+                | Command::Guarded { .. }
+                | Command::Replica(_)
+                | Command::As { .. } => continue,
             };
             last.store(entry.index, Ordering::Relaxed);
         }

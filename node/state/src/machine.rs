@@ -86,10 +86,7 @@ impl<S: Store> Machine<S> {
         if was_freeing && state.catalog.site().frees_compacted_versions() {
             state.forget_some(command, events.len());
         }
-        let is_bump = matches!(
-            command.map(|command| command.as_on_primary().without_caller()),
-            Some(Command::BumpRevision { .. } | Command::Restore(_) | Command::Replica(_))
-        );
+        let is_bump = command.is_some_and(|command| command.as_on_primary().may_bump_revision());
         let revision = revision_before + i64::from(!events.is_empty());
         assert!(
             is_bump || state.revision == revision,

@@ -11,7 +11,28 @@ pub fn is_lock_recipe(write: &Command, leases: &Leases) -> bool {
     match write {
         Command::DeleteRange(delete) => leaves_queue(delete, leases),
         Command::Txn(txn) => changes_own_entry(txn, leases),
-        _ => false,
+        Command::Put(_)
+        | Command::Compact { .. }
+        | Command::BumpRevision { .. }
+        | Command::Restore(_)
+        | Command::ClusterVersion(_)
+        | Command::Alarm { .. }
+        | Command::CorruptAlarm { .. }
+        | Command::KeepWrite(_)
+        | Command::DecideWrite(_)
+        | Command::Configure(_)
+        | Command::SetQuotas(_)
+        | Command::Transaction(_)
+        | Command::RegisterEpoch { .. }
+        | Command::Audit { .. }
+        | Command::LeaseGrant { .. }
+        | Command::LeaseRevoke { .. }
+        | Command::LeaseExpire { .. }
+        | Command::LeaseRemainders(_)
+        | Command::Guarded { .. }
+        | Command::Auth(_)
+        | Command::Replica(_)
+        | Command::As { .. } => false,
     }
 }
 

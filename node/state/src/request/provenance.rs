@@ -52,7 +52,25 @@ impl ChangeAuthor {
             Command::LeaseRevoke { .. } => ChangeCause::LeaseRevoked,
             Command::LeaseExpire { .. } => ChangeCause::LeaseExpired,
             Command::Transaction(_) => ChangeCause::Transaction,
-            _ => ChangeCause::Request,
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Guarded { .. }
+            | Command::Auth(_)
+            | Command::Replica(_) => ChangeCause::Request,
         };
         ChangeAuthor { cause, user: Bytes::new() }
     }

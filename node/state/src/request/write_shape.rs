@@ -47,7 +47,24 @@ impl<'a> WriteShape<'a> {
             Command::Transaction(begin @ (TransactionCommand::Begin(_) | TransactionCommand::BeginFenced { .. })) => {
                 WriteShape::Begin(begin.growth(&|_| 0))
             }
-            _ => return None,
+            Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_)
+            | Command::Replica(_)
+            | Command::As { .. } => return None,
         })
     }
 

@@ -190,14 +190,40 @@ impl Command {
                 ReplicaCommand::Entry { command, .. } => command.as_deref().is_none_or(Command::is_brief),
                 ReplicaCommand::Etcd { change, .. } => change.events.len() == 1 && change.users.is_none(),
                 ReplicaCommand::Report { .. } => true,
-                _ => false,
+                ReplicaCommand::Follow { .. }
+                | ReplicaCommand::Stage { .. }
+                | ReplicaCommand::Install { .. }
+                | ReplicaCommand::Demote { .. }
+                | ReplicaCommand::Resume { .. }
+                | ReplicaCommand::Abandon
+                | ReplicaCommand::Promote { .. }
+                | ReplicaCommand::Decline { .. }
+                | ReplicaCommand::BeginCutover { .. }
+                | ReplicaCommand::FinishCutover { .. }
+                | ReplicaCommand::Failover { .. } => false,
             },
             Command::LeaseGrant { .. } => true,
             Command::DeleteRange(delete) => delete.range.is_one(),
             Command::Txn(txn) => txn.is_brief(),
             // A write with a fence does not count as fast to apply, because checking the fence scans all waiters for its lock.
             Command::Guarded { guard, write } => guard.fence.is_none() && write.is_brief(),
-            _ => false,
+            Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_) => false,
         }
     }
 }
@@ -247,7 +273,22 @@ impl Command {
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. } => true,
             Command::Transaction(step) => step.grows(),
-            _ => false,
+            // `execute` removes these wrappers first, and checks the command inside.
+            Command::Guarded { .. } | Command::As { .. } => false,
+            Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_)
+            | Command::Replica(_) => false,
         }
     }
 }

@@ -76,10 +76,29 @@ impl PendingWrite {
     }
 
     pub(crate) fn validate(&self, limits: Limits) -> Result<(), StateError> {
-        let is_write = matches!(
-            self.write.without_caller(),
-            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. }
-        );
+        let is_write = match self.write.without_caller() {
+            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. } => true,
+            Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_)
+            | Command::Replica(_)
+            | Command::As { .. } => false,
+        };
         if !is_write || self.demand.len() > PENDING_TEXT_BYTES_MAX {
             return Err(StateError::NoPendingWrite);
         }

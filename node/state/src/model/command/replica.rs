@@ -126,11 +126,43 @@ impl ReplicaCommand {
         check: Option<DataCheck>,
     ) -> ReplicaCommand {
         let is_kept = |command: &Command| match command {
-            Command::Replica(command) => matches!(
-                **command,
-                ReplicaCommand::Follow { .. } | ReplicaCommand::Demote { .. } | ReplicaCommand::Resume { .. }
-            ),
-            _ => true,
+            Command::Replica(command) => match **command {
+                ReplicaCommand::Follow { .. } | ReplicaCommand::Demote { .. } | ReplicaCommand::Resume { .. } => true,
+                ReplicaCommand::Stage { .. }
+                | ReplicaCommand::Install { .. }
+                | ReplicaCommand::Entry { .. }
+                | ReplicaCommand::Etcd { .. }
+                | ReplicaCommand::Report { .. }
+                | ReplicaCommand::Abandon
+                | ReplicaCommand::Promote { .. }
+                | ReplicaCommand::Decline { .. }
+                | ReplicaCommand::BeginCutover { .. }
+                | ReplicaCommand::FinishCutover { .. }
+                | ReplicaCommand::Failover { .. } => false,
+            },
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Guarded { .. }
+            | Command::Auth(_)
+            | Command::As { .. } => true,
         };
         ReplicaCommand::Entry { source, after, term, check, command: command.filter(is_kept).map(Box::new) }
     }
@@ -149,7 +181,17 @@ impl ReplicaCommand {
             ReplicaCommand::Stage { .. } => true,
             ReplicaCommand::Entry { command, .. } => command.as_deref().is_some_and(Command::grows),
             ReplicaCommand::Etcd { change, .. } => change.events.iter().any(|event| event.version != 0),
-            _ => false,
+            ReplicaCommand::Follow { .. }
+            | ReplicaCommand::Install { .. }
+            | ReplicaCommand::Report { .. }
+            | ReplicaCommand::Demote { .. }
+            | ReplicaCommand::Resume { .. }
+            | ReplicaCommand::Abandon
+            | ReplicaCommand::Promote { .. }
+            | ReplicaCommand::Decline { .. }
+            | ReplicaCommand::BeginCutover { .. }
+            | ReplicaCommand::FinishCutover { .. }
+            | ReplicaCommand::Failover { .. } => false,
         }
     }
 }
@@ -176,30 +218,111 @@ impl Command {
     /// Whether the command, if it succeeds, replaces the keys without reporting events.
     pub fn replaces_keys(&self) -> bool {
         match self.without_caller() {
-            Command::Restore(command) => matches!(command, RestoreCommand::Install { .. }),
-            Command::Replica(command) => {
-                matches!(**command, ReplicaCommand::Install { .. } | ReplicaCommand::Failover { .. })
-            }
-            _ => false,
+            Command::Restore(command) => match command {
+                RestoreCommand::Install { .. } => true,
+                RestoreCommand::Identify { .. } | RestoreCommand::Open { .. } | RestoreCommand::Stage { .. } => false,
+            },
+            Command::Replica(command) => match **command {
+                ReplicaCommand::Install { .. } | ReplicaCommand::Failover { .. } => true,
+                ReplicaCommand::Follow { .. }
+                | ReplicaCommand::Stage { .. }
+                | ReplicaCommand::Entry { .. }
+                | ReplicaCommand::Etcd { .. }
+                | ReplicaCommand::Report { .. }
+                | ReplicaCommand::Demote { .. }
+                | ReplicaCommand::Resume { .. }
+                | ReplicaCommand::Abandon
+                | ReplicaCommand::Promote { .. }
+                | ReplicaCommand::Decline { .. }
+                | ReplicaCommand::BeginCutover { .. }
+                | ReplicaCommand::FinishCutover { .. } => false,
+            },
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Guarded { .. }
+            | Command::Auth(_)
+            | Command::As { .. } => false,
+        }
+    }
+
+    /// Whether the command can change the revision by a different amount than its events imply.
+    pub(crate) fn may_bump_revision(&self) -> bool {
+        match self.without_caller() {
+            Command::BumpRevision { .. } | Command::Restore(_) | Command::Replica(_) => true,
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact { .. }
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Guarded { .. }
+            | Command::Auth(_)
+            | Command::As { .. } => false,
         }
     }
 
     /// Whether the command changes only state that replicas do not copy, such as settings. A cluster accepts such a command in every
     /// role.
     pub(crate) fn is_site_local(&self) -> bool {
-        matches!(
-            self.without_caller(),
+        match self.without_caller() {
             Command::ClusterVersion(_)
-                | Command::Alarm { .. }
-                | Command::CorruptAlarm { .. }
-                | Command::Configure(_)
-                | Command::RegisterEpoch { .. }
-                | Command::Audit { .. }
-                | Command::Auth(AuthCommand::AddTokenKey { .. })
-                // This command is an exception, because the dataset ID that it sets is copied to replicas. It is still safe: a demoted
-                // cluster and a replica of a Quorate cluster already have a dataset ID, and this command never changes an existing ID.
-                | Command::Restore(RestoreCommand::Identify { .. })
-        )
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::Configure(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::Auth(AuthCommand::AddTokenKey { .. }) => true,
+            // This command is an exception, because the dataset ID that it sets is copied to replicas. It is still safe: a demoted
+            // cluster and a replica of a Quorate cluster already have a dataset ID, and this command never changes an existing ID.
+            Command::Restore(RestoreCommand::Identify { .. }) => true,
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Guarded { .. }
+            | Command::Auth(_)
+            | Command::Replica(_)
+            | Command::As { .. } => false,
+        }
     }
 }
 

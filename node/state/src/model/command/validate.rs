@@ -48,7 +48,30 @@ impl Command {
     }
 
     fn is_guardable(&self) -> bool {
-        matches!(self, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_))
+        match self {
+            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => true,
+            Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::KeepWrite(_)
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::SetQuotas(_)
+            | Command::Transaction(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Guarded { .. }
+            | Command::Auth(_)
+            | Command::Replica(_)
+            | Command::As { .. } => false,
+        }
     }
 }
 
