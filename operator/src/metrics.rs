@@ -264,9 +264,9 @@ impl Metrics {
     }
 
     /// Drops the metrics of clusters whose deletion the operator missed.
-    pub fn keep(&self, is_there: impl Fn(&str) -> bool) {
+    pub fn keep(&self, exists: impl Fn(&str) -> bool) {
         let mut clusters = self.clusters.lock().expect("the lock is not poisoned");
-        clusters.retain(|_, known| is_there(&known.uid));
+        clusters.retain(|_, known| exists(&known.uid));
     }
 
     /// Renders the Prometheus text format.

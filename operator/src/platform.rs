@@ -105,7 +105,7 @@ pub trait Observer {
     }
 
     /// Adds the credentials for querying members, once the intent is known.
-    fn equip(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
+    fn add_credentials(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
 }

@@ -59,7 +59,7 @@ async fn in_span<W: Observer + Executor + Sync>(
 ) -> PassResult {
     let mut seen = platform.observe(intent).await;
     let intent = &intent.with_defaults(&seen.observation);
-    platform.equip(intent, &mut seen).await;
+    platform.add_credentials(intent, &mut seen).await;
     // Query the members after reading the objects, so that no member's report is older than the objects that describe that member.
     members.ask(&mut seen).await;
     let plan = planned(intent, &seen);

@@ -200,8 +200,8 @@ impl Oracle {
         let before = self.committed_in.partition_point(|committed_in| *committed_in < term);
         if let Some(last) = self.committed[..before].last() {
             let held = node.term_at(last.index);
-            let is_there = held == Some(last.term) || (held.is_none() && node.status().compacted > last.index);
-            hold!(is_there, "I5 {id} leads term {term} without committed entry {} of term {}", last.index, last.term);
+            let is_in_log = held == Some(last.term) || (held.is_none() && node.status().compacted > last.index);
+            hold!(is_in_log, "I5 {id} leads term {term} without committed entry {} of term {}", last.index, last.term);
         }
         let none = BTreeMap::new();
         let votes = self.votes.get(&term).unwrap_or(&none);
@@ -221,11 +221,11 @@ impl Oracle {
     pub fn newest_config(&self, node: &Node) -> &Membership {
         let compacted = node.status().compacted;
         let in_log = |at: &(Index, Term)| at.0 <= compacted || node.term_at(at.0) == Some(at.1);
-        let is_there = |at: &(Index, Term)| {
+        let is_valid = |at: &(Index, Term)| {
             // In the compacted part of the log, only committed configurations count.
             at.0 > compacted || self.committed.get(at.0 as usize - 1).is_some_and(|entry| entry.term == at.1)
         };
-        self.configs.iter().rev().find(|(at, _)| in_log(at) && is_there(at)).map_or(&self.bootstrap, |(_, c)| c)
+        self.configs.iter().rev().find(|(at, _)| in_log(at) && is_valid(at)).map_or(&self.bootstrap, |(_, c)| c)
     }
 
     /// I5, log matching: entries with the same index and term are equal, and so are their predecessors. Source: Raft thesis, figure 3.2.

@@ -98,8 +98,8 @@ impl World {
     }
 
     fn serve_watcher(&mut self, watcher: &mut SimWatcher) {
-        let is_there = watcher.at.is_some_and(|(id, life)| self.alive(id, life).is_some());
-        if !is_there || watcher.rng.chance(20) {
+        let is_connected = watcher.at.is_some_and(|(id, life)| self.alive(id, life).is_some());
+        if !is_connected || watcher.rng.chance(20) {
             let up = self.up();
             let Some(id) = watcher.rng.pick(&up).copied() else { return };
             watcher.at = Some((id, self.members[&id].life));

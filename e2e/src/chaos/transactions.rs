@@ -530,8 +530,8 @@ impl Trial {
         let wrong = balances.iter().find(|(_, before)| **before != START);
         ensure!(wrong.is_none(), "a balance does not match the recorded transfers: {wrong:?}");
         for (id, is_made) in self.bank.heard() {
-            let is_there = all.contains_key(&format!("{NOTES}{id}"));
-            ensure!(is_there == is_made, "transfer {id}: the client saw committed={is_made}, but stored={is_there}");
+            let is_stored = all.contains_key(&format!("{NOTES}{id}"));
+            ensure!(is_stored == is_made, "transfer {id}: the client saw committed={is_made}, but stored={is_stored}");
         }
         Ok(all.len())
     }

@@ -120,7 +120,7 @@ async fn follow(api: KubeApi, pod: FollowedPod, dir: PathBuf, leaders: Leaders) 
         {
             eprintln!("    (log of {}/{}: {error:#})", pod.namespace, pod.name);
         }
-        if matches!(is_there(&api, &pod).await, Ok(false)) {
+        if matches!(pod_exists(&api, &pod).await, Ok(false)) {
             let _ = append(&file, &format!("{:.6} {LOG_ENDED}\n", Timestamp::now())).await;
             let (cluster, member) = cluster_of(&pod);
             take_note(&leaders, cluster, member, &MemberEvent::Ended, Timestamp::now());
@@ -130,7 +130,7 @@ async fn follow(api: KubeApi, pod: FollowedPod, dir: PathBuf, leaders: Leaders) 
     }
 }
 
-async fn is_there(api: &KubeApi, pod: &FollowedPod) -> Result<bool> {
+async fn pod_exists(api: &KubeApi, pod: &FollowedPod) -> Result<bool> {
     let found = api.get_opt(&format!("/api/v1/namespaces/{}/pods/{}", pod.namespace, pod.name)).await?;
     Ok(found.is_some_and(|found| found["metadata"]["uid"] == pod.uid.as_str()))
 }

@@ -191,8 +191,7 @@ impl Member {
         self.space.report_due = now.after(DISK_SPACE_REPORT_EVERY_US);
         let (own, is_low) = (self.node().id(), self.space.is_low());
         self.space.low.note(now, own, is_low);
-        // This call is made only to expire the old reports of other members. It always passes false, because `quota` tracks whether
-        // this member itself is full.
+        // Expire old reports of other members. `quota` tracks whether this member is full.
         self.space.full.note(now, own, false);
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         self.update_limits(out);

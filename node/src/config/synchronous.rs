@@ -32,11 +32,11 @@ pub(crate) enum UnmetPolicy {
 
 /// The replication options that a request sets in its headers. Fields that are `None` fall back to the cluster's settings.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct OwnTerms {
+pub(crate) struct ReplicationHeaders {
     pub policy: Option<ReplicationPolicy>,
     pub timeout: Option<Duration>,
     pub on_timeout: Option<UnmetPolicy>,
-    /// The client's timeout for the whole call. It limits the replication timeout; see [`OwnTerms::answered_within`].
+    /// The client's timeout for the whole call. It limits the replication timeout; see [`ReplicationHeaders::answered_within`].
     pub client_waits: Option<Duration>,
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
     read(catalog, TIMEOUT, timeout).unwrap_or(TIMEOUT_DEFAULT)
 }
 
-impl OwnTerms {
+impl ReplicationHeaders {
     /// If the request weakens the cluster's replication policy and the settings forbid that, returns a description of the violation.
     pub(crate) fn forbidden_override(&self, catalog: &Catalog) -> Option<String> {
         if (self.policy.is_none() && self.on_timeout.is_none()) || !is_enforced(catalog) {
@@ -174,16 +174,16 @@ impl WriteTerms {
     ///
     /// # Errors
     /// Fails if the request has an option that would have no effect.
-    pub(crate) fn of(catalog: &Catalog, own: OwnTerms) -> Result<Option<WriteTerms>, MeaninglessTerm> {
+    pub(crate) fn of(catalog: &Catalog, requested: ReplicationHeaders) -> Result<Option<WriteTerms>, MeaninglessTerm> {
         let mut demand = demand(catalog);
-        demand.policy = own.policy.clone().unwrap_or(demand.policy);
-        if let Some(meaningless) = own.refusal(&demand) {
+        demand.policy = requested.policy.clone().unwrap_or(demand.policy);
+        if let Some(meaningless) = requested.refusal(&demand) {
             return Err(meaningless);
         }
         Ok((!demand.is_plain()).then(|| WriteTerms {
             demand,
-            timeout: own.timeout.unwrap_or_else(|| own.answered_within(set_timeout(catalog))),
-            on_timeout: own.on_timeout.or_else(|| read(catalog, ON_TIMEOUT, on_timeout)).unwrap_or_default(),
+            timeout: requested.timeout.unwrap_or_else(|| requested.answered_within(set_timeout(catalog))),
+            on_timeout: requested.on_timeout.or_else(|| read(catalog, ON_TIMEOUT, on_timeout)).unwrap_or_default(),
         }))
     }
 }
@@ -204,49 +204,55 @@ mod tests {
 
     #[test]
     fn replication_options_of_a_request_override_the_cluster_settings() {
-        assert_eq!(WriteTerms::of(&catalog(&[]), OwnTerms::default()), Ok(None));
+        assert_eq!(WriteTerms::of(&catalog(&[]), ReplicationHeaders::default()), Ok(None));
         let set =
             catalog(&[(POLICY, "all"), (ON_TIMEOUT, "rollback"), (TIMEOUT, "nonsense"), (ON_UNAVAILABLE, "degrade")]);
-        let of = |catalog, own| WriteTerms::of(catalog, own).expect("the options are valid");
-        let terms = of(&set, OwnTerms::default()).expect("the write waits for replicas");
+        let of = |catalog, requested| WriteTerms::of(catalog, requested).expect("the options are valid");
+        let terms = of(&set, ReplicationHeaders::default()).expect("the write waits for replicas");
         assert_eq!((terms.timeout, terms.on_timeout), (TIMEOUT_DEFAULT, UnmetPolicy::Rollback));
         assert!(
             terms.demand.policy == ReplicationPolicy::All && terms.demand.may_degrade && !terms.demand.needs_applied
         );
-        let own = OwnTerms { policy: Some(ReplicationPolicy::Majority), ..OwnTerms::default() };
-        assert_eq!(of(&set, own.clone()), None, "a majority write only needs to commit");
+        let requested =
+            ReplicationHeaders { policy: Some(ReplicationPolicy::Majority), ..ReplicationHeaders::default() };
+        assert_eq!(of(&set, requested.clone()), None, "a majority write only needs to commit");
         let applied = catalog(&[(COMMIT, "remote_apply")]);
-        assert!(of(&applied, own).is_some_and(|terms| terms.demand.needs_applied));
-        let own = OwnTerms {
+        assert!(of(&applied, requested).is_some_and(|terms| terms.demand.needs_applied));
+        let requested = ReplicationHeaders {
             timeout: Some(Duration::from_secs(1)),
             on_timeout: Some(UnmetPolicy::Report),
-            ..OwnTerms::default()
+            ..ReplicationHeaders::default()
         };
-        let terms = of(&set, own).expect("the write waits for replicas");
+        let terms = of(&set, requested).expect("the write waits for replicas");
         assert_eq!((terms.timeout, terms.on_timeout), (Duration::from_secs(1), UnmetPolicy::Report));
     }
 
     #[test]
     fn the_default_replication_timeout_ends_before_the_client_deadline() {
         let set = catalog(&[(POLICY, "ALL")]);
-        let timeout = |own| {
-            WriteTerms::of(&set, own).expect("the options are valid").expect("the write waits for replicas").timeout
+        let timeout = |requested| {
+            WriteTerms::of(&set, requested)
+                .expect("the options are valid")
+                .expect("the write waits for replicas")
+                .timeout
         };
-        let with_client_timeout = |client_waits| OwnTerms { client_waits: Some(client_waits), ..OwnTerms::default() };
+        let with_client_timeout =
+            |client_waits| ReplicationHeaders { client_waits: Some(client_waits), ..ReplicationHeaders::default() };
         assert_eq!(timeout(with_client_timeout(Duration::from_secs(5))), Duration::from_millis(4_500));
         assert_eq!(timeout(with_client_timeout(Duration::from_secs(60))), TIMEOUT_DEFAULT);
         assert_eq!(timeout(with_client_timeout(Duration::ZERO)), TIMEOUTS.0);
-        let own = OwnTerms { timeout: Some(Duration::from_secs(9)), ..with_client_timeout(Duration::from_secs(5)) };
-        assert_eq!(timeout(own), Duration::from_secs(9));
+        let requested =
+            ReplicationHeaders { timeout: Some(Duration::from_secs(9)), ..with_client_timeout(Duration::from_secs(5)) };
+        assert_eq!(timeout(requested), Duration::from_secs(9));
     }
 
     #[test]
     fn options_that_have_no_effect_under_a_majority_policy_are_rejected() {
-        let with = |timeout, on_timeout| OwnTerms { timeout, on_timeout, ..OwnTerms::default() };
+        let with = |timeout, on_timeout| ReplicationHeaders { timeout, on_timeout, ..ReplicationHeaders::default() };
         let (second, rollback) = (Some(Duration::from_secs(1)), Some(UnmetPolicy::Rollback));
         let (plain, all) = (catalog(&[]), catalog(&[(POLICY, "ALL")]));
         let applied = catalog(&[(COMMIT, "remote_apply")]);
-        for (catalog, own, refused) in [
+        for (catalog, requested, refused) in [
             (&plain, with(second, None), Some(MeaninglessTerm::Timeout)),
             (&plain, with(None, rollback), Some(MeaninglessTerm::Rollback)),
             (&applied, with(None, rollback), Some(MeaninglessTerm::Rollback)),
@@ -254,7 +260,7 @@ mod tests {
             (&plain, with(None, Some(UnmetPolicy::Report)), None),
             (&all, with(second, rollback), None),
         ] {
-            assert_eq!(WriteTerms::of(catalog, own.clone()).err(), refused, "{own:?}");
+            assert_eq!(WriteTerms::of(catalog, requested.clone()).err(), refused, "{requested:?}");
         }
     }
 }

@@ -212,7 +212,7 @@ async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_c
         if !comes_back {
             cluster.run(leader, "new");
         }
-        let is_there =
+        let is_stored =
             until("it can be read", || async { cluster.members[taker].get(&key).await.ok() }).await.is_some();
         let end = match &answer {
             Ok(_) => 0,
@@ -220,9 +220,9 @@ async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_c
             Err(_) => 2,
         };
         ends[end] += 1;
-        assert!(end != 0 || is_there, "kill {kill}: acknowledged and gone");
-        assert!(end != 1 || !is_there, "kill {kill}: said to be rolled back, and it is there: {answer:?}");
-        assert!(is_there || !was_seen.load(Ordering::Relaxed), "kill {kill}: it was read, and is gone: {answer:?}");
+        assert!(end != 0 || is_stored, "kill {kill}: acknowledged and gone");
+        assert!(end != 1 || !is_stored, "kill {kill}: said to be rolled back, and it is there: {answer:?}");
+        assert!(is_stored || !was_seen.load(Ordering::Relaxed), "kill {kill}: it was read, and is gone: {answer:?}");
     }
     println!("{kills} leaders killed: {} writes executed, {} rolled back, {} unknown", ends[0], ends[1], ends[2]);
     assert!(ends[0] > 0 && ends[1] > 0, "both happen: {ends:?}");

@@ -92,7 +92,7 @@ impl Observer for KubernetesPlatform {
         Some(seen)
     }
 
-    async fn equip(&self, intent: &Intent, seen: &mut ObservedCluster) {
+    async fn add_credentials(&self, intent: &Intent, seen: &mut ObservedCluster) {
         // Certificates are renewed even if everything else is blocked.
         match intent {
             Intent::Run(cluster) if !is_identity_settled(cluster, &seen.observation) => {}

@@ -183,7 +183,7 @@ impl Publisher {
             None => None,
         };
         for slice in slices(identity, &pass.status, leader.as_ref(), &live) {
-            if !objects::is_there(&live, &slice) {
+            if !objects::is_up_to_date(&live, &slice) {
                 let name = slice.name_any();
                 timed(api.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&slice))).await?;
             }
@@ -332,7 +332,7 @@ fn slices(
     now: &[impl Borrow<EndpointSlice>],
 ) -> [EndpointSlice; 2] {
     let led = objects::leader_slices(identity, leader);
-    let is_same = || led.iter().all(|slice| objects::is_there(now, slice));
+    let is_same = || led.iter().all(|slice| objects::is_up_to_date(now, slice));
     if leader_serves(status) != ConditionStatus::Unknown || is_same() {
         return led;
     }
@@ -346,7 +346,7 @@ pub(super) fn is_up_to_date(cache: &Cache, cluster: &ConsistentCluster, intent: 
     let now = cache.leader_slices(identity);
     let leader = leads_to(&pass.status, &now).and_then(|record| cache.endpoint(identity, &record));
     let wanted = slices(identity, &pass.status, leader.as_ref(), &now);
-    let leads_there = wanted.iter().all(|slice| objects::is_there(&now, slice));
+    let leads_there = wanted.iter().all(|slice| objects::is_up_to_date(&now, slice));
     let is_hidden = pass.seen.ending.is_empty() || is_left_alone(cluster, intent);
     let is_published_already =
         leads_there && is_hidden && pass.seen.prunable.is_empty() && pass.plan.report.recoveries.is_empty();

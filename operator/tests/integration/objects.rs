@@ -190,13 +190,13 @@ fn missing_in(there: &Value, wanted: &Value, path: &str, missing: &mut Vec<Strin
             fields.iter().for_each(|(key, value)| missing_in(&there[key], value, &format!("{path}.{key}"), missing));
         }
         Value::Array(items) => {
-            let is_there = |item: &Value, other: &Value| {
+            let is_contained = |item: &Value, other: &Value| {
                 let mut lost = Vec::new();
                 missing_in(other, item, "", &mut lost);
                 lost.is_empty()
             };
             let others = there.as_array().cloned().unwrap_or_default();
-            let lost = items.iter().filter(|item| !others.iter().any(|other| is_there(item, other)));
+            let lost = items.iter().filter(|item| !others.iter().any(|other| is_contained(item, other)));
             missing.extend(lost.map(|item| format!("{path} lacks {item}")));
         }
         scalar if scalar != there => missing.push(format!("{path} is {there}, not {scalar}")),
@@ -418,7 +418,7 @@ fn endpoint_slice_is_rewritten_only_when_its_target_changes() {
     let to = |ip: &str, pod: &str| objects::leader_slices(&identity, Some(&leader_at(pod, &[ip])));
     let no_leader = objects::leader_slices(&identity, None);
     let all_there =
-        |now: &[EndpointSlice], wanted: &[EndpointSlice]| wanted.iter().all(|slice| objects::is_there(now, slice));
+        |now: &[EndpointSlice], wanted: &[EndpointSlice]| wanted.iter().all(|slice| objects::is_up_to_date(now, slice));
     let known = to("10.0.0.1", "orders-b7xk2-0");
     assert!(all_there(&known, &to("10.0.0.1", "orders-b7xk2-0")));
     assert!(!all_there(&known, &to("10.0.0.2", "orders-b7xk2-0")));

@@ -15,11 +15,11 @@ const LEDGER: &str = "ledger";
 enum PutOutcome {
     Success,
     /// The put fails with this error text. The second field states whether the write took effect despite the error.
-    Refusal(&'static str, IsThere),
+    Refusal(&'static str, KeyStored),
 }
 
 #[derive(PartialEq, Debug)]
-enum IsThere {
+enum KeyStored {
     Yes,
     No,
 }
@@ -39,8 +39,8 @@ fn policies() -> [(Value, PutOutcome, &'static str); 7] {
     served["synchronousCommit"] = json!("RemoteApply");
     [
         (spec("MAJORITY", "Report", "Block"), PutOutcome::Success, "True"),
-        (spec("ALL", "Report", "Block"), PutOutcome::Refusal(stands, IsThere::Yes), "False"),
-        (spec("ALL", "Rollback", "Block"), PutOutcome::Refusal(taken_back, IsThere::No), "False"),
+        (spec("ALL", "Report", "Block"), PutOutcome::Refusal(stands, KeyStored::Yes), "False"),
+        (spec("ALL", "Rollback", "Block"), PutOutcome::Refusal(taken_back, KeyStored::No), "False"),
         (spec("ALL", "Report", "Degrade"), PutOutcome::Success, "False"),
         (spec("FIRST 2 (ZONE, *)", "Report", "Block"), PutOutcome::Success, "True"),
         (spec("ANY 1 (ZONE)", "Rollback", "Degrade"), PutOutcome::Success, "False"),
@@ -94,12 +94,12 @@ async fn put_is_answered(cluster: &Cluster, zone: &str, heard: &PutOutcome) -> R
     let outcome = etcdctl(&["put", &key, "value"]).await;
     match heard {
         PutOutcome::Success => outcome.map(drop),
-        PutOutcome::Refusal(words, is_there) => {
+        PutOutcome::Refusal(words, is_stored) => {
             let refusal = outcome.err().map(|error| format!("{error:#}")).context("the put succeeded")?;
             let words = words.replace("ZONE", zone);
             ensure!(refusal.contains(&words), "heard {refusal:?}, not {words:?}");
-            let found = if etcdctl(&["get", &key]).await?.is_empty() { IsThere::No } else { IsThere::Yes };
-            ensure!(found == *is_there, "{refusal}; is it there? {found:?}");
+            let found = if etcdctl(&["get", &key]).await?.is_empty() { KeyStored::No } else { KeyStored::Yes };
+            ensure!(found == *is_stored, "{refusal}; is it there? {found:?}");
             Ok(())
         }
     }

@@ -316,8 +316,8 @@ fn a_segment_is_kept_while_it_has_an_entry_after_the_snapshot_mark() {
             log.do_background_work().expect("tends");
         }
         drop(log);
-        let is_there = names_of(&disk).contains(&"wal-0000000000000001.seg".to_owned());
-        assert_eq!(is_there, above > 0, "{above} entries of the first segment are above the mark");
+        let exists = names_of(&disk).contains(&"wal-0000000000000001.seg".to_owned());
+        assert_eq!(exists, above > 0, "{above} entries of the first segment are above the mark");
         let (_, found) = Log::open(disk, options(2), Some(&ID)).expect("opens");
         assert_eq!(found.entries.first().map(|entry| entry.index), Some(marked + 1));
     }

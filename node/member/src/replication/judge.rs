@@ -41,15 +41,15 @@ impl FailureDomains {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaState {
     pub has_it: bool,
-    /// Whether the voter is available, as defined by [`is_there`].
-    pub is_there: bool,
+    /// See [`is_available`].
+    pub is_available: bool,
     /// Time from the leader's append until the voter had the write, if still known.
     pub after_us: Option<u64>,
 }
 
 /// Whether a replica is available. An available replica responds to the leader, is not receiving a snapshot, and has not lost log
 /// entries. `is_early` is true just after the leader was elected, when every replica is assumed to respond.
-pub fn is_there(peer: &PeerStatus, is_early: bool) -> bool {
+pub fn is_available(peer: &PeerStatus, is_early: bool) -> bool {
     (peer.is_active || is_early) && !peer.is_snapshotting && !peer.is_reverted
 }
 
@@ -89,14 +89,14 @@ impl ReplicationPolicy {
             // The policy requires more domains than exist, so report `*` as missing.
             asked.push(AskedReplica { name: DomainName::Others.to_string(), state: ReplicaState::default() });
         }
-        let can_have = asked.iter().filter(|one| one.state.has_it || one.state.is_there).count();
+        let can_have = asked.iter().filter(|one| one.state.has_it || one.state.is_available).count();
         let is_degraded = may_degrade && *self != ReplicationPolicy::Majority && can_have < needed;
         let mut report =
             ReplicationReport { needed: if is_degraded { can_have } else { needed }, ..Default::default() };
         for AskedReplica { name, state } in asked {
             match state {
                 ReplicaState { has_it: true, after_us, .. } => report.acked.push((name, after_us)),
-                ReplicaState { is_there: false, .. } if is_degraded => report.left_out.push(name),
+                ReplicaState { is_available: false, .. } if is_degraded => report.left_out.push(name),
                 ReplicaState { .. } => report.missing.push(name),
             }
         }
@@ -109,7 +109,7 @@ impl ReplicationPolicy {
 /// unavailable replicas make up the difference.
 fn first(choice: &DomainChoice, replicas: Vec<AskedReplica>) -> Vec<AskedReplica> {
     let (there, away): (Vec<_>, Vec<_>) =
-        replicas.into_iter().partition(|replica| replica.state.has_it || replica.state.is_there);
+        replicas.into_iter().partition(|replica| replica.state.has_it || replica.state.is_available);
     there.into_iter().chain(away).take(choice.count).collect()
 }
 
@@ -144,7 +144,7 @@ impl Voters<'_> {
             let (known, new) = (states.entry(self.domains.domain(*id)).or_default(), (self.state_of)(*id));
             known.after_us = known.after_us.into_iter().chain(new.after_us).min();
             known.has_it |= new.has_it;
-            known.is_there |= new.is_there;
+            known.is_available |= new.is_available;
         }
         let mut replicas = Vec::new();
         let is_named = |name: &String| choice.domains.contains(&DomainName::Named(name.clone()));

@@ -34,7 +34,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub(crate) use asking::ReplicaQuestions;
 pub use effect::WriteEffect;
-pub use judge::{FAILURE_DOMAIN, FailureDomains, ReplicaState, is_there};
+pub use judge::{FAILURE_DOMAIN, FailureDomains, ReplicaState, is_available};
 pub use lock_recipe::is_lock_recipe;
 pub use outcome::{ExecutedWrite, WriteOutcome, WriteProgress, after_apply};
 pub use policy::{POLICY_BYTES_MAX, PolicyError, ReplicationPolicy};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_raft::PeerStatus;
 use quorate_raft::types::{Index, MemberId, Membership, Time};
 
-use super::judge::{FailureDomains, ReplicaState, is_there};
+use super::judge::{FailureDomains, ReplicaState, is_available};
 use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
@@ -232,9 +232,9 @@ impl Member {
         let (node, watching) = (self.node(), &self.watching);
         let state_of = |id: MemberId| {
             let peer = sight.peers.iter().find(|peer| peer.id == id);
-            let (durable, is_there) = match peer {
+            let (durable, is_available) = match peer {
                 _ if id == node.id() => (node.durable_index(), true),
-                Some(peer) => (peer.matched, is_there(peer, sight.is_early)),
+                Some(peer) => (peer.matched, is_available(peer, sight.is_early)),
                 None => (0, false),
             };
             let course = if demand.needs_applied { watching.applied.get(&id) } else { watching.held.get(&id) };
@@ -242,7 +242,7 @@ impl Member {
             let reached = course.and_then(|course| course.reached(index));
             ReplicaState {
                 has_it: index <= node.commit() && durable >= index && is_applied,
-                is_there,
+                is_available,
                 after_us: reached.and_then(|at| Some(at.since(watching.appended.reached(index)?))),
             }
         };

@@ -580,8 +580,8 @@ impl<'a> Search<'a> {
     fn is_dead(&mut self, world: &World, flight: u32) -> Result<bool, String> {
         let Flight { to, msg, .. } = self.flights.get(flight);
         let (to, term) = (*to, msg.term());
-        let is_there = |number: &&u32| **number != NONE && self.members.get(**number).node.id() == to;
-        let Some(number) = world.members.iter().find(is_there).copied() else { return Ok(true) };
+        let is_recipient = |number: &&u32| **number != NONE && self.members.get(**number).node.id() == to;
+        let Some(number) = world.members.iter().find(is_recipient).copied() else { return Ok(true) };
         if self.members.get(number).disk.hard.term <= term {
             return Ok(false);
         }

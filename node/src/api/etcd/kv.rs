@@ -158,10 +158,10 @@ impl Kv for Api {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let guard = self.guard(request.metadata())?;
-        let own = replication::own_terms(request.metadata())?;
+        let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
-        let written = self.write(convert::put(request.into_inner()).into(), guard, own).await?;
+        let written = self.write(convert::put(request.into_inner()).into(), guard, requested).await?;
         self.respond_to_write(written, responder).await
     }
 
@@ -171,10 +171,10 @@ impl Kv for Api {
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let guard = self.guard(request.metadata())?;
-        let own = replication::own_terms(request.metadata())?;
+        let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
-        let written = self.write(convert::delete_range(request.into_inner()).into(), guard, own).await?;
+        let written = self.write(convert::delete_range(request.into_inner()).into(), guard, requested).await?;
         self.respond_to_write(written, responder).await
     }
 
@@ -201,9 +201,9 @@ impl Kv for Api {
         }
         self.admit(&metadata, ForLearner::Refused)?;
         self.check_level(&metadata)?;
-        let own = replication::own_terms(&metadata)?;
+        let requested = replication::parse_headers(&metadata)?;
         let (txn, responder) = self.admit_write(txn, responder).await?;
-        let written = self.write(txn.into(), guard, own).await?;
+        let written = self.write(txn.into(), guard, requested).await?;
         self.respond_to_write(written, responder).await
     }
 

@@ -19,7 +19,7 @@ use tonic::Status;
 use crate::api::Api;
 use crate::api::etcd::lock_terms::{LockTerms, busy};
 use crate::api::request::status;
-use crate::config::synchronous::{self, OwnTerms};
+use crate::config::synchronous::{self, ReplicationHeaders};
 use crate::engine::handle::CallError;
 use crate::features::tenants::TenantSlot;
 use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
@@ -246,8 +246,8 @@ impl Api {
     /// written the key in the meantime, or if the blocking key `before` has left the queue.
     async fn take_over(&self, own: &KeyValue, before: Option<&KeyValue>) -> Result<Option<i64>, Status> {
         let put = Put { key: own.copy_key(), ignore_value: true, ignore_lease: true, ..Put::default() };
-        let is_there = before.map(|before| is_created_at(&before.copy_key(), before.create_revision()));
-        let compares = [is_changed_last_at(&put.key, own.mod_revision())].into_iter().chain(is_there).collect();
+        let still_queued = before.map(|before| is_created_at(&before.copy_key(), before.create_revision()));
+        let compares = [is_changed_last_at(&put.key, own.mod_revision())].into_iter().chain(still_queued).collect();
         self.put_if(compares, put).await
     }
 
@@ -258,7 +258,7 @@ impl Api {
         if is_enforced {
             let found = self.primary_view().await?.get(key);
             if found.is_some_and(|kv| HolderLimit::stated_by(kv.key(), kv.lease()).is_none()) {
-                return Ok(self.write(command, None, OwnTerms::default()).await?.answer);
+                return Ok(self.write(command, None, ReplicationHeaders::default()).await?.answer);
             }
         }
         self.propose(&command).await

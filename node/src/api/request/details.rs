@@ -153,7 +153,7 @@ mod tests {
             (Some(false), Some(false), Outcome::NotApplied),
             (None, None, Outcome::Unknown),
         ] {
-            let error = Error::from(status::done_before(WriteEffect { revision: 7, succeeded, has_written }));
+            let error = Error::from(status::already_executed(WriteEffect { revision: 7, succeeded, has_written }));
             assert_eq!((error.outcome(), error.succeeded(), error.revision()), (outcome, succeeded, Some(7)));
         }
     }
@@ -176,7 +176,7 @@ mod tests {
             (status::not_for_learner(), Reason::NotServing, Outcome::NotApplied),
             (status::session_expired(), Reason::LeaseNotFound, Outcome::NotApplied),
             (status::replication_unknown(put), Reason::NotReplicated, Outcome::Applied),
-            (status::done_before(put), Reason::ResponseLost, Outcome::Applied),
+            (status::already_executed(put), Reason::ResponseLost, Outcome::Applied),
         ] {
             assert!(status.details().is_empty() && status.metadata().contains_key("quorate-outcome"), "{status:?}");
             for error in [Status::new(status.code(), status.message()), status].map(Error::from) {

@@ -24,8 +24,8 @@ impl Api {
         let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
         let request = headers::text(metadata, REQUEST_ID)?.map(parse_request_id).transpose();
         let guard = Guard {
-            fence: fence.map_err(|why| status::of_carried("fence", &why))?,
-            request: request.map_err(|why| status::of_carried(REQUEST_ID, &why))?,
+            fence: fence.map_err(|why| status::invalid_header("fence", &why))?,
+            request: request.map_err(|why| status::invalid_header(REQUEST_ID, &why))?,
         };
         Ok(Some(guard).filter(|guard| *guard != Guard::default()))
     }

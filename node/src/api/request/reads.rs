@@ -109,6 +109,6 @@ impl Api {
         let (own, overview) = (self.handle().identity().cluster_id, self.handle().overview());
         let incarnation = self.handle().shared.incarnation_of(&overview);
         let seen = text.parse().and_then(|token: SessionToken| token.seen_in(own, incarnation, &overview));
-        seen.map(Some).map_err(|why| status::of_carried(SESSION, &why))
+        seen.map(Some).map_err(|why| status::invalid_header(SESSION, &why))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_member::monitoring::ReplicaLag;
 use quorate_member::replication::{
-    FailureDomains, ReplicaState, WriteOutcome, WriteProgress, after_apply, is_lock_recipe, is_there,
+    FailureDomains, ReplicaState, WriteOutcome, WriteProgress, after_apply, is_available, is_lock_recipe,
 };
 use quorate_member::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
 use quorate_proto::admin::v1 as pb;
@@ -18,7 +18,7 @@ use tonic::{Response, Status};
 use crate::api::Api;
 use crate::api::request::headers::{self, ACK, ACK_TIMEOUT, ACKED, DEGRADED, ON_TIMEOUT};
 use crate::api::request::status;
-use crate::config::synchronous::{self, MeaninglessTerm, OwnTerms, UnmetPolicy, WriteTerms};
+use crate::config::synchronous::{self, MeaninglessTerm, ReplicationHeaders, UnmetPolicy, WriteTerms};
 use crate::system::clock;
 
 /// The result of a write. If the write has a replication policy, it includes the replicas that acknowledged the write.
@@ -43,7 +43,7 @@ impl Written {
 }
 
 /// Parses the replication headers of a request.
-pub(crate) fn own_terms(metadata: &MetadataMap) -> Result<OwnTerms, Status> {
+pub(crate) fn parse_headers(metadata: &MetadataMap) -> Result<ReplicationHeaders, Status> {
     fn header<T>(
         metadata: &MetadataMap,
         name: &'static str,
@@ -54,7 +54,7 @@ pub(crate) fn own_terms(metadata: &MetadataMap) -> Result<OwnTerms, Status> {
         let refused = |why| Status::invalid_argument(format!("{name}: {text:?}: {why}; nothing was done"));
         read(&text).map(Some).map_err(refused)
     }
-    Ok(OwnTerms {
+    Ok(ReplicationHeaders {
         policy: header(metadata, ACK, synchronous::policy)?,
         timeout: header(metadata, ACK_TIMEOUT, synchronous::timeout)?,
         on_timeout: header(metadata, ON_TIMEOUT, synchronous::on_timeout)?,
@@ -88,14 +88,14 @@ pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
 
 impl Api {
     /// The replication policy and timeout of a write. Returns `None` if the write waits only for its commit.
-    fn write_terms(overview: &Overview, own: OwnTerms) -> Result<Option<WriteTerms>, Status> {
-        if let Some(why) = own.forbidden_override(overview.catalog()) {
+    fn write_terms(overview: &Overview, requested: ReplicationHeaders) -> Result<Option<WriteTerms>, Status> {
+        if let Some(why) = requested.forbidden_override(overview.catalog()) {
             return Err(Status::permission_denied(format!(
                 "{why}, which the setting {} forbids; nothing was done. Leave the header out",
                 synchronous::OVERRIDES
             )));
         }
-        let terms = WriteTerms::of(overview.catalog(), own).map_err(meaningless)?;
+        let terms = WriteTerms::of(overview.catalog(), requested).map_err(meaningless)?;
         let feature = Feature::SynchronousReplication;
         if terms.is_some() && overview.require(feature).is_err() {
             return Err(status::not_all_members_can(ACK, feature, overview.cluster_version()));
@@ -104,13 +104,19 @@ impl Api {
     }
 
     /// Commits a write and waits for the replicas that its headers or the settings require.
-    pub(crate) async fn write(&self, command: Command, guard: Option<Guard>, own: OwnTerms) -> Result<Written, Status> {
+    pub(crate) async fn write(
+        &self,
+        command: Command,
+        guard: Option<Guard>,
+        requested: ReplicationHeaders,
+    ) -> Result<Written, Status> {
         let (command, terms) = {
             // This block releases `overview` before the write waits. Otherwise this call could become the last holder of that state and
             // would have to free its memory.
             let overview = self.current_overview().await?;
-            let has_headers = own.policy.is_some() || own.timeout.is_some() || own.on_timeout.is_some();
-            let terms = Api::write_terms(&overview, own)?;
+            let has_headers =
+                requested.policy.is_some() || requested.timeout.is_some() || requested.on_timeout.is_some();
+            let terms = Api::write_terms(&overview, requested)?;
             let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, overview.leases()));
             (Api::guarded(&overview, command, guard)?, terms)
         };
@@ -119,7 +125,7 @@ impl Api {
             // Box this future, so that the future of an ordinary write stays small.
             WriteOutcome::ResponseLost { effect, report } => match Box::pin(self.read_again(&command, effect)).await {
                 Some(answer) => Ok(Written { answer, report }),
-                None => Err(status::done_before(effect)),
+                None => Err(status::already_executed(effect)),
             },
             WriteOutcome::NotReplicated { effect, report: Some(report) } => {
                 Err(status::not_replicated(effect, &report, &self.hint_at_names(&report)))
@@ -201,12 +207,13 @@ impl Api {
         let is_early = u128::from(led_us) < self.options().election_timeout.as_micros();
         let allowed_us = synchronous::set_timeout(overview.catalog()).as_micros();
         let state_of = |id: MemberId| {
-            let is_there = id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_there(peer, is_early));
+            let is_available =
+                id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_available(peer, is_early));
             // Also treat a member as unavailable if it lags by more than the replication timeout. A member with a stalled disk still
             // responds, but makes writes time out.
             let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > allowed_us;
-            let has_it = is_there && !status.monitored.replicas.get(&id).is_some_and(is_late);
-            ReplicaState { has_it, is_there, after_us: None }
+            let has_it = is_available && !status.monitored.replicas.get(&id).is_some_and(is_late);
+            ReplicaState { has_it, is_available, after_us: None }
         };
         let domains = FailureDomains::of(config, overview.catalog());
         let report = demand.policy.judge(config, &domains, &state_of, demand.may_degrade);
@@ -242,8 +249,8 @@ mod tests {
 
     #[test]
     fn replication_header_errors_name_the_header_and_describe_the_invalid_value() {
-        assert_eq!(own_terms(&with(&[])).expect("no headers are valid"), OwnTerms::default());
-        let terms = own_terms(&with(&[(ACK, "any 1 (a)"), (ACK_TIMEOUT, "300ms"), (ON_TIMEOUT, "rollback")]));
+        assert_eq!(parse_headers(&with(&[])).expect("no headers are valid"), ReplicationHeaders::default());
+        let terms = parse_headers(&with(&[(ACK, "any 1 (a)"), (ACK_TIMEOUT, "300ms"), (ON_TIMEOUT, "rollback")]));
         assert!(terms.expect("all headers are valid").policy.is_some());
         for (name, value, message) in [
             (
@@ -254,7 +261,7 @@ mod tests {
             (ACK_TIMEOUT, "soon", "quorate-ack-timeout: \"soon\": \"soon\" is no duration"),
             (ON_TIMEOUT, "wait", "quorate-on-timeout: \"wait\": use report or rollback; nothing was done"),
         ] {
-            let refused = own_terms(&with(&[(name, value)])).expect_err(value);
+            let refused = parse_headers(&with(&[(name, value)])).expect_err(value);
             assert!(refused.message().starts_with(message), "{refused:?}");
             assert!(check_reads_only(&with(&[(name, value)])).is_err());
         }

@@ -154,7 +154,7 @@ pub(crate) fn unimplemented(what: &str) -> Status {
 }
 
 /// The error for a retried request whose earlier attempt was executed, but whose response is no longer available.
-pub(crate) fn done_before(effect: WriteEffect) -> Status {
+pub(crate) fn already_executed(effect: WriteEffect) -> Status {
     let result = match (effect.succeeded, effect.has_written) {
         (Some(true), Some(false)) => "its compares held (succeeded=true), and it wrote nothing",
         (Some(true), _) => "its compares held (succeeded=true); read what it wrote",
@@ -171,7 +171,7 @@ pub(crate) fn done_before(effect: WriteEffect) -> Status {
 }
 
 /// The error for an unusable session token, fence or request ID in a header.
-pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
+pub(crate) fn invalid_header(header: &str, error: &CarriedError) -> Status {
     let (code, reason) = match error {
         CarriedError::NoSessionToken(_) | CarriedError::NoFence(_) | CarriedError::NoRequestId(_) => {
             (Code::InvalidArgument, "INVALID_ARGUMENT")

@@ -48,7 +48,7 @@ pub(crate) fn plan_deletion(policy: &DeletionPolicy, observed: &Observation, now
 
 /// Removes the finalizers immediately when the namespace is being deleted, because the operator may soon lose its permissions there. An
 /// orderly shutdown would preserve nothing, since the volumes are deleted too.
-pub(crate) fn let_go(observed: &Observation) -> Plan {
+pub(crate) fn plan_finalizer_removal(observed: &Observation) -> Plan {
     let next = match observed.records.iter().min_by_key(|r| r.name.as_str()) {
         Some(record) => Decision::act(ObjectStep::DeleteRecord { record: record_ref(record) }),
         None if observed.objects.finalizer == Presence::Present => Decision::act(ObjectStep::RemoveFinalizer),

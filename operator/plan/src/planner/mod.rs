@@ -12,7 +12,7 @@ use quorate_api::names;
 use crate::concerns::bootstrap::{bootstrap, seal_and_activate};
 use crate::concerns::budget::budget;
 use crate::concerns::capacity::resume_outgoing;
-use crate::concerns::delete::{let_go, plan_deletion};
+use crate::concerns::delete::{plan_deletion, plan_finalizer_removal};
 use crate::concerns::growth::{grow, needs_voter};
 use crate::concerns::manual_requests::{fence_asked, report_fenced, restart_asked, transfer_asked};
 use crate::concerns::records::{record_ids, remember, restore_records, start_stopped};
@@ -45,7 +45,7 @@ use preview::preview;
 /// create the member fails with a conflict.
 pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
     match intent {
-        _ if observed.objects.namespace_ends => let_go(observed),
+        _ if observed.objects.namespace_ends => plan_finalizer_removal(observed),
         Intent::Delete(policy) => plan_deletion(policy, observed, now_ms),
         Intent::Refused(refused) => {
             let next = Decision::Blocked(Blocked::InvalidSpec { problems: refused.problems.clone() });

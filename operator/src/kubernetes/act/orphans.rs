@@ -46,7 +46,7 @@ pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str 
 pub(crate) async fn sweep(client: &Client, cache: &Cache) {
     for set in cache.orphans() {
         let of = format!("{}/{}", set.namespace().unwrap_or_default(), set.name_any());
-        match let_go(client, &set).await {
+        match release_if_orphaned(client, &set).await {
             Ok(true) => tracing::warn!(
                 record = of,
                 "removed the finalizer from an orphaned StatefulSet; its pod will be deleted and its volume kept"
@@ -57,7 +57,7 @@ pub(crate) async fn sweep(client: &Client, cache: &Cache) {
     }
 }
 
-async fn let_go(client: &Client, set: &StatefulSet) -> Result<bool, kube::Error> {
+async fn release_if_orphaned(client: &Client, set: &StatefulSet) -> Result<bool, kube::Error> {
     let (name, namespace) = (set.name_any(), set.namespace().unwrap_or_default());
     let sets = Api::<StatefulSet>::namespaced(client.clone(), &namespace);
     let Some(mut live) = timed(sets.get_opt(&name)).await?.filter(|live| live.uid() == set.uid()) else {

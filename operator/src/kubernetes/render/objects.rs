@@ -423,7 +423,7 @@ fn leader_slice(identity: &ClusterIdentity, name: String, family: &str, endpoint
 
 /// Returns whether the existing EndpointSlices in `now` already include the wanted slice. A missing slice counts as up to date if the
 /// wanted slice has no endpoints.
-pub fn is_there(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> bool {
+pub fn is_up_to_date(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> bool {
     match now.iter().map(Borrow::borrow).find(|slice| slice.metadata.name == wanted.metadata.name) {
         Some(there) => same_endpoints(there, wanted),
         None => wanted.endpoints.is_empty(),

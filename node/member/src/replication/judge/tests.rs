@@ -52,7 +52,7 @@ impl Drawn {
         let domains = FailureDomains(self.domains.iter().map(|(id, domain)| (*id, (*domain).to_owned())).collect());
         let state = |id: MemberId| ReplicaState {
             has_it: self.has.contains(&id),
-            is_there: self.there.contains(&id),
+            is_available: self.there.contains(&id),
             after_us: None,
         };
         policy.judge(&self.config, &domains, &state, may_degrade)

@@ -15,9 +15,9 @@ impl<'a> JsonCursor<'a> {
 
     /// Moves the cursor into the next object or array if it begins with `bracket`, and returns whether it did.
     pub(super) fn enter(&mut self, bracket: u8) -> bool {
-        let is_there = self.peek() == bracket;
-        self.0 = &self.0[usize::from(is_there)..];
-        is_there
+        let is_match = self.peek() == bracket;
+        self.0 = &self.0[usize::from(is_match)..];
+        is_match
     }
 
     /// Whether the current object or array has another item. If it has none, the cursor moves past the closing bracket.

@@ -204,8 +204,8 @@ impl<'a> ReportBuilder<'a> {
         usize::try_from(share).unwrap_or(SEARCH_STEPS).max(least)
     }
 
-    /// Keeps the `limit` largest items. `missing_max` is the largest size of an item that the search may have missed. If an item of
-    /// that size would have been kept, raises the report's `resolution` to that size.
+    /// Keeps the `limit` largest items, and raises `resolution` if a missed item could be among them. `missing_max` is the largest size
+    /// of an item that the search may have missed.
     fn keep_largest<T>(&mut self, mut items: Vec<T>, usage: fn(&T) -> KeyUsage, missing_max: u64) -> Vec<T> {
         let measure = self.measure;
         items.sort_by_key(|item| Reverse((measure(usage(item)), usage(item).total_bytes())));
