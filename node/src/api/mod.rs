@@ -1,7 +1,7 @@
 //! The gRPC and HTTP services of the client, admin and metrics ports.
 //!
-//! Requests are validated here before they are proposed. This module reaches consensus and data only through [`Handle`], and must not
-//! depend on peers, the log or the Raft core.
+//! Requests are validated here before they are proposed. The services use types of the Raft core and the log, such as member IDs and
+//! entries, but send their requests to the driver through [`Handle`].
 
 mod admin_port;
 mod etcd;

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
 use quorate_state::request::query::ReadQuery;
-use quorate_state::{Applied, Command, RangeResult, Response as StoreResult, SortOrder, SortTarget};
+use quorate_state::{Command, RangeResult, Response as StoreResult, SortOrder, SortTarget};
 use tonic::{Request, Response, Status};
 
 use crate::api::request::replication::Written;
@@ -88,24 +88,6 @@ impl Api {
         let mut response = written.respond(message);
         response.extensions_mut().extend(extensions);
         Ok(response)
-    }
-
-    pub(crate) async fn propose(&self, command: &Command) -> Result<quorate_state::Response, Status> {
-        self.propose_applied(command).await?.outcome.map_err(status::of_state)
-    }
-
-    pub(crate) async fn propose_applied(&self, command: &Command) -> Result<Applied, Status> {
-        command.validate(self.options().limits).map_err(status::of_state)?;
-        loop {
-            let with_caller = self.with_caller(command).await?;
-            let proposed = with_caller.as_ref().unwrap_or(command);
-            self.admit_quotas(proposed, false).await?;
-            let applied = self.handle().propose(proposed).await.map_err(status::of_call)?;
-            self.pace_refusal(&applied).await;
-            if !self.lacked_caller(proposed, &applied) {
-                return Ok(applied);
-            }
-        }
     }
 }
 
