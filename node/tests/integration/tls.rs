@@ -326,12 +326,12 @@ async fn each_port_accepts_only_certificates_for_its_role() {
     );
     assert!(status(admin_port, ca, Some(&client)).await.is_err(), "the admin port accepted a client certificate");
     assert!(status(admin_port, ca, None).await.is_err(), "the admin port accepted a caller without a certificate");
-    // The peer port does not serve gRPC, but that does not affect the result, because it rejects these certificates during the TLS
-    // handshake.
-    for (what, pair) in [("a client certificate", &client), ("an admin certificate", &admin)] {
-        assert!(put(peer_port, ca, Some(pair)).await.is_err(), "the peer port accepted {what}");
+    // The peer port does not serve gRPC, so a put fails with any certificate. Only the log shows that the role was rejected.
+    for (role, pair) in [("client", &client), ("admin", &admin)] {
+        assert!(put(peer_port, ca, Some(pair)).await.is_err(), "the peer port accepted the {role} certificate");
+        let (found, wanted) = (format!("quorate://{CLUSTER}/{role}"), format!("quorate://{CLUSTER}/peer"));
         until("the rejection is logged", || async {
-            cluster.log(0).contains(&format!("quorate://{CLUSTER}/peer")).then_some(())
+            cluster.log(0).lines().any(|line| line.contains(&found) && line.contains(&wanted)).then_some(())
         })
         .await;
     }

@@ -249,7 +249,9 @@ mod tests {
         let memory = account.reserve(BudgetKind::Responses, 100).unwrap();
         let failed_compare = WriteEffect { revision: 7, succeeded: Some(false), has_written: Some(false) };
         let mut chunks = until_stalled(ChunkedBody::default(), memory, Some(failed_compare), Duration::from_millis(1));
+        let deadline = std::time::Instant::now() + Duration::from_secs(30);
         while account.budgets.usage().iter().any(|(_, used, _)| *used > 0) {
+            assert!(std::time::Instant::now() < deadline, "the unread response still holds its memory");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let lost = chunks.next().await.unwrap().unwrap_err();

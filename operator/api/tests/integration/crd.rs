@@ -125,8 +125,15 @@ fn quantities_can_be_strings_or_numbers() {
     let version = version();
     let mut found = Vec::new();
     schemas("", &version["schema"]["openAPIV3Schema"], &mut found);
-    let quantities = found.iter().filter(|(_, schema)| schema["x-kubernetes-int-or-string"] == true);
-    assert_eq!(quantities.count(), 15);
+    for field in [".storage.size", ".quotaBackendBytes", ".maxRequestBytes", ".memory", ".ephemeral-storage"] {
+        let quantities: Vec<_> =
+            found.iter().filter(|(path, _)| path.starts_with(".spec.") && path.ends_with(field)).collect();
+        assert!(!quantities.is_empty(), "the spec has no field {field}");
+        for (path, schema) in quantities {
+            assert_eq!(schema["x-kubernetes-int-or-string"], true, "{path} must accept a string or an integer");
+            assert!(schema["type"].is_null(), "{path} is restricted to one type");
+        }
+    }
 }
 
 /// Deployment tools consider a resource ready if its status has no `observedGeneration`.
