@@ -27,7 +27,7 @@ mod store;
 mod verify;
 
 pub use archive::{
-    ArchiveOptions, ArchiveReader, ArchiveSource, ArchivedBase, Archiver, ArchiverStatus, BackupScan, BaseDownload,
+    ArchiveOptions, ArchiveReader, ArchivedBase, Archiver, ArchiverStatus, BackupScan, BaseDownload, ClusterLogClient,
     CutCluster, ReplayedBackup, save_cut,
 };
 pub use error::{FailureReason, RepositoryError, Result};

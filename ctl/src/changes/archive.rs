@@ -57,7 +57,7 @@ impl ArchiveCommand {
     }
 }
 
-pub(crate) enum ArchiveSource<'a> {
+pub(crate) enum ArchiveAccess<'a> {
     Direct(Box<Repository>),
     Remote(&'a dyn RemoteArchive),
 }
@@ -65,30 +65,30 @@ pub(crate) enum ArchiveSource<'a> {
 impl ArchiveArgs {
     /// Chooses where to read the archive. A repository that is set on the command line or in the environment takes precedence over
     /// `remote`.
-    pub fn open<'a>(&self, remote: Option<&'a dyn RemoteArchive>) -> Result<Option<ArchiveSource<'a>>> {
+    pub fn open<'a>(&self, remote: Option<&'a dyn RemoteArchive>) -> Result<Option<ArchiveAccess<'a>>> {
         if self.no_archive {
             return Ok(None);
         }
         if self.repository.repository.as_ref().is_some_and(|url| !url.trim().is_empty()) {
-            return Ok(Some(ArchiveSource::Direct(Box::new(self.repository.open()?))));
+            return Ok(Some(ArchiveAccess::Direct(Box::new(self.repository.open()?))));
         }
         if let Some(history) = self.history.filter(|_| remote.is_none()) {
             return Err(
                 UsageError::new(format!("--history {history} requires the log archive: add --repository")).into()
             );
         }
-        Ok(remote.map(ArchiveSource::Remote))
+        Ok(remote.map(ArchiveAccess::Remote))
     }
 }
 
-impl ArchiveSource<'_> {
+impl ArchiveAccess<'_> {
     /// Sends the result of `query` to `pages`. Returns false if the cluster has no archive.
     pub async fn read(&self, query: &ChangeQuery, pages: Sender<ChangePage>) -> Result<bool> {
         let read = match self {
-            ArchiveSource::Direct(repository) => {
+            ArchiveAccess::Direct(repository) => {
                 repository.archived_changes(query, pages).await.map(|()| true).map_err(anyhow::Error::from)
             }
-            ArchiveSource::Remote(remote) => {
+            ArchiveAccess::Remote(remote) => {
                 let (command, (sender, mut lines)) = (ArchiveCommand(encode_line(query)), mpsc::channel::<String>(1));
                 let decoding = async move {
                     while let Some(line) = lines.recv().await {

@@ -16,7 +16,7 @@ use quorate_proto::quorate::v1::{ChangesRequest, ChangesResponse, LogHistory, Re
 use quorate_repository::HistoryId;
 use tokio::sync::mpsc;
 
-use self::archive::{ArchiveArgs, ArchiveSource, RemoteArchive};
+use self::archive::{ArchiveAccess, ArchiveArgs, RemoteArchive};
 use crate::invocation::Invocation;
 use crate::usage::UsageError;
 
@@ -164,7 +164,7 @@ impl LiveChanges {
 
 pub(crate) struct ChangeReader<'a> {
     pub live: LiveChanges,
-    archive: Option<ArchiveSource<'a>>,
+    archive: Option<ArchiveAccess<'a>>,
     pub history: HistoryId,
     /// Whether `history` is a backup history from before a restore. Its changes are available only from the archive.
     pub is_earlier_history: bool,

@@ -8,7 +8,7 @@ use quorate_client::{Client, ClientConfig};
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::Role;
 use quorate_proto::quorate::v1::{LogMark, ReplicaSource, ReplicaStatus};
-use quorate_repository::{ArchiveSource, ArchivedBase, HistoryId, Repository};
+use quorate_repository::{ArchivedBase, ClusterLogClient, HistoryId, Repository};
 use tokio::sync::OnceCell;
 
 use super::decide::SourceState;
@@ -25,7 +25,7 @@ pub(super) enum LogSource {
 
 #[derive(Debug)]
 pub(super) struct SourceCluster {
-    pub log: Arc<ArchiveSource>,
+    pub log: Arc<ClusterLogClient>,
     config: ClientConfig,
     client: OnceCell<Client>,
 }
@@ -55,7 +55,7 @@ pub(super) fn is_restored(followed: HistoryId, found: HistoryId) -> bool {
 
 impl SourceCluster {
     pub fn new(config: ClientConfig) -> Box<SourceCluster> {
-        Box::new(SourceCluster { log: ArchiveSource::new(config.clone()), config, client: OnceCell::new() })
+        Box::new(SourceCluster { log: ClusterLogClient::new(config.clone()), config, client: OnceCell::new() })
     }
 
     pub async fn client(&self) -> Result<&Client, FollowError> {

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::folder::ArchiveFolder;
 use super::locked;
 use super::shipping::TimelineWriter;
-use super::source::ArchiveSource;
+use super::source::ClusterLogClient;
 use super::status::{ArchiverActivity, ArchiverState, ArchiverStatus, BackupScan};
 use crate::error::FailureReason::{AccessDenied, Corrupt};
 use crate::error::{RepositoryError, Result};
@@ -69,7 +69,7 @@ fn period(text: &str) -> Result<Duration, String> {
 #[derive(Debug)]
 pub struct Archiver {
     pub(super) options: ArchiveOptions,
-    pub(super) source: Arc<ArchiveSource>,
+    pub(super) source: Arc<ClusterLogClient>,
     pub(super) log: fn(&str),
     repository: Repository,
     state: Mutex<ArchiverState>,
@@ -86,7 +86,7 @@ struct TimelineEnd {
 
 impl Archiver {
     pub fn new(repository: Repository, cluster: ClientConfig, options: ArchiveOptions, log: fn(&str)) -> Archiver {
-        let source = ArchiveSource::new(cluster);
+        let source = ClusterLogClient::new(cluster);
         Archiver { options, source, log, repository, state: Mutex::default(), started: Instant::now() }
     }
 

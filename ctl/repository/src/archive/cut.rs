@@ -15,7 +15,7 @@ use quorate_proto::quorate::v1::ReadLogResponse;
 use quorate_state::Machine;
 
 use super::replay::write_backup;
-use super::source::{ArchiveSource, BaseDownload};
+use super::source::{BaseDownload, ClusterLogClient};
 use crate::error::FailureReason::InvalidConfiguration;
 use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
@@ -32,7 +32,7 @@ pub struct CutCluster {
 
 struct CutReader<'a> {
     cluster: &'a CutCluster,
-    source: Arc<ArchiveSource>,
+    source: Arc<ClusterLogClient>,
     history: HistoryId,
 }
 
@@ -44,7 +44,7 @@ impl CutCluster {
 
 impl CutReader<'_> {
     async fn open(cluster: &CutCluster) -> Result<CutReader<'_>> {
-        let source = ArchiveSource::new(cluster.config.clone());
+        let source = ClusterLogClient::new(cluster.config.clone());
         let (history, _) = source.survey().await.map_err(cluster.add_cluster_name())?;
         Ok(CutReader { cluster, source, history })
     }

@@ -26,7 +26,7 @@ pub use archiver::{ArchiveOptions, Archiver};
 pub use cut::{CutCluster, save_cut};
 pub use reader::{ArchiveReader, ArchivedBase};
 pub use replay::ReplayedBackup;
-pub use source::{ArchiveSource, BaseDownload};
+pub use source::{BaseDownload, ClusterLogClient};
 pub use status::{ArchiverStatus, BackupScan};
 
 impl From<ArchiveError> for RepositoryError {

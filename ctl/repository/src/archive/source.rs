@@ -36,7 +36,7 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub struct ArchiveSource {
+pub struct ClusterLogClient {
     pub(super) clock: ClockGuard,
     config: ClientConfig,
     connections: Mutex<BTreeMap<String, Connection>>,
@@ -84,9 +84,9 @@ fn check_history(found: Option<LogHistory>, expected: HistoryId) -> Result<()> {
     if found == wire(expected) { Ok(()) } else { Err(LogGap.error("the cluster was restored or replaced")) }
 }
 
-impl ArchiveSource {
-    pub fn new(config: ClientConfig) -> Arc<ArchiveSource> {
-        Arc::new(ArchiveSource {
+impl ClusterLogClient {
+    pub fn new(config: ClientConfig) -> Arc<ClusterLogClient> {
+        Arc::new(ClusterLogClient {
             clock: ClockGuard::default(),
             config,
             connections: Mutex::default(),
@@ -99,7 +99,7 @@ impl ArchiveSource {
         self.survey_waiting(STRAGGLER_WAIT).await
     }
 
-    /// Like [`ArchiveSource::survey`], but waits until every member has responded or failed.
+    /// Like [`ClusterLogClient::survey`], but waits until every member has responded or failed.
     pub async fn full_survey(self: &Arc<Self>) -> Result<(HistoryId, LogMark)> {
         self.survey_waiting(Duration::MAX).await
     }
@@ -180,7 +180,7 @@ impl ArchiveSource {
         self.client(&url).await
     }
 
-    /// Like [`ArchiveSource::read_entries`], but reports `LogDiverged` as `LogGap`, because either error ends the timeline.
+    /// Like [`ClusterLogClient::read_entries`], but reports `LogDiverged` as `LogGap`, because either error ends the timeline.
     pub(super) async fn read_log(
         &self,
         history: HistoryId,
