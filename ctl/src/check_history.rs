@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args;
-use quorate_audit::report::{self, CheckFailure};
+use quorate_checker::report::{self, CheckFailure};
 use serde_json::json;
 
 use crate::OutputFormat;

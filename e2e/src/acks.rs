@@ -1,14 +1,14 @@
 //! The file in which a writer records its acknowledged writes. Each entry is flushed to the file before the writer starts its next
 //! write.
 //!
-//! `quorate-audit` defines the line format and checks the file.
+//! `quorate-checker` defines the line format and checks the file.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use quorate_audit::acks::{self, Ack};
+use quorate_checker::acks::{self, Ack};
 
 #[derive(Debug)]
 pub struct AckFile {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use quorate_audit::Kv;
-use quorate_audit::acks::{Ack, check_written_once};
+use quorate_checker::Kv;
+use quorate_checker::acks::{Ack, check_written_once};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};

@@ -18,7 +18,7 @@ const PURE: [(&str, &str); 10] = [
     ("quorate-member", "node/member"),
     ("quorate-patterns", "node/patterns"),
     ("quorate-register", "node/register"),
-    ("quorate-audit", "ctl/audit"),
+    ("quorate-checker", "ctl/checker"),
     ("quorate-sim", "e2e/sim"),
 ];
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_audit::history::{KeyCompare, Relation, Target};
-use quorate_audit::{Answer, Call, Operation, Outcome};
+use quorate_checker::history::{KeyCompare, Relation, Target};
+use quorate_checker::{Answer, Call, Operation, Outcome};
 use quorate_member::{CallError, MemberInput, ReadLevel, encode_proposal};
 use quorate_raft::types::{Index, MemberId, Token};
 use quorate_state::{Caller, Command, Guard, RequestId, StateError};

@@ -5,7 +5,7 @@
 //! writes, and no lease may expire early. Some lockers request a shared lock or a semaphore permit in the same queue. Those lockers may
 //! hold the lock at the same time, up to the number of holders that each of them allows.
 
-use quorate_audit::{Answer, Call, Outcome};
+use quorate_checker::{Answer, Call, Outcome};
 use quorate_member::{MemberInput, ReadLevel, Renewal, encode_proposal};
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::{Index, MemberId, Term, Token};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_audit::{Answer, Call, KeyChange, Kv};
+use quorate_checker::{Answer, Call, KeyChange, Kv};
 use quorate_member::{Proposal, decode_proposal};
 use quorate_raft::types::{Entry, Index, MemberId, Payload, Token};
 use quorate_state::{
@@ -248,9 +248,9 @@ fn put(key: &str, value: &str) -> Put {
     }
 }
 
-fn compare(compare: &quorate_audit::history::KeyCompare) -> Compare {
+fn compare(compare: &quorate_checker::history::KeyCompare) -> Compare {
     let target = match compare.target {
-        quorate_audit::history::Target::Mod(revision) => CompareTarget::ModRevision(revision),
+        quorate_checker::history::Target::Mod(revision) => CompareTarget::ModRevision(revision),
         _ => unreachable!("the simulated clients compare only the mod revision"),
     };
     Compare { range: KeyRange::one(compare.key.clone()), result: CompareResult::Equal, target }

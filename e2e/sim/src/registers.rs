@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_audit::registers::{self, RegisterCall, RegisterEnd};
+use quorate_checker::registers::{self, RegisterCall, RegisterEnd};
 use quorate_log::faulty::Survival;
 use quorate_log::{Boot, FaultyDisk};
 use quorate_member::{MemberInput, Proposal, decode_proposal, encode_proposal};

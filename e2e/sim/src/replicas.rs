@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_audit::Answer;
+use quorate_checker::Answer;
 use quorate_member::replication::{ExecutedWrite, WriteOutcome, WriteProgress, after_apply};
 use quorate_member::{
     CallError, MemberInput, ReplicationDemand, ReplicationPolicy, ReplicationReport, encode_proposal,

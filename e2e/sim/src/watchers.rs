@@ -3,8 +3,8 @@
 //! As in the node's watch hub, a watcher that keeps up receives live events, and a lagging watcher reads past events from the store. No
 //! event may be delivered twice. The recorded events are checked at the end of the run (I4).
 
-use quorate_audit::history::{Batch, in_range};
-use quorate_audit::{KeyChange, history::WatchLog};
+use quorate_checker::history::{Batch, in_range};
+use quorate_checker::{KeyChange, history::WatchLog};
 use quorate_raft::types::MemberId;
 
 use crate::machine::AppliedCommand;

@@ -6,8 +6,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use bytes::Bytes;
-use quorate_audit::History;
-use quorate_audit::history::Start;
+use quorate_checker::History;
+use quorate_checker::history::Start;
 use quorate_log::Boot;
 use quorate_member::{MemberInput, PeerMessage};
 use quorate_raft::Settings;
@@ -867,11 +867,11 @@ impl World {
             watches: self.watchers.iter().flat_map(SimWatcher::logs).cloned().collect(),
         };
         let history = History { final_revision: Some(reference.revision()), ..history };
-        let fenced = quorate_audit::fences::check(&history.changes, locks::STOCK);
+        let fenced = quorate_checker::fences::check(&history.changes, locks::STOCK);
         *self.counts.entry("fenced writes").or_default() +=
             fenced.map_err(|error| SimViolation(format!("I9 {error}")))? as u64;
-        quorate_audit::strict::check(&history).map_err(|error| SimViolation(format!("I2 {error}")))?;
-        let events = quorate_audit::watch_rules::check(&history);
+        quorate_checker::strict::check(&history).map_err(|error| SimViolation(format!("I2 {error}")))?;
+        let events = quorate_checker::watch_rules::check(&history);
         let events = events.map_err(|error| SimViolation(format!("I4 {error}")))?;
         *self.counts.entry("watch events").or_default() += events as u64;
         Ok(())

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_audit::acks::check_written_once;
-use quorate_audit::history::{Call, History, KeyChange, Kv, Line, Operation, Outcome, Start};
-use quorate_audit::search::{self, Verdict as Searched};
-use quorate_audit::strict;
+use quorate_checker::acks::check_written_once;
+use quorate_checker::history::{Call, History, KeyChange, Kv, Line, Operation, Outcome, Start};
+use quorate_checker::search::{self, Verdict as Searched};
+use quorate_checker::strict;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -301,7 +301,7 @@ fn touches(call: &Call, key: &str) -> bool {
     match call {
         Call::Put { key: own, .. } => own == key,
         Call::DeleteRange { key: from, range_end } | Call::Range { key: from, range_end, .. } => {
-            quorate_audit::history::in_range(from, range_end, key)
+            quorate_checker::history::in_range(from, range_end, key)
         }
         Call::Txn { compares, success, failure } => {
             compares.iter().any(|c| c.key == key) || success.iter().chain(failure).any(|c| touches(c, key))
@@ -312,7 +312,7 @@ fn touches(call: &Call, key: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_audit::history::Answer;
+    use quorate_checker::history::Answer;
 
     fn put(id: u64, revision: Option<i64>) -> [Line; 2] {
         let call = Call::Put { key: "k".into(), value: format!("v{id}") };

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use fastrand::Rng;
-use quorate_audit::acks::Ack;
-use quorate_audit::history::{Answer, Call, KeyCompare, Line, Relation, Target};
+use quorate_checker::acks::Ack;
+use quorate_checker::history::{Answer, Call, KeyCompare, Line, Relation, Target};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -352,7 +352,7 @@ fn delete_answer(answer: &pb::DeleteRangeResponse) -> Answer {
 }
 
 fn range_answer(answer: &pb::RangeResponse) -> Answer {
-    let kvs = answer.kvs.iter().map(plain).map(|kv| quorate_audit::Kv { value: kept(kv.value.clone()), ..kv });
+    let kvs = answer.kvs.iter().map(plain).map(|kv| quorate_checker::Kv { value: kept(kv.value.clone()), ..kv });
     Answer::Range { revision: revision(answer.header.as_ref()), kvs: kvs.collect(), count: answer.count }
 }
 

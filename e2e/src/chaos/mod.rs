@@ -2,7 +2,7 @@
 //!
 //! Each suite injects one kind of fault in rounds while clients run. A fault class passes only if its self-test shows that injection
 //! works, every round triggers the fault, and the clients' history passes verification. The working directory of a failed run is kept.
-//! `quorate-audit` checks the history, and `rig` injects the faults.
+//! `quorate-checker` checks the history, and `rig` injects the faults.
 
 mod flip;
 mod flush;

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::{Cluster, Member, until};
-use quorate_audit::registers::{RegisterCall, RegisterEnd, check};
-use quorate_audit::strict::Covered;
+use quorate_checker::registers::{RegisterCall, RegisterEnd, check};
+use quorate_checker::strict::Covered;
 use quorate_proto::admin::v1::{ConfigureRequest, RegisterStatus};
 use quorate_proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use quorate_proto::quorate::v1::register_client::RegisterClient;

@@ -32,8 +32,10 @@ pub const IMAGE_PROGRAMS: [&str; 7] =
 /// The packages that build [`IMAGE_PROGRAMS`].
 const IMAGE_PACKAGES: [&str; 5] =
     ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres"];
-/// The name of the audit program and its package. It is released but is not part of the image.
+/// The program of the history checker. It is released but is not part of the image.
 const AUDIT: &str = "quorate-audit";
+/// The package that builds [`AUDIT`].
+const CHECKER_PACKAGE: &str = "quorate-checker";
 
 #[derive(Args, Debug)]
 pub struct ReleaseArgs {

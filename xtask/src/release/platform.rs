@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Result, bail};
 
-use super::{AUDIT, IMAGE_PACKAGES, IMAGE_PROGRAMS, PLUGIN, VERSION};
+use super::{AUDIT, CHECKER_PACKAGE, IMAGE_PACKAGES, IMAGE_PROGRAMS, PLUGIN, VERSION};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReleasePlatform {
@@ -46,7 +46,11 @@ impl ReleasePlatform {
 
     /// The packages that build [`Self::programs`].
     pub fn packages(self) -> Vec<&'static str> {
-        if self.is_linux() { [&IMAGE_PACKAGES[..], &[AUDIT]].concat() } else { vec!["quorate-ctl", "quorate-kubectl"] }
+        if self.is_linux() {
+            [&IMAGE_PACKAGES[..], &[CHECKER_PACKAGE]].concat()
+        } else {
+            vec!["quorate-ctl", "quorate-kubectl"]
+        }
     }
 
     pub fn file_name(self, stem: &str, extension: &str) -> String {

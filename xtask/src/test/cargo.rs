@@ -21,7 +21,7 @@ const PURE_PACKAGES: [&str; 11] = [
     "quorate-patterns",
     "quorate-member",
     "quorate-register",
-    "quorate-audit",
+    "quorate-checker",
     "quorate-fuzz",
     "quorate-api",
 ];

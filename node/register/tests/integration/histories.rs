@@ -3,8 +3,8 @@
 //! Set `REGISTER_SEED=7` to run a single seed, or `REGISTER_SEEDS=100000` to run more seeds.
 
 use crate::world::World;
-use quorate_audit::registers;
-use quorate_audit::strict::Covered;
+use quorate_checker::registers;
+use quorate_checker::strict::Covered;
 
 const SEEDS: u64 = 400;
 const STEPS: usize = 3_000;

@@ -3,8 +3,8 @@
 //! system test.
 
 use crate::common::rng::Rng;
-use quorate_audit::history::{self, Batch, Call, KeyChange, Kv, Line, Target, WatchLog};
-use quorate_audit::{Answer, History, search, strict, watch_rules};
+use quorate_checker::history::{self, Batch, Call, KeyChange, Kv, Line, Target, WatchLog};
+use quorate_checker::{Answer, History, search, strict, watch_rules};
 use quorate_state::{
     Command, Compare, CompareResult, CompareTarget, DeleteRange, Event, KeyRange, KeyValue, Limits, Machine, Put,
     Range, Response, Txn, TxnOp,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_audit::registers::{RegisterCall, RegisterEnd, RegisterTag};
+use quorate_checker::registers::{RegisterCall, RegisterEnd, RegisterTag};
 use quorate_log::FaultyDisk;
 use quorate_log::faulty::{SplitMix, Survival};
 use quorate_raft::types::{MemberId, Time};

@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-use quorate_audit::report::{CheckFailure, check_acks, check_history};
+use quorate_checker::report::{CheckFailure, check_acks, check_history};
 
 const USAGE: &str = "usage: quorate-audit [--fenced KEY] FILE\n       quorate-audit --acks ACKS STORED";
 

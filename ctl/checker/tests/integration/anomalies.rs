@@ -1,10 +1,10 @@
 //! Runs both checkers on small example histories: valid ones pass, and each classic anomaly is detected.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
-use quorate_audit::history::{KeyCompare, Relation, Target};
-use quorate_audit::search::{self, Verdict};
-use quorate_audit::strict::{self, Violation};
-use quorate_audit::{Answer, Call, History, KeyChange, Kv, Line};
+use quorate_checker::history::{KeyCompare, Relation, Target};
+use quorate_checker::search::{self, Verdict};
+use quorate_checker::strict::{self, Violation};
+use quorate_checker::{Answer, Call, History, KeyChange, Kv, Line};
 
 /// Builds a history line by line, with explicit times so that overlapping calls are easy to see.
 #[derive(Default)]

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_audit::acks::Ack;
-use quorate_audit::{Answer, Call, KeyChange, Kv, Line};
+use quorate_checker::acks::Ack;
+use quorate_checker::{Answer, Call, KeyChange, Kv, Line};
 
 fn file(name: &str, text: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);

@@ -1,8 +1,8 @@
 //! Tests of the checker for acknowledged writes.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
-use quorate_audit::Kv;
-use quorate_audit::acks::{Ack, AckProblem, check, check_written_once, parse};
+use quorate_checker::Kv;
+use quorate_checker::acks::{Ack, AckProblem, check, check_written_once, parse};
 
 fn ack(key: &str, value: &str, revision: i64) -> Ack {
     Ack { key: key.into(), value: value.into(), revision }

@@ -2,9 +2,9 @@
 //! that passes the strict checker must also pass the search. Both checkers must reject a large fraction of the corrupted histories.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
-use quorate_audit::history::{KeyCompare, Relation, Start, Target};
-use quorate_audit::search::{self, Verdict};
-use quorate_audit::{Answer, Call, History, Model, Operation, Outcome, strict};
+use quorate_checker::history::{KeyCompare, Relation, Start, Target};
+use quorate_checker::search::{self, Verdict};
+use quorate_checker::{Answer, Call, History, Model, Operation, Outcome, strict};
 
 struct Rng(u64);
 

@@ -1,8 +1,8 @@
 //! Tests each watch guarantee with a history that violates it, and checks that valid histories pass.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
-use quorate_audit::history::{Batch, KeyChange, Kv, WatchLog};
-use quorate_audit::watch_rules::{Promise, check_one};
+use quorate_checker::history::{Batch, KeyChange, Kv, WatchLog};
+use quorate_checker::watch_rules::{Promise, check_one};
 
 fn change(revision: i64, key: &str) -> KeyChange {
     let kv = Kv {
