@@ -33,6 +33,6 @@ pub use cli::Quoratectl;
 pub use connection::ConnectionArgs;
 pub use key_history::KeyHistoryArgs;
 pub use migrate::MigrateArgs;
-pub use output::OutputFormat;
+pub use output::{OutputFormat, left_aligned};
 pub use tx::program::QuorateTx;
 pub use undo::UndoArgs;

@@ -113,6 +113,20 @@ pub(crate) fn kvs_json(kvs: &[KeyValue]) -> Value {
     kvs.iter().map(kv_json).collect()
 }
 
+/// Aligns the cells to the left in columns that are two spaces apart, and returns one line for each row.
+pub fn left_aligned<Row: AsRef<[String]>>(rows: &[Row]) -> Vec<String> {
+    let width = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.as_ref().get(column));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..rows.first().map_or(0, |row| row.as_ref().len())).map(width).collect();
+    let line = |row: &Row| {
+        let cells = row.as_ref().iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  "));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

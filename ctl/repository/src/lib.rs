@@ -28,7 +28,7 @@ mod verify;
 
 pub use archive::{
     ArchiveOptions, ArchiveReader, ArchivedBase, Archiver, ArchiverStatus, BackupScan, BaseDownload, ClusterLogClient,
-    CutCluster, ReplayedBackup, save_cut,
+    CutCluster, ReplayedBackup, render_metric, save_cut,
 };
 pub use error::{FailureReason, RepositoryError, Result};
 pub use inventory::{BackupHealth, Inventory, StoredBackup};

@@ -7,6 +7,7 @@ use quorate_repository::{
 
 use super::job::{BackupJobArgs, progress, size};
 use super::report::{CommandReport, ReportedBackup};
+use crate::output::left_aligned;
 
 #[derive(clap::Args, Debug)]
 pub struct ListBackupsArgs {
@@ -116,10 +117,7 @@ fn table(backups: &[ReportedBackup]) -> String {
             backup.history.to_string(),
         ]
     }));
-    let widths: [usize; 7] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).fold(0, usize::max));
-    let line =
-        |row: &[String; 7]| row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  ")).collect::<String>();
-    rows.iter().map(|row| line(row).trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+    left_aligned(&rows).join("\n")
 }
 
 impl VerifyBackupArgs {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::quorate::v1::ReplicaStatus;
 use quorate_proto::quorate::v1::replica_status::Halt;
+use quorate_repository::render_metric;
 use serde::Serialize;
 
 use super::failure::FollowError;
@@ -160,8 +161,7 @@ impl FollowerStatus {
             ("failing", "Whether the follower has an error.", reason.as_str(), Some(self.error.is_some().into())),
         ];
         let render = |(name, help, labels, value): (&str, &str, &str, Option<f64>)| {
-            let name = format!("quorate_follower_{name}");
-            Some(format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name}{labels} {}\n", value?))
+            Some(render_metric(&format!("quorate_follower_{name}"), help, labels, value?))
         };
         gauges.into_iter().filter_map(render).collect()
     }

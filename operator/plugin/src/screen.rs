@@ -10,6 +10,7 @@ use quorate_api::{
     Condition, ConditionStatus, ConsistentCluster, ConsistentClusterStatus, MemberStatus, PlannedStepStatus, Requests,
     names,
 };
+use quorate_ctl::left_aligned;
 
 use crate::colors::{Colors, Tone};
 use crate::details::{DetailsByMember, Figures, MemberDetails};
@@ -435,19 +436,12 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
 
 /// Aligns the rows in columns. The first `always` columns are always shown. Any later column is omitted if all its values are unknown.
 pub(crate) fn table<const N: usize>(head: &[&str; N], rows: &[[String; N]], always: usize) -> String {
-    let width = |column: usize| {
-        let cells = rows.iter().map(|row| row[column].chars().count());
-        cells.chain([head[column].chars().count()]).max().unwrap_or_default()
-    };
     let is_shown = |column: &usize| *column < always || rows.iter().any(|row| row[*column] != UNKNOWN);
-    let widths: Vec<(usize, usize)> = (0..N).filter(is_shown).map(|column| (column, width(column))).collect();
-    let padded = |cells: Vec<&str>| {
-        let cells = widths.iter().map(|(column, width)| format!("{:<width$}", cells[*column]));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
-    };
-    let mut text = padded(head.to_vec());
-    rows.iter().for_each(|row| text.push_str(&padded(row.iter().map(String::as_str).collect())));
-    text
+    let columns: Vec<usize> = (0..N).filter(is_shown).collect();
+    let shown = |row: &[String; N]| columns.iter().map(|column| row[*column].clone()).collect::<Vec<_>>();
+    let head = head.map(str::to_owned);
+    let rows: Vec<_> = std::iter::once(&head).chain(rows).map(shown).collect();
+    left_aligned(&rows).join("\n") + "\n"
 }
 
 fn step_and_member(step: &PlannedStepStatus) -> String {

@@ -27,7 +27,7 @@ pub use cut::{CutCluster, save_cut};
 pub use reader::{ArchiveReader, ArchivedBase};
 pub use replay::ReplayedBackup;
 pub use source::{BaseDownload, ClusterLogClient};
-pub use status::{ArchiverStatus, BackupScan};
+pub use status::{ArchiverStatus, BackupScan, render_metric};
 
 impl From<ArchiveError> for RepositoryError {
     fn from(error: ArchiveError) -> RepositoryError {

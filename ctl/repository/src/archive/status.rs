@@ -93,18 +93,26 @@ impl ArchiverState {
     }
 }
 
+/// Renders one metric in the Prometheus text format. It is a counter if its name ends in `_total`, and a gauge otherwise. `labels` is
+/// either empty or enclosed in braces.
+pub fn render_metric(name: &str, help: &str, labels: &str, value: f64) -> String {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{labels} {value}\n")
+}
+
 impl ArchiverStatus {
     /// Renders the status in the Prometheus text format.
     pub fn metrics(&self) -> String {
-        let gauge = |name: &str, help: &str, labels: &str, value: f64| {
-            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{labels} {value}\n")
-        };
         let reason = self.error.as_ref().map(|error| format!("{{reason=\"{:?}\"}}", error.reason)).unwrap_or_default();
         let mut metrics = vec![
-            gauge("quorate_archive_lag_seconds", "Upper bound on the age of unarchived writes.", "", self.lag_seconds),
-            gauge("quorate_archive_gaps_total", "Times the log could not be continued.", "", self.gaps as f64),
-            gauge(
+            render_metric(
+                "quorate_archive_lag_seconds",
+                "Upper bound on the age of unarchived writes.",
+                "",
+                self.lag_seconds,
+            ),
+            render_metric("quorate_archive_gaps_total", "Times the log could not be continued.", "", self.gaps as f64),
+            render_metric(
                 "quorate_archive_failing",
                 "Whether the archiver has an error.",
                 &reason,
@@ -122,7 +130,7 @@ impl ArchiverStatus {
                 ),
                 ("quorate_archive_window_end_timestamp_seconds", "Latest restorable time.", to_time.as_second()),
             ];
-            metrics.extend(bounds.map(|(name, help, value)| gauge(name, help, "", value as f64)));
+            metrics.extend(bounds.map(|(name, help, value)| render_metric(name, help, "", value as f64)));
         }
         metrics.concat()
     }
