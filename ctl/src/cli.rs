@@ -5,25 +5,25 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
+use futures::future::LocalBoxFuture;
 use quorate_client::Outcome;
+use quorate_follower::FollowError;
+use quorate_migration::MigrationFailed;
+use quorate_undo::RemoteArchive;
 use serde_json::json;
 
 use crate::accounting::{DuArgs, TopArgs};
-use crate::changes::archive::{ReadArchiveArgs, RemoteArchive};
+use crate::changes::ReadArchiveArgs;
+use crate::exit::{EXIT_APPLIED, EXIT_PARTLY_UNDONE, EXIT_UNKNOWN, EXIT_USAGE};
 use crate::invocation::Invocation;
 use crate::output::{FormatParser, OutputFailed};
-use crate::replica::{FollowError, ReplicaSubcommand};
+use crate::replica::ReplicaSubcommand;
 use crate::undo::PartlyUndone;
 use crate::usage::UsageError;
 use crate::{
     ConnectionArgs, KeyHistoryArgs, MigrateArgs, OutputFormat, UndoArgs, backup, check_history, cluster, kv, lease,
     lock, register, settings, tx, watch,
 };
-
-const EXIT_USAGE: u8 = 2;
-pub(crate) const EXIT_UNKNOWN: u8 = 3;
-pub(crate) const EXIT_APPLIED: u8 = 4;
-const EXIT_PARTLY_UNDONE: u8 = 5;
 
 const HELP: &str = "\
 Exit status:
@@ -144,12 +144,21 @@ impl Quoratectl {
         Quoratectl { write_out, connection, command: CtlCommand::Migrate(Box::new(args)), remote_archive: None }
     }
 
+    pub fn tx(command: tx::TxCommand) -> Quoratectl {
+        let (write_out, connection) = Default::default();
+        Quoratectl { write_out, connection, command: CtlCommand::Tx(command), remote_archive: None }
+    }
+
     /// Runs the command and reports any error on standard error.
-    pub async fn run(self) -> ExitCode {
-        let invocation = Invocation::new(self.connection, self.write_out);
-        let result = Box::pin(self.command.run(&invocation, self.remote_archive.as_deref())).await;
-        invocation.close().await;
-        result.unwrap_or_else(|error| report(&error, self.write_out))
+    // An `async fn` would be compiled again in each crate that awaits it, together with every command.
+    #[inline(never)]
+    pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
+        Box::pin(async move {
+            let invocation = Invocation::new(self.connection, self.write_out);
+            let result = Box::pin(self.command.run(&invocation, self.remote_archive.as_deref())).await;
+            invocation.close().await;
+            result.unwrap_or_else(|error| report(&error, self.write_out))
+        })
     }
 }
 
@@ -177,7 +186,7 @@ impl CtlCommand {
             CtlCommand::Console(args) => Box::pin(args.run(invocation)).await?,
             CtlCommand::Backup(command) => backup::run(&command, &invocation.connection, invocation.format).await?,
             CtlCommand::Replica(command) => Box::pin(command.run(invocation)).await?,
-            CtlCommand::Migrate(args) => return Box::pin(args.run(invocation)).await,
+            CtlCommand::Migrate(args) => Box::pin(args.run(invocation)).await?,
             CtlCommand::CheckHistory(args) => return args.run(invocation.format),
             CtlCommand::Completion { shell } => {
                 let mut script = Vec::new();
@@ -198,6 +207,7 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
         // A closed pipe is not an error: a reader such as `head` has read all that it needs.
         (_, Some(OutputFailed(cause))) if cause.kind() == ErrorKind::BrokenPipe => return ExitCode::SUCCESS,
         (_, Some(_)) => ("RESPONSE_LOST", Outcome::Applied),
+        (None, None) if let Some(failed) = error.downcast_ref::<MigrationFailed>() => ("OTHER", failed.outcome),
         (None, None) => (if is_usage { "USAGE" } else { "OTHER" }, Outcome::NotApplied),
     };
     let is_partial = error.downcast_ref::<PartlyUndone>().is_some();

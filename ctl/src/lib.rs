@@ -1,13 +1,14 @@
 //! The commands of `quoratectl`, shared with `quorate-tx`, `quorate-backup` and the kubectl plugin.
 
 mod accounting;
-pub mod backup;
+mod backup;
 mod changes;
 mod check_history;
 mod cli;
 mod cluster;
 mod connection;
 pub mod console;
+mod exit;
 mod invocation;
 mod key_history;
 mod kv;
@@ -17,6 +18,7 @@ mod migrate;
 mod operations;
 mod options;
 mod output;
+mod programs;
 mod quota;
 mod register;
 pub mod replica;
@@ -28,11 +30,11 @@ mod usage;
 mod watch;
 
 pub use accounting::{DuArgs, TopArgs};
-pub use changes::archive::{ArchiveCommand, RemoteArchive};
 pub use cli::Quoratectl;
 pub use connection::ConnectionArgs;
 pub use key_history::KeyHistoryArgs;
 pub use migrate::MigrateArgs;
 pub use output::{OutputFormat, left_aligned};
-pub use tx::program::QuorateTx;
+pub use programs::{backup_main, ctl_main, tx_main};
+pub use tx::{ForcedDecision, TxCommand};
 pub use undo::UndoArgs;

@@ -17,7 +17,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 
-use crate::cli::EXIT_UNKNOWN;
+use crate::exit::EXIT_UNKNOWN;
 use crate::invocation::Invocation;
 use crate::options::ttl;
 use crate::output::{base64, hex, kv_json};

@@ -1,8 +1,12 @@
-//! The command-line client.
+//! The command-line client. Through a link named `quorate-backup` or `quorate-tx`, it is that program.
 
-use clap::Parser;
+use std::path::PathBuf;
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> std::process::ExitCode {
-    quorate_ctl::Quoratectl::parse().run().await
+fn main() -> std::process::ExitCode {
+    let invoked = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    match invoked.file_name().and_then(|name| name.to_str()) {
+        Some("quorate-backup") => quorate_ctl::backup_main(),
+        Some("quorate-tx") => quorate_ctl::tx_main(),
+        _ => quorate_ctl::ctl_main(),
+    }
 }

@@ -61,7 +61,7 @@ impl ReadGuarantees {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct FenceArg {
+pub struct FenceArg {
     /// Write only while the lock with this fence is held. `lock` and `elect` set the environment variable for the command that they run
     #[arg(long, env = "QUORATE_FENCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     fence: Option<String>,

@@ -1,4 +1,4 @@
-//! Checks that the state machine and the planner have no import cycle.
+//! Checks that the state machine, the planner and the crates of the command line have no import cycle.
 //!
 //! The check covers the top-level modules and the modules within each folder. An import through the crate root counts as an
 //! import of the module that defines the item. Test modules, and imports between a module and its own children, are exempt.
@@ -7,7 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-const CRATES: [&str; 2] = ["node/state", "operator/plan"];
+const CRATES: [&str; 9] = [
+    "node/state",
+    "operator/plan",
+    "ctl",
+    "ctl/archiver",
+    "ctl/follower",
+    "ctl/migration",
+    "ctl/repository",
+    "ctl/restore",
+    "ctl/undo",
+];
 
 /// The source text of each module, by its path within the crate. The root's path is empty.
 type ModuleSources = BTreeMap<Vec<String>, String>;
@@ -20,7 +30,7 @@ fn read_modules(directory: &Path, parent: &[String], sources: &mut ModuleSources
         let path = entry.expect("the source directory is readable").path();
         let name = path.file_stem().and_then(|stem| stem.to_str()).expect("file names are UTF-8");
         let module = match name {
-            "tests" | "testing" => continue,
+            "tests" | "testing" | "bin" | "main" => continue,
             "lib" | "mod" => parent.to_vec(),
             _ => [parent, &[name.to_owned()]].concat(),
         };
@@ -173,7 +183,7 @@ fn shortest_cycle(graph: &ImportGraph) -> Option<String> {
 }
 
 #[test]
-fn state_machine_and_planner_have_no_import_cycle() {
+fn layered_crates_have_no_import_cycle() {
     let mut cycles = Vec::new();
     for name in CRATES {
         let mut sources = ModuleSources::new();

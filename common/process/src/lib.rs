@@ -1,10 +1,11 @@
-//! Process setup shared by all programs: file permissions, resource limits and logging.
+//! Process setup shared by all programs: file permissions, resource limits, logging and output.
 
 mod log;
 
 pub use log::{Log, log, lost_lines};
 
 use std::io::{self, ErrorKind, Write};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
@@ -58,4 +59,37 @@ pub fn print(text: &str) -> io::Result<()> {
 /// Writes a line to standard error and ignores write errors.
 pub fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
+}
+
+/// Formats a size, for example `512 B` or `1.5 MiB`.
+pub fn size(bytes: u64) -> String {
+    if bytes < 1_024 {
+        return format!("{bytes} B");
+    }
+    let (mut value, mut unit) = (bytes as f64 / 1_024.0, "KiB");
+    for larger in ["MiB", "GiB", "TiB"] {
+        if value < 1_023.95 {
+            break;
+        }
+        (value, unit) = (value / 1_024.0, larger);
+    }
+    format!("{value:.1} {unit}")
+}
+
+/// Locks a mutex even if a thread panicked while holding it.
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_use_the_largest_unit_that_fits() {
+        assert_eq!(
+            [0, 1_023, 1_536, (1 << 20) - 1, 5 << 30].map(size),
+            ["0 B", "1023 B", "1.5 KiB", "1.0 MiB", "5.0 GiB"]
+        );
+    }
 }

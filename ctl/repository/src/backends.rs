@@ -1,4 +1,4 @@
-//! Builds the client of each storage service.
+//! Opens a repository with the client of its storage service.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -13,19 +13,39 @@ use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 use url::Url;
 
 use crate::connector::StorageConnector;
+use crate::envelope::Keyring;
 use crate::error::FailureReason::{BucketNotFound, InvalidConfiguration};
 use crate::error::{Result, describe};
 use crate::options::{RepositoryOptions, StorageLocation, given, invalid, is_plain_name, trim};
 use crate::service::{RequestSigner, StorageService};
-use crate::store::StorageExtras;
+use crate::store::{Repository, StorageExtras};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 type StorageClients = (Arc<dyn ObjectStore>, StorageExtras);
 
-pub(crate) fn build(
-    options: &RepositoryOptions,
-    location: &StorageLocation<'_>,
-    timeout: Duration,
-) -> Result<StorageClients> {
+impl RepositoryOptions {
+    /// Validates the options and reads the files that they name. It sends no request.
+    pub fn open(&self) -> Result<Repository> {
+        let (location, prefix) = self.location()?;
+        let keys = match given(&self.encryption_key_file) {
+            Some(path) => {
+                let file = std::fs::read(path).map_err(|error| invalid("encryption-key-file", path, error))?;
+                Keyring::parse(&file).map_err(|error| invalid("encryption-key-file", path, error))?
+            }
+            None => Keyring::default(),
+        };
+        let timeout = given(&self.storage_timeout).map_or(Ok(DEFAULT_TIMEOUT), |text| {
+            let parsed = quorate_duration::parse(text).ok().filter(|timeout| !timeout.is_zero());
+            parsed.ok_or_else(|| invalid("storage-timeout", text, "use a positive duration such as 60s"))
+        })?;
+        let (store, extras) = build(self, &location, timeout)?;
+        let directory = if let StorageLocation::Directory(path) = location { Some(path) } else { None };
+        Ok(Repository::new(store, directory, prefix, keys, timeout).with_extras(extras))
+    }
+}
+
+fn build(options: &RepositoryOptions, location: &StorageLocation<'_>, timeout: Duration) -> Result<StorageClients> {
     // Stop retrying before the timeout, so that the error reports the actual cause instead of a timeout.
     let max_backoff = (timeout / 8).clamp(Duration::from_millis(200), Duration::from_secs(5));
     let backoff = BackoffConfig { max_backoff, ..BackoffConfig::default() };

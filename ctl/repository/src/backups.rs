@@ -10,8 +10,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::error::FailureReason::{Corrupt, StorageUnreachable};
 use crate::error::Result;
+use crate::history::HistoryId;
 use crate::inventory::{BackupHealth, StoredBackup};
-use crate::manifest::{BackupManifest, BackupName, FORMAT, HistoryId, MANIFEST};
+use crate::manifest::{BackupManifest, BackupName, FORMAT, MANIFEST};
 use crate::parts::{PartWriter, StoredParts};
 use crate::store::Repository;
 
@@ -80,7 +81,7 @@ impl Repository {
             progress(done, manifest.data.bytes);
         }
         let (path, expected) = (path.to_owned(), (manifest.revision, manifest.key_hash.clone()));
-        crate::blocking(move || {
+        crate::system::blocking(move || {
             let file = BackupFile::open(&path, false)?;
             let living = file.living()?;
             if (living.revision(), living.key_hash()?.to_string()) != expected {

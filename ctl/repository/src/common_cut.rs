@@ -5,8 +5,8 @@ use jiff::Timestamp;
 
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound};
 use crate::error::Result;
+use crate::history::HistoryId;
 use crate::inventory::{BackupHealth, Inventory, StoredBackup};
-use crate::manifest::HistoryId;
 use crate::store::Repository;
 
 /// The folder that lists a cluster's partners, which are the other clusters in its consistent cuts. The list is written before the

@@ -93,7 +93,7 @@ impl Keyring {
     pub(crate) fn seal(&self, path: &str, payload: &[u8]) -> Vec<u8> {
         let mut object = Vec::with_capacity(payload.len() + 2 * SALT_BYTES);
         if let Some(key) = self.keys.first() {
-            let salt = crate::random::<SALT_BYTES>();
+            let salt = crate::system::random::<SALT_BYTES>();
             [ENCRYPTED, &salt[..], payload].iter().for_each(|bytes| object.extend_from_slice(bytes));
             let (key, nonce) = object_key(key, &salt);
             let tag =

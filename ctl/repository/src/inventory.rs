@@ -10,7 +10,8 @@ use crate::error::FailureReason::{
     AccessDenied, BackupNotFound, Corrupt, InvalidConfiguration, NoBackup, StorageUnreachable, WrongKey,
 };
 use crate::error::{RepositoryError, Result};
-use crate::manifest::{BackupManifest, HistoryId, MANIFEST};
+use crate::history::{HistoryId, HistoryWindow};
+use crate::manifest::{BackupManifest, MANIFEST};
 use crate::store::{CONCURRENCY, Repository, StoredObject};
 
 #[derive(Clone, Default, Debug)]
@@ -113,6 +114,14 @@ impl BackupHealth {
     fn of_marker(file: &str) -> Option<BackupHealth> {
         let time = Timestamp::from_millisecond(file.split_once('-')?.1.parse().ok()?).ok()?;
         [BackupHealth::Verified(time), BackupHealth::Failed(time)].into_iter().find(|health| health.marker() == file)
+    }
+}
+
+impl StoredBackup {
+    /// The window that contains only this backup.
+    pub(crate) fn window(&self) -> HistoryWindow {
+        let (history, revision, time) = (self.manifest.history, self.manifest.revision, self.manifest.created_at);
+        HistoryWindow { history, from_revision: revision, from_time: time, to_revision: revision, to_time: time }
     }
 }
 

@@ -8,9 +8,9 @@ mod backends;
 mod backups;
 mod common_cut;
 mod connector;
-mod directory;
 mod envelope;
 mod error;
+mod history;
 mod inventory;
 mod keys;
 mod manifest;
@@ -24,33 +24,21 @@ mod scratch;
 mod selection;
 mod service;
 mod store;
+mod system;
 mod verify;
 
-pub use archive::{
-    ArchiveOptions, ArchiveReader, ArchivedBase, Archiver, ArchiverStatus, BackupScan, BaseDownload, ClusterLogClient,
-    CutCluster, ReplayedBackup, render_metric, save_cut,
-};
+pub use archive::{ArchiveFolder, ArchiveReader, ArchivedBase, LogScan, LogScanner, ReplayedBackup, write_backup};
 pub use error::{FailureReason, RepositoryError, Result};
+pub use history::{HistoryId, HistoryWindow};
 pub use inventory::{BackupHealth, Inventory, StoredBackup};
-pub use manifest::{BackupManifest, BackupName, HistoryId};
+pub use manifest::{BackupManifest, BackupName};
 pub use options::RepositoryOptions;
 pub use parts::{PartWriter, StoredParts};
 pub use prune::PruneOutcome;
-pub use restore_points::{HistoryWindow, RestorePoint, RestorePoints, RestoreSelector};
+pub use restore_points::{RestorePoint, RestorePoints, RestoreSelector};
 pub use retention::RetentionPolicy;
-pub use scan::BackupState;
+pub use scan::{BackupScanner, BackupState};
 pub use scratch::Scratch;
-pub use store::{Repository, StoredObject};
+pub use store::{LISTING_PAGE, RefusedDeletions, Repository, StoredObject};
+pub use system::blocking;
 pub use verify::Verifier;
-
-/// Runs file or CPU work off the runtime, so that timeouts and signals are still handled.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| FailureReason::Failed.error(error.to_string()))?
-}
-
-fn random<const N: usize>() -> [u8; N] {
-    use ring::rand::{SecureRandom, SystemRandom};
-    let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("the operating system's random number generator is available");
-    bytes
-}

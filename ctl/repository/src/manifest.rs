@@ -1,75 +1,17 @@
 //! The names of backups and backup histories, and the manifest that marks a backup as complete.
 
-use std::fmt;
 use std::str::FromStr;
 
 use jiff::Timestamp;
-use quorate_backup::BackupOrigin;
 use serde::{Deserialize, Serialize};
 
 use crate::error::FailureReason::{Corrupt, UnsupportedFormat};
 use crate::error::Result;
+use crate::history::HistoryId;
 use crate::parts::StoredParts;
 
 pub(crate) const MANIFEST: &str = "manifest";
 pub(crate) const FORMAT: u64 = 1;
-
-/// Identifies a backup history, which is the lifetime of a cluster between two restores. Revisions are comparable only within one
-/// history.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub struct HistoryId {
-    /// The dataset ID, which a restore preserves. It is 0 below cluster version 0.2.
-    pub dataset_id: u64,
-    pub incarnation: u64,
-    pub cluster_id: u64,
-}
-
-impl HistoryId {
-    pub fn of(origin: &BackupOrigin) -> HistoryId {
-        HistoryId { dataset_id: origin.dataset_id, incarnation: origin.incarnation, cluster_id: origin.cluster_id }
-    }
-
-    pub fn log_prefix(self) -> String {
-        format!("{self}/log")
-    }
-
-    pub(crate) fn backups_prefix(self) -> String {
-        format!("{self}/backups")
-    }
-}
-
-impl fmt::Display for HistoryId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{:016x}-{}", self.dataset_id, self.cluster_id, self.incarnation)
-    }
-}
-
-impl FromStr for HistoryId {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<HistoryId, String> {
-        let mut fields = text.split('-');
-        let mut next = |radix| u64::from_str_radix(fields.next()?, radix).ok();
-        let mut parse = || Some(HistoryId { dataset_id: next(16)?, cluster_id: next(16)?, incarnation: next(10)? });
-        let id = parse().filter(|id| id.to_string() == text);
-        id.ok_or_else(|| format!("{text:?} is not a history: copy one from `quoratectl backup list`"))
-    }
-}
-
-impl From<HistoryId> for String {
-    fn from(id: HistoryId) -> String {
-        id.to_string()
-    }
-}
-
-impl TryFrom<String> for HistoryId {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<HistoryId, String> {
-        text.parse()
-    }
-}
 
 /// A valid name for a new backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -80,7 +22,7 @@ impl BackupName {
     pub const LATEST: &str = "latest";
 
     pub fn generate(now: Timestamp) -> BackupName {
-        BackupName(format!("{}-{:04x}", now.strftime("%Y%m%dT%H%M%SZ"), u16::from_le_bytes(crate::random())))
+        BackupName(format!("{}-{:04x}", now.strftime("%Y%m%dT%H%M%SZ"), u16::from_le_bytes(crate::system::random())))
     }
 
     pub fn as_str(&self) -> &str {

@@ -1,14 +1,10 @@
 //! The flags that locate a repository.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use crate::envelope::Keyring;
 use crate::error::FailureReason::InvalidConfiguration;
 use crate::error::{RepositoryError, Result};
-use crate::store::Repository;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const HEADING: &str = "Repository";
 
 // The values are validated by `open` and not by the argument parser, so that an invalid value is reported in the result file of a
@@ -53,27 +49,8 @@ pub(crate) enum StorageLocation<'a> {
 }
 
 impl RepositoryOptions {
-    /// Validates the options and reads the files that they name. It sends no request.
-    pub fn open(&self) -> Result<Repository> {
-        let (location, prefix) = self.location()?;
-        let keys = match given(&self.encryption_key_file) {
-            Some(path) => {
-                let file = std::fs::read(path).map_err(|error| invalid("encryption-key-file", path, error))?;
-                Keyring::parse(&file).map_err(|error| invalid("encryption-key-file", path, error))?
-            }
-            None => Keyring::default(),
-        };
-        let timeout = given(&self.storage_timeout).map_or(Ok(DEFAULT_TIMEOUT), |text| {
-            let parsed = quorate_duration::parse(text).ok().filter(|timeout| !timeout.is_zero());
-            parsed.ok_or_else(|| invalid("storage-timeout", text, "use a positive duration such as 60s"))
-        })?;
-        let (store, extras) = crate::backends::build(self, &location, timeout)?;
-        let directory = if let StorageLocation::Directory(path) = location { Some(path) } else { None };
-        Ok(Repository::new(store, directory, prefix, keys, timeout).with_extras(extras))
-    }
-
     /// Returns the storage location and the path prefix within it. The prefix is empty or ends with a slash.
-    fn location(&self) -> Result<(StorageLocation<'_>, String)> {
+    pub(crate) fn location(&self) -> Result<(StorageLocation<'_>, String)> {
         const FORMS: &str = "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory";
         let url = given(&self.repository);
         let url = url.ok_or_else(|| InvalidConfiguration.error(format!("--repository is required: {FORMS}")))?;

@@ -37,7 +37,7 @@ impl StoredParts {
 impl Repository {
     /// Starts a stream in a new, randomly named folder below `parent`.
     pub fn writer(&self, parent: &str) -> PartWriter {
-        let folder = format!("{parent}/{:016x}", u64::from_le_bytes(crate::random()));
+        let folder = format!("{parent}/{:016x}", u64::from_le_bytes(crate::system::random()));
         PartWriter { repository: self.clone(), written: StoredParts { folder, count: 0, bytes: 0 }, buffer: Vec::new() }
     }
 

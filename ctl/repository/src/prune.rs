@@ -15,8 +15,9 @@ use jiff::Timestamp;
 use crate::common_cut::complete_cut;
 use crate::error::FailureReason::{AmbiguousHistory, Corrupt, LastVerifiedBackup, StorageFull, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
+use crate::history::HistoryId;
 use crate::inventory::{BackupFolder, BackupHealth, Inventory, StoredBackup};
-use crate::manifest::{BackupManifest, HistoryId, MANIFEST};
+use crate::manifest::{BackupManifest, MANIFEST};
 use crate::retention::{RetentionPolicy, abandoned};
 use crate::store::Repository;
 

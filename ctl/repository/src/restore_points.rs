@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use quorate_archive::{ArchiveError, ArchiveListing, ArchiveWindow, RestoreTarget, timestamp};
-use serde::Serialize;
+use quorate_archive::{ArchiveError, ArchiveListing, RestoreTarget};
 
 use crate::common_cut::common_cut;
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, LogGap, TargetOutsideWindow};
 use crate::error::Result;
+use crate::history::{HistoryId, HistoryWindow};
 use crate::inventory::{Inventory, StoredBackup};
-use crate::manifest::{BackupManifest, BackupName, HistoryId};
+use crate::manifest::{BackupManifest, BackupName};
 use crate::selection::{HistoryEnd, ensure_not_rolled_back, newest_history};
 use crate::store::Repository;
 
@@ -37,35 +37,12 @@ pub enum RestorePoint<'a> {
     Archive(HistoryId, RestoreTarget),
 }
 
-/// A restore window of one backup history. Every revision and time in the window can be restored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct HistoryWindow {
-    pub history: HistoryId,
-    pub from_revision: i64,
-    pub from_time: Timestamp,
-    pub to_revision: i64,
-    pub to_time: Timestamp,
-}
-
 #[derive(Clone, Default, Debug)]
 pub struct RestorePoints {
     pub inventory: Inventory,
     /// The ranges of the log archive, oldest first within each history.
     windows: Vec<HistoryWindow>,
     pub(crate) listings: BTreeMap<HistoryId, ArchiveListing>,
-}
-
-impl HistoryWindow {
-    pub(crate) fn of_archive(history: HistoryId, window: ArchiveWindow) -> HistoryWindow {
-        let ArchiveWindow { from_revision, to_revision, from_us, to_us } = window;
-        HistoryWindow { history, from_revision, from_time: timestamp(from_us), to_revision, to_time: timestamp(to_us) }
-    }
-
-    pub(crate) fn of_backup(StoredBackup { manifest, .. }: &StoredBackup) -> HistoryWindow {
-        let (history, revision, time) = (manifest.history, manifest.revision, manifest.created_at);
-        HistoryWindow { history, from_revision: revision, from_time: time, to_revision: revision, to_time: time }
-    }
 }
 
 impl RestoreSelector {
@@ -114,7 +91,7 @@ impl RestorePoints {
     /// backup.
     pub fn window(&self, history: HistoryId) -> Option<HistoryWindow> {
         let intact = self.intact_windows().into_iter().rfind(|window| window.history == history);
-        intact.or_else(|| self.inventory.newest(history).ok().map(HistoryWindow::of_backup))
+        intact.or_else(|| self.inventory.newest(history).ok().map(StoredBackup::window))
     }
 
     /// Returns the warnings for restoring a backup. A warning is given if the backup is not verified, or if newer data was skipped.
@@ -194,7 +171,7 @@ impl RestorePoints {
             if selector.backup.is_none() {
                 self.ensure_no_gap_hides_writes(&backup.manifest)?;
             }
-            (RestorePoint::Backup(backup), format!("backup {}", backup.manifest.name), HistoryWindow::of_backup(backup))
+            (RestorePoint::Backup(backup), format!("backup {}", backup.manifest.name), backup.window())
         };
         ensure_not_rolled_back(&source, window, &self.ends())?;
         self.inventory.ensure_readable_since(window.to_time, selector.history)?;
@@ -206,7 +183,7 @@ impl RestorePoints {
         // merely because its history covers the restore target.
         let newest = self.history(selector.history)?;
         let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
-        let backups = backups.map(|backup| (HistoryWindow::of_backup(backup), RestorePoint::Backup(backup)));
+        let backups = backups.map(|backup| (backup.window(), RestorePoint::Backup(backup)));
         let archived = self.windows.iter().map(|window| (*window, RestorePoint::Archive(window.history, target)));
         let mut matching = backups.chain(archived).filter(|(window, _)| selector.is_within(window));
         let Some((best, point)) = matching.next_back() else {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
+use crate::history::HistoryId;
 use crate::inventory::{BackupFolder, Inventory, StoredBackup};
-use crate::manifest::HistoryId;
 
 /// An upload that has added no part for this long is abandoned. A running upload adds parts far more often.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);

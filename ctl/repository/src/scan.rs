@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use crate::error::FailureReason::{ColdStorage, Corrupt};
 use crate::error::Result;
+use crate::history::HistoryId;
 use crate::inventory::{BackupFolder, folders};
-use crate::manifest::HistoryId;
 use crate::store::{CONCURRENCY, Repository, StoredObject};
 
 /// The maximum number of parts newer than their manifest that a scan reads. In a copied repository, every part can be newer.
@@ -33,7 +33,7 @@ pub enum BackupState {
 
 /// Scans backups and caches the results, so that it sends no request for an upload whose objects have not changed.
 #[derive(Debug, Default)]
-pub(crate) struct BackupScanner {
+pub struct BackupScanner {
     known: BTreeMap<String, (Vec<StoredObject>, Result<BackupState>, Instant)>,
 }
 

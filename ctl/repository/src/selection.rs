@@ -4,9 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, VerificationFailed};
 use crate::error::Result;
+use crate::history::{HistoryId, HistoryWindow};
 use crate::inventory::{Inventory, StoredBackup};
-use crate::manifest::HistoryId;
-use crate::restore_points::HistoryWindow;
 
 /// Concurrent backups and small clock errors can put times and revisions out of order by this much.
 const ORDER_TOLERANCE: SignedDuration = SignedDuration::from_mins(5);
@@ -168,7 +167,7 @@ mod tests {
         for (revision, second, is_certain) in [(40, 3_600, false), (40, 5, true), (50, 3_600, true), (1, 3_600, true)] {
             let time = Timestamp::from_second(second).unwrap();
             let end = HistoryEnd { history: HistoryId::default(), revision, time, has_registers: false };
-            let checked = ensure_not_rolled_back("the backup", HistoryWindow::of_backup(&backup), &[end]);
+            let checked = ensure_not_rolled_back("the backup", backup.window(), &[end]);
             assert_eq!(checked.is_ok(), is_certain, "{revision} {second}");
         }
     }

@@ -2,6 +2,7 @@
 //! limit.
 
 mod deletion;
+mod directory;
 mod pages;
 
 use std::io;
@@ -15,17 +16,16 @@ use jiff::Timestamp;
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::directory;
 use crate::envelope::Keyring;
 use crate::error::FailureReason::{
     AccessDenied, BucketNotFound, Corrupt, InvalidConfiguration, StorageUnreachable, UnsupportedFormat, WrongKey,
 };
 use crate::error::{RepositoryError, Result};
-use crate::manifest::HistoryId;
+use crate::history::HistoryId;
 use crate::service::StorageService;
 
-pub(crate) use deletion::RefusedDeletions;
-pub(crate) use pages::LISTING_PAGE;
+pub use deletion::RefusedDeletions;
+pub use pages::LISTING_PAGE;
 
 /// The maximum number of concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 8;
@@ -100,7 +100,7 @@ impl Repository {
     }
 
     /// Whether the object is known to be encrypted with an older key, or to be unencrypted although a key is configured.
-    pub(crate) async fn has_older_key(&self, path: &str) -> bool {
+    pub async fn has_older_key(&self, path: &str) -> bool {
         let current = Repository { keys: Arc::new(self.keys.current_key_only()), ..self.clone() };
         current.get(path).await.is_err_and(|error| error.reason == WrongKey)
     }

@@ -20,8 +20,9 @@ use tokio::process::Command;
 
 use crate::error::FailureReason::{Corrupt, InvalidConfiguration, VerificationFailed};
 use crate::error::Result;
+use crate::history::HistoryId;
 use crate::inventory::{BackupHealth, StoredBackup};
-use crate::manifest::{BackupManifest, HistoryId};
+use crate::manifest::BackupManifest;
 use crate::restore_points::RestorePoints;
 use crate::scratch::Scratch;
 use crate::store::Repository;
@@ -116,7 +117,8 @@ impl Verifier {
                 "cannot read the data of the temporary member used for verification: {why}; {REQUIREMENTS}"
             ))
         };
-        let export = crate::blocking(move || export(&member, &file).map_err(|error| unreadable(format!("{error:#}"))));
+        let export =
+            crate::system::blocking(move || export(&member, &file).map_err(|error| unreadable(format!("{error:#}"))));
         let restored = tokio::time::timeout(limit, export).await;
         restored.map_err(|_| unreadable(format!("the read did not finish in {limit:?}")))??.ensure_equal(&expected)
     }

@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use clap::{Args, ValueEnum, value_parser};
+use quorate_process::size;
 use quorate_proto::quorate::v1::sizes_request::{Grouping, Order};
 use quorate_proto::quorate::v1::usage_client::UsageClient;
 use quorate_proto::quorate::v1::{KeySizes, SizesEntry, SizesRequest, SizesResponse};
 use serde_json::{Value, json};
 
 use super::kubernetes::{resource_name, split_last};
-use super::table::{aligned, share, size};
+use super::table::{aligned, share};
 use super::{Printout, explain};
 use crate::changes::text::printable;
 use crate::invocation::Invocation;

@@ -4,12 +4,13 @@ use std::ffi::OsString;
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum, value_parser};
+use quorate_process::size;
 use quorate_proto::quorate::v1::top_request::Order;
 use quorate_proto::quorate::v1::usage_client::UsageClient;
 use quorate_proto::quorate::v1::{Load, Ranking, TopMember, TopRequest, TopResponse, TopRow};
 use serde_json::{Value, json};
 
-use super::table::{aligned, share, size};
+use super::table::{aligned, share};
 use super::{Printout, explain};
 use crate::changes::text::printable;
 use crate::invocation::Invocation;

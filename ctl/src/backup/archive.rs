@@ -7,9 +7,9 @@ use anyhow::Result;
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
+use quorate_archiver::{ArchiveOptions, Archiver};
 use quorate_process::note;
 use quorate_repository::FailureReason::{Interrupted, InvalidConfiguration};
-use quorate_repository::{ArchiveOptions, Archiver};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::job::BackupJobArgs;

@@ -10,10 +10,10 @@ use quorate_client::{Connection, Reason};
 use quorate_process::note;
 use quorate_repository::FailureReason::{self, AccessDenied, ClusterUnavailable, InvalidConfiguration};
 use quorate_repository::{BackupManifest, BackupName, RestoreSelector, RetentionPolicy, Scratch, Verifier};
+use quorate_restore::{SnapshotRefused, save_with_progress};
 
 use super::job::{BackupJobArgs, progress};
 use super::report::CommandReport;
-use super::save::{SnapshotRefused, save_with_progress};
 use crate::ConnectionArgs;
 
 /// The number of attempts to download a snapshot. It is enough to outlast an election or the restart of one member.

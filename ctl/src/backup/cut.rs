@@ -6,13 +6,12 @@ use std::str::FromStr;
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
+use quorate_archiver::{CutCluster, save_cut};
 use quorate_backup::Contents;
 use quorate_client::decode_text;
 use quorate_process::note;
 use quorate_repository::FailureReason::{ClusterUnavailable, InvalidConfiguration, LogGap};
-use quorate_repository::{
-    BackupManifest, BackupName, CutCluster, Repository, RetentionPolicy, Scratch, StoredBackup, Verifier, save_cut,
-};
+use quorate_repository::{BackupManifest, BackupName, Repository, RetentionPolicy, Scratch, StoredBackup, Verifier};
 
 use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};

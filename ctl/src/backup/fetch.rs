@@ -8,11 +8,11 @@ use quorate_backup::BackupFile;
 use quorate_process::note;
 use quorate_repository::FailureReason::{InvalidConfiguration, NoBackup};
 use quorate_repository::{RepositoryError, RestorePoint, RestoreSelector, Scratch};
+use quorate_restore::{RestoreOptions, restore};
 use quorate_state::transaction::prepared_transactions;
 
 use super::job::{BackupJobArgs, progress};
 use super::report::CommandReport;
-use super::restore::{RestoreOptions, restore};
 use super::{create, files};
 use crate::ConnectionArgs;
 

@@ -72,7 +72,7 @@ impl SaveArgs {
             return report(&path, &quorate_backup::write(&backup, &path)?, format);
         }
         let (connection, path) = (connection.connect().await?, destination(to, format).await?);
-        let contents = super::save(connection, &path, consistency).await?;
+        let contents = quorate_restore::save(connection, &path, consistency).await?;
         report(&path, &contents, format)?;
         match keep {
             Some(_) if contents.keys == 0 => {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use quorate_process::note;
+use quorate_process::{note, size};
 use quorate_repository::{FailureReason, RepositoryOptions};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -84,8 +84,4 @@ pub fn progress(activity: &'static str) -> impl FnMut(u64, u64) {
             note(&format!("{activity}: {} of {}", size(done), size(total)));
         }
     }
-}
-
-pub fn size(bytes: u64) -> String {
-    if bytes < 10 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) }
 }

@@ -1,11 +1,12 @@
 //! `backup list`, `verify`, `prune` and `delete`. They need no cluster.
 
 use anyhow::{Context, Result};
+use quorate_process::size;
 use quorate_repository::{
     BackupName, HistoryId, HistoryWindow, Repository, RepositoryOptions, RetentionPolicy, StoredBackup, Verifier,
 };
 
-use super::job::{BackupJobArgs, progress, size};
+use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};
 use crate::output::left_aligned;
 

@@ -8,8 +8,6 @@ mod files;
 mod job;
 mod manage;
 mod report;
-mod restore;
-mod save;
 mod scan;
 
 use anyhow::Result;
@@ -18,8 +16,6 @@ use clap::Subcommand;
 use crate::{ConnectionArgs, OutputFormat};
 
 pub(crate) use manage::list_repository;
-pub use restore::{RestoreOptions, Restored, restore};
-pub use save::save;
 
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {

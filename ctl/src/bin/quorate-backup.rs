@@ -1,45 +1,5 @@
 //! `quoratectl backup` as a program of its own.
 
-use std::process::ExitCode;
-
-use clap::Parser;
-use quorate_ctl::backup::{self, BackupCommand};
-use quorate_ctl::{ConnectionArgs, OutputFormat};
-
-const HELP: &str = "\
-Examples:
-  quorate-backup create --repository s3://backups/orders --keep 7
-  quorate-backup restore --repository s3://backups/orders
-  quorate-backup save orders.db
-  quorate-backup save /backups --keep 7
-  quorate-backup save --data-dir /var/lib/quorate orders.db
-  quorate-backup check orders.db
-  quorate-backup --endpoints http://10.0.2.1:2379 restore orders.db
-
-A backup is an etcd snapshot that also holds settings, registers and open transactions. `etcdctl snapshot save` writes
-the same file, `etcdutl` reads it, and `restore` accepts snapshots of etcd. Older versions of keys are not restored.";
-
-/// Saves and restores the keys of a cluster.
-#[derive(Parser, Debug)]
-#[command(name = "quorate-backup", version, after_help = HELP)]
-struct BackupArgs {
-    /// Output format
-    #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
-    write_out: OutputFormat,
-    #[command(flatten)]
-    connection: ConnectionArgs,
-    #[command(subcommand)]
-    command: BackupCommand,
-}
-
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> ExitCode {
-    let args = BackupArgs::parse();
-    match backup::run(&args.command, &args.connection, args.write_out).await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("quorate-backup: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+fn main() -> std::process::ExitCode {
+    quorate_ctl::backup_main()
 }

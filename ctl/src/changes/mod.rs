@@ -1,33 +1,23 @@
-//! Reads the past changes of a key or prefix as one sequence, from the cluster and from its log archive.
+//! The flags with which `history` and `undo` select keys and find the log archive.
 
-pub(crate) mod archive;
 pub(crate) mod text;
 
 use std::ffi::OsString;
-use std::ops::RangeInclusive;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
-use quorate_archive::{ChangePage, ChangeQuery};
-use quorate_client::{Client, Keys, Reason};
-use quorate_process::note;
-use quorate_proto::quorate::v1::history_client::HistoryClient;
-use quorate_proto::quorate::v1::{ChangesRequest, ChangesResponse, LogHistory, RevisionAtTime, RevisionChanges};
-use quorate_repository::HistoryId;
+use quorate_archive::ChangeQuery;
+use quorate_client::Keys;
+use quorate_repository::{HistoryId, RepositoryOptions};
+use quorate_undo::{ArchiveAccess, ChangeReader, RemoteArchive, decode_line, encode_line};
+use serde_json::Value;
 use tokio::sync::mpsc;
 
-use self::archive::{ArchiveAccess, ArchiveArgs, RemoteArchive};
+use crate::OutputFormat;
 use crate::invocation::Invocation;
 use crate::usage::UsageError;
 
-/// The revision of the first possible change. An empty store is at revision 1.
-pub(crate) const FIRST_CHANGE: i64 = 2;
-/// If the earliest and latest possible time of a write are further apart than this, its time is treated as unknown. A point-in-time
-/// restore uses the same limit.
-pub(crate) const UNCERTAINTY_MAX_US: u64 = 10_000_000;
-/// The number of members to try before concluding that the History service is unsupported. During an upgrade, only some members have
-/// it.
-const MEMBERS_TRIED_MAX: usize = 7;
+const HEADING: &str = "Repository";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KeySelection {
@@ -54,265 +44,70 @@ impl KeySelection {
     }
 }
 
-/// The state of one pass over a span of revisions.
-pub(crate) struct Scan<F> {
-    /// The first revision that has been neither delivered nor recorded as missing.
-    next: i64,
-    with_values: bool,
-    /// A callback that receives each complete revision exactly once, in ascending order.
-    deliver: F,
-    /// The ranges of revisions that neither the cluster nor the archive has, in ascending order.
-    pub gaps: Vec<RangeInclusive<i64>>,
+// In the commands that use these flags, `--prefix` selects keys. The repository's `--prefix` flag is therefore renamed to
+// `--repository-prefix`.
+#[derive(Args, Clone, Debug)]
+#[command(mut_arg("prefix", |arg| arg.long("repository-prefix")))]
+pub(crate) struct ArchiveArgs {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Read the archive of this history, to see changes from before a restore. `quoratectl backup list` shows the histories
+    #[arg(long, value_name = "HISTORY", conflicts_with = "no_archive", help_heading = HEADING)]
+    pub history: Option<HistoryId>,
+    /// Read only the revisions that the cluster has not compacted
+    #[arg(long, help_heading = HEADING)]
+    no_archive: bool,
 }
 
-impl<F: FnMut(RevisionChanges)> Scan<F> {
-    pub fn new(first: i64, with_values: bool, deliver: F) -> Scan<F> {
-        Scan { next: first.max(FIRST_CHANGE), with_values, deliver, gaps: Vec::new() }
-    }
-
-    fn skip_to(&mut self, last: i64) {
-        if self.next <= last {
-            let adjacent = self.gaps.pop_if(|gap| *gap.end() + 1 == self.next);
-            self.gaps.push(adjacent.map_or(self.next, |gap| *gap.start())..=last);
-            self.next = last + 1;
-        }
-    }
-}
-
-/// Reads the changes that the cluster has not yet compacted.
-pub(crate) struct LiveChanges {
-    pub client: Client,
-    pub keys: Keys,
-    /// The cluster's position at the last [`LiveChanges::refresh`]. Its compact revision is updated from later responses too.
-    pub head: ChangesResponse,
-}
-
-impl LiveChanges {
-    async fn call(&self, request: ChangesRequest) -> Result<ChangesResponse> {
-        let request = ChangesRequest { key: self.keys.key.clone(), range_end: self.keys.range_end.clone(), ..request };
-        let stub = |connection| HistoryClient::new(connection).max_decoding_message_size(usize::MAX);
-        let mut tried = 0;
-        let response = loop {
-            tried += 1;
-            match self.client.call_read(|via| async { stub(via).changes(request.clone()).await }).await {
-                Err(error) if error.reason() != Reason::Unsupported => return Err(error.into()),
-                Err(_) if tried < MEMBERS_TRIED_MAX => self.client.connection().fail_over(),
-                result => {
-                    break result.context(
-                        "the `history` and `undo` commands need a member of release 0.4 or later: upgrade the cluster",
-                    )?;
-                }
-            }
-        };
-        // Do not compare the dataset ID. It can change while the command runs, because the cluster's first backup assigns it.
-        let identity = |response: &ChangesResponse| response.history.map(|id| (id.cluster_id, id.incarnation));
-        ensure!(
-            identity(&self.head).is_none_or(|known| Some(known) == identity(&response)),
-            "the cluster was restored or replaced while this command ran: run `quoratectl history` again to check the revisions"
-        );
-        Ok(response)
-    }
-
-    pub async fn refresh(&mut self) -> Result<()> {
-        self.head = self.call(ChangesRequest::default()).await?;
-        Ok(())
-    }
-
-    /// Continues `scan` up to `last`, and stops early if its next revision is compacted.
-    async fn read_retained(&mut self, scan: &mut Scan<impl FnMut(RevisionChanges)>, last: i64) -> Result<()> {
-        // The events of a revision that continues on the next page.
-        let mut partial: Option<RevisionChanges> = None;
-        while scan.next <= last && scan.next > self.head.compact_revision {
-            let request = ChangesRequest {
-                start_revision: scan.next,
-                skip: partial.as_ref().map_or(0, |changes| changes.events.len() as u64),
-                end_revision: last,
-                with_values: scan.with_values,
-                ..ChangesRequest::default()
-            };
-            let page = self.call(request).await?;
-            self.head.compact_revision = page.compact_revision;
-            if scan.next <= page.compact_revision {
-                break;
-            }
-            ensure!(page.revision >= last, "the cluster's revision fell from {last} to {}", page.revision);
-            for mut changes in page.revisions {
-                if let Some(mut begun) = partial.take() {
-                    begun.events.append(&mut changes.events);
-                    changes = begun;
-                }
-                if changes.revision < page.next_revision {
-                    (scan.deliver)(changes);
-                } else {
-                    partial = Some(changes);
-                }
-            }
-            scan.next = page.next_revision.min(last + 1);
-        }
-        Ok(())
-    }
-
-    /// Continues `scan` up to `last`, and records compacted revisions as gaps.
-    pub async fn read(&mut self, scan: &mut Scan<impl FnMut(RevisionChanges)>, last: i64) -> Result<()> {
-        while scan.next <= last {
-            scan.skip_to(self.head.compact_revision.min(last));
-            self.read_retained(scan, last).await?;
-        }
-        Ok(())
-    }
-}
-
-pub(crate) struct ChangeReader<'a> {
-    pub live: LiveChanges,
-    archive: Option<ArchiveAccess<'a>>,
-    pub history: HistoryId,
-    /// Whether `history` is a backup history from before a restore. Its changes are available only from the archive.
-    pub is_earlier_history: bool,
-    /// The last revision of `history` when the command began.
-    pub last_revision: i64,
-}
-
-impl<'a> ChangeReader<'a> {
-    /// Opens the reader. It queries the cluster first, so that the archive is read only if the caller has permission to read the keys.
-    pub async fn open(
+impl ArchiveArgs {
+    pub async fn reader<'a>(
+        &self,
         invocation: &Invocation,
-        (selection, args): (&KeySelection, &ArchiveArgs),
+        selection: &KeySelection,
         remote: Option<&'a dyn RemoteArchive>,
     ) -> Result<ChangeReader<'a>> {
-        let (keys, archive) = (selection.keys()?, args.open(remote)?);
-        let mut live =
-            LiveChanges { client: invocation.client().await?.clone(), keys, head: ChangesResponse::default() };
-        live.refresh().await?;
-        let LogHistory { cluster_id, incarnation, dataset_id } = live.head.history.unwrap_or_default();
-        let current = HistoryId { dataset_id, incarnation, cluster_id };
-        let (history, last_revision) = (args.history.unwrap_or(current), live.head.revision);
-        let mut reader = ChangeReader { live, archive, history, is_earlier_history: history != current, last_revision };
-        if history.dataset_id != current.dataset_id {
-            note(&format!("warning: --history {history} selects the data of an unrelated cluster"));
-        }
-        if reader.is_earlier_history {
-            reader.last_revision = reader.describe_archive(0).await?.last_revision;
-            if reader.last_revision == 0 {
-                bail!("--history {history} has no log archive: see `quoratectl backup list`");
-            }
-        }
-        Ok(reader)
+        let (keys, archive) = (selection.keys()?, self.open(remote)?);
+        ChangeReader::open(invocation.client().await?.clone(), keys, archive, self.history).await
     }
 
-    /// Returns a query for the selected keys and history, with no revision range.
-    pub fn query(&self) -> ChangeQuery {
-        let Keys { key, range_end } = self.live.keys.clone();
-        ChangeQuery { history: self.history.to_string(), key, range_end, ..ChangeQuery::default() }
-    }
-
-    async fn describe_archive(&self, time_us: u64) -> Result<ChangePage> {
-        let Some(archive) = &self.archive else { return Ok(ChangePage::default()) };
-        let (sender, mut pages) = mpsc::channel(1);
-        archive.read(&ChangeQuery { time_us, ..self.query() }, sender).await?;
-        Ok(pages.recv().await.unwrap_or_default())
-    }
-
-    /// The revision that was current at a time, if the member or the archive knows it.
-    pub async fn revision_at(&self, time_us: u64) -> Result<Option<RevisionAtTime>> {
-        let mut known = None;
-        if !self.is_earlier_history {
-            known = self.live.call(ChangesRequest { time_us, ..ChangesRequest::default() }).await?.at_time;
+    /// Chooses where to read the archive. A repository that is set on the command line or in the environment takes precedence over
+    /// `remote`.
+    fn open<'a>(&self, remote: Option<&'a dyn RemoteArchive>) -> Result<Option<ArchiveAccess<'a>>> {
+        if self.no_archive {
+            return Ok(None);
         }
-        if known.is_none_or(|at| at.uncertainty_us > UNCERTAINTY_MAX_US) {
-            known = self.describe_archive(time_us).await?.at_time.or(known);
+        if self.repository.repository.as_ref().is_some_and(|url| !url.trim().is_empty()) {
+            return Ok(Some(ArchiveAccess::Direct(Box::new(self.repository.open()?))));
         }
-        Ok(known.map(|at| RevisionAtTime { revision: at.revision.min(self.last_revision), ..at }))
-    }
-
-    /// Returns the last revision that must be read from the log archive instead of the cluster. If `needs_times` is set, the archive is
-    /// also used for revisions whose time and user the member no longer retains.
-    pub fn archived_until(&self, needs_times: bool) -> i64 {
-        let head = &self.live.head;
-        match self.archive {
-            _ if self.is_earlier_history => self.last_revision,
-            Some(_) if needs_times => head.compact_revision.max(head.timed_revision - 1),
-            _ => head.compact_revision,
+        if let Some(history) = self.history.filter(|_| remote.is_none()) {
+            return Err(
+                UsageError::new(format!("--history {history} requires the log archive: add --repository")).into()
+            );
         }
-    }
-
-    /// Continues `scan` up to `last`. It uses the archive up to [`ChangeReader::archived_until`], and the cluster for the rest.
-    pub async fn read(
-        &mut self,
-        scan: &mut Scan<impl FnMut(RevisionChanges)>,
-        last: i64,
-        needs_times: bool,
-    ) -> Result<()> {
-        // Recompute the boundary between the archive and the cluster in each iteration, because a compaction can overtake the scan.
-        while scan.next <= last {
-            let until = self.archived_until(needs_times).min(last);
-            if scan.next <= until {
-                self.read_archive(scan, until).await?;
-            } else {
-                self.live.read_retained(scan, last).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Continues `scan` up to `last` from the archive, and fills the archive's gaps from the cluster where it can.
-    async fn read_archive(&mut self, scan: &mut Scan<impl FnMut(RevisionChanges)>, last: i64) -> Result<()> {
-        let is_earlier_history = self.is_earlier_history;
-        let query = ChangeQuery {
-            first_revision: scan.next,
-            last_revision: last,
-            with_values: scan.with_values,
-            awaited_revision: if is_earlier_history { 0 } else { self.live.head.compact_revision.min(last) },
-            ..self.query()
-        };
-        if let Some(archive) = &self.archive {
-            let (live, (sender, mut pages)) = (&mut self.live, mpsc::channel::<ChangePage>(1));
-            let delivering = async {
-                while let Some(page) = pages.recv().await {
-                    page.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-                    if page.first_revision > 0 {
-                        fill(live, is_earlier_history, scan, page.first_revision - 1).await?;
-                        page.revisions.into_iter().for_each(&mut scan.deliver);
-                        scan.next = page.last_revision + 1;
-                    }
-                }
-                anyhow::Ok(())
-            };
-            let (exists, ()) = tokio::try_join!(archive.read(&query, sender), delivering)?;
-            self.archive.take_if(|_| !exists);
-        }
-        fill(&mut self.live, is_earlier_history, scan, last).await
-    }
-
-    /// Returns a message that explains why the revisions in `gap` are missing, and how to get them.
-    pub async fn explain(&self, gap: &RangeInclusive<i64>) -> Result<String> {
-        let missing = format!("the changes of {} are not available", text::named_revisions(gap));
-        let was_restored = self.history.incarnation > 1;
-        if self.archive.is_none() {
-            let cause =
-                if was_restored { "was restored or has compacted those revisions" } else { "has compacted them" };
-            return Ok(format!(
-                "{missing}: the cluster {cause}; if the cluster has a log archive, specify its location with --repository"
-            ));
-        }
-        let earlier = if was_restored { self.describe_archive(0).await?.earlier_histories } else { Vec::new() };
-        let remedy = if earlier.is_empty() {
-            "`quoratectl backup list` shows the archived revisions".to_owned()
-        } else {
-            format!("for revisions from before a restore, add --history {}", earlier.join(" or --history "))
-        };
-        Ok(format!("{missing} in the cluster or in the log archive with history ID {}: {remedy}", self.history))
+        Ok(remote.map(ArchiveAccess::Remote))
     }
 }
 
-/// Continues `scan` up to `last` from the cluster alone. The cluster cannot supply changes that predate a restore.
-async fn fill(
-    live: &mut LiveChanges,
-    is_earlier_history: bool,
-    scan: &mut Scan<impl FnMut(RevisionChanges)>,
-    last: i64,
-) -> Result<()> {
-    if is_earlier_history {
-        scan.skip_to(last);
+#[derive(Args, Debug)]
+pub(crate) struct ReadArchiveArgs {
+    /// The encoded query
+    query: String,
+    #[command(flatten)]
+    repository: RepositoryOptions,
+}
+
+impl ReadArchiveArgs {
+    /// Prints one encoded page per line.
+    pub async fn run(&self) -> Result<()> {
+        let query: ChangeQuery = decode_line(&self.query).context("the query is not valid")?;
+        let (repository, (sender, mut pages)) = (self.repository.open()?, mpsc::channel(1));
+        let reading = async { anyhow::Ok(repository.archived_changes(&query, sender).await?) };
+        let printing = async {
+            while let Some(page) = pages.recv().await {
+                OutputFormat::Simple.print(encode_line(&page), &Value::Null)?;
+            }
+            anyhow::Ok(())
+        };
+        tokio::try_join!(reading, printing).map(drop)
     }
-    live.read(scan, last).await
 }

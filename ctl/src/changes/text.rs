@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
+pub(crate) use quorate_undo::{named_revisions, revisions};
 
 /// Values are shortened to this many characters in tables.
 const VALUE_CHARS_MAX: usize = 48;
@@ -47,16 +48,6 @@ pub(crate) fn parse_point_or_age(text: &str) -> Result<Point> {
 /// Converts a time to Unix microseconds. The result is at least 1, because 0 means that no time is given.
 pub(crate) fn unix_us(time: Timestamp) -> u64 {
     time.as_microsecond().max(1).cast_unsigned()
-}
-
-/// Formats a range of revisions in the form that [`parse_revisions`] accepts.
-pub(crate) fn revisions(range: &RangeInclusive<i64>) -> String {
-    if range.start() == range.end() { range.start().to_string() } else { format!("{}-{}", range.start(), range.end()) }
-}
-
-/// For example `revision 7` or `revisions 7-9`.
-pub(crate) fn named_revisions(range: &RangeInclusive<i64>) -> String {
-    format!("{} {}", if range.start() == range.end() { "revision" } else { "revisions" }, revisions(range))
 }
 
 /// For example `1 key` or `2 keys`.

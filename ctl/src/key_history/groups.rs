@@ -10,8 +10,7 @@ use bytes::Bytes;
 use quorate_client::Event;
 use quorate_proto::quorate::v1::RevisionChanges;
 use quorate_proto::quorate::v1::revision_changes::Cause;
-
-use crate::changes::UNCERTAINTY_MAX_US;
+use quorate_undo::UNCERTAINTY_MAX_US;
 
 /// If two similar writes are further apart than this, the second write starts a new row.
 const PAUSE_MAX_US: u64 = 2_000_000;

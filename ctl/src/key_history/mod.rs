@@ -8,13 +8,13 @@ use quorate_archive::timestamp;
 use quorate_process::note;
 use quorate_proto::quorate::v1::RevisionChanges;
 use quorate_proto::quorate::v1::revision_changes::Cause;
+use quorate_undo::{ChangeReader, FIRST_CHANGE, RemoteArchive, Scan};
 use serde_json::{Value, json};
 
 use self::groups::{BULK_KEYS, HistoryRow, HistoryRows};
 use crate::OutputFormat;
-use crate::changes::archive::{ArchiveArgs, RemoteArchive};
 use crate::changes::text::{self, Point};
-use crate::changes::{ChangeReader, FIRST_CHANGE, KeySelection, Scan};
+use crate::changes::{ArchiveArgs, KeySelection};
 use crate::invocation::Invocation;
 use crate::output::{base64, kv_json};
 use crate::usage::UsageError;
@@ -49,7 +49,7 @@ impl KeyHistoryArgs {
         if is_reversed {
             return Err(UsageError::new("--since is later than --until: exchange them").into());
         }
-        let mut reader = ChangeReader::open(invocation, (&self.selection, &self.archive), remote).await?;
+        let mut reader = self.archive.reader(invocation, &self.selection, remote).await?;
         let (first, last) = self.span(&reader).await?;
         let lists_keys = self.each || !self.selection.is_prefix;
         let (mut printed, mut largest, mut gaps, mut is_cut) = (0, None::<HistoryRow>, Vec::new(), false);

@@ -1,37 +1,21 @@
 //! `quoratectl replica`: keeps a read-only copy of a cluster, and moves the primary role between clusters.
-//!
-//! Members contain no client code, so a separate follower process reads the source and calls the replica's `Replica` service. The
-//! replica stores all state and checks every step. A follower or a command can therefore be killed, repeated or run twice at once.
 
 mod args;
-mod decide;
-mod failure;
 mod follow;
-mod pending;
-mod progress;
 mod report;
 mod roles;
-mod seed;
-mod service;
-mod source;
-mod stream;
 mod switchover;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
 use clap::Subcommand;
+use quorate_follower::replica_status;
 
 use crate::ConnectionArgs;
 use crate::invocation::Invocation;
 
 pub use args::ReplicaSourceArgs;
 pub(crate) use args::replica_config;
-pub use failure::{FollowError, FollowReason};
-pub use progress::{FollowerPhase, FollowerProgress, FollowerStatus, SourceSummary};
 pub use roles::FailoverArgs;
-pub(crate) use seed::upload_seed;
-pub(crate) use service::{ReplicaCall, replica_status};
 pub use switchover::SwitchoverArgs;
 
 #[derive(Subcommand, Debug)]
@@ -74,13 +58,4 @@ impl ReplicaSubcommand {
             ReplicaSubcommand::Failover(args) => args.run(invocation).await,
         }
     }
-}
-
-/// Ignores poisoning, because a panic ends the process.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn unix_us() -> u64 {
-    jiff::Timestamp::now().as_microsecond().try_into().unwrap_or_default()
 }

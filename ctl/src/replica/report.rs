@@ -1,11 +1,11 @@
 //! Describes a cluster's role and lag as text and JSON.
 
+use quorate_follower::FollowReason;
 use quorate_proto::quorate::v1::ReplicaStatus;
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use serde_json::{Value, json};
 
-use super::failure::FollowReason;
 use crate::output::hex;
 
 /// A source that a follower has reached within this time is probably still running.

@@ -25,7 +25,7 @@ Example:
   quoratectl tx execute stock: if apples=5 put apples=4 billing: call 'charge=[\"alice\",5]'";
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum TxCommand {
+pub enum TxCommand {
     /// Commit operations in several clusters atomically. The cluster at --endpoints coordinates
     #[command(after_help = format!("{}{EXECUTE_HELP}", operations::HELP))]
     Execute {
@@ -79,7 +79,7 @@ pub(crate) enum TxCommand {
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
-pub(crate) enum ForcedDecision {
+pub enum ForcedDecision {
     Commit,
     Abort,
 }
@@ -98,7 +98,7 @@ fn warn_if_unapplied(program: &str, transaction: &pb::Transaction) {
 }
 
 impl TxCommand {
-    pub async fn run(self, invocation: &Invocation) -> Result<()> {
+    pub(crate) async fn run(self, invocation: &Invocation) -> Result<()> {
         let (client, format) = (invocation.client(), invocation.format);
         let transaction = match self {
             TxCommand::Execute { words, three_phase, lock_wait, client_id, wait, fence } => {

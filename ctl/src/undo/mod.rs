@@ -1,14 +1,7 @@
-//! The `undo` command, which restores earlier values with ordinary conditional writes while the cluster stays online.
-//!
-//! [`ledger`] decides about each key, [`batch`] builds the transactions, and [`execute`] sends them. The command keeps no state of
-//! its own, so it is resumed by running it again.
+//! The `undo` command.
 
-mod batch;
-mod execute;
-mod ledger;
 mod print;
 mod saved;
-mod search;
 
 use std::io::IsTerminal;
 use std::ops::RangeInclusive;
@@ -20,16 +13,15 @@ use jiff::Timestamp;
 use quorate_archive::{ChangePage, ChangeQuery};
 use quorate_client::{Outcome, Reason};
 use quorate_process::note;
+use quorate_undo::{
+    BatchLimit, ChangeReader, Decision, Mistake, MistakeSearch, PlannedKey, RemoteArchive, Scan, UNCERTAINTY_MAX_US,
+    UndoChoices, UndoRun,
+};
 use serde_json::Value;
 
-use self::batch::BatchLimit;
-use self::execute::UndoRun;
-use self::ledger::{Decision, Mistake, PlannedKey, UndoChoices};
-use self::search::MistakeSearch;
 use crate::OutputFormat;
-use crate::changes::archive::{ArchiveArgs, RemoteArchive};
 use crate::changes::text::{self, Point};
-use crate::changes::{ChangeReader, KeySelection, Scan, UNCERTAINTY_MAX_US};
+use crate::changes::{ArchiveArgs, KeySelection};
 use crate::invocation::Invocation;
 use crate::options::WritePolicy;
 use crate::usage::UsageError;
@@ -100,7 +92,7 @@ impl UndoArgs {
                 UsageError::new("--only-deletions needs a range: add --until, or use --revision FIRST-LAST").into()
             );
         }
-        let reader = ChangeReader::open(invocation, (&self.selection, &self.archive), remote).await?;
+        let reader = self.archive.reader(invocation, &self.selection, remote).await?;
         let mistake = self.mistake(&reader).await?;
         let mut run = self.prepare(reader, &mistake).await?;
         let previewed = run.plan();

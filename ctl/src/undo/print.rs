@@ -1,10 +1,8 @@
 //! The preview and the result of an undo, as text and as JSON.
 
+use quorate_undo::{Contents, Decision, PlannedKey, UndoRun, write_queue};
 use serde_json::{Value, json};
 
-use super::batch::write_queue;
-use super::execute::UndoRun;
-use super::ledger::{Contents, Decision, PlannedKey};
 use crate::changes::text;
 use crate::output::{base64, hex};
 

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use quorate_archive::{ChangePage, ChangeQuery};
+use quorate_undo::{decode_line, encode_line};
 
-use crate::changes::archive::{decode_line, encode_line};
 use crate::usage::UsageError;
 
 /// Returns `None` if the file does not exist, and fails if it was written for another query.

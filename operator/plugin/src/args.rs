@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use quorate_ctl::backup::RestoreOptions;
+use quorate_ctl::ForcedDecision;
+use quorate_restore::RestoreOptions;
 
 use crate::availability::AvailabilityArgs;
 use crate::recover::RecoverArgs;
@@ -355,7 +356,7 @@ Examples:
     },
 }
 
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 pub enum TransactionsCommand {
     /// List unfinished transactions
     List {
@@ -386,7 +387,7 @@ pub enum TransactionsCommand {
         /// The transaction outcome that you determined by comparing the clusters. It is accepted only if the coordinator and the
         /// participants cannot determine the outcome, for example after a restore
         #[arg(long, value_enum)]
-        decision: Option<ResolveDecision>,
+        decision: Option<ForcedDecision>,
         /// Declare the coordinating cluster permanently lost, so that --decision applies. Refused if that cluster responds
         #[arg(long, requires = "decision")]
         coordinator_is_gone: bool,
@@ -398,21 +399,6 @@ pub enum TransactionsCommand {
         #[arg(long)]
         dry_run: bool,
     },
-}
-
-#[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResolveDecision {
-    Commit,
-    Abort,
-}
-
-impl ResolveDecision {
-    pub fn word(self) -> &'static str {
-        match self {
-            ResolveDecision::Commit => "commit",
-            ResolveDecision::Abort => "abort",
-        }
-    }
 }
 
 #[derive(Args, Debug, Clone)]

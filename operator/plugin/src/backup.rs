@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use quorate_backup::BackupFile;
 use quorate_backup::directory::file_name;
-use quorate_ctl::backup::RestoreOptions;
 use quorate_process::{note, print};
+use quorate_restore::RestoreOptions;
 use time::OffsetDateTime;
 
 use crate::connect::Connection;
@@ -23,7 +23,7 @@ pub async fn save(
     let named = || PathBuf::from(file_name(cluster, OffsetDateTime::now_utc()));
     let path = file.map_or_else(named, Path::to_owned);
     let channel = reach(connection, cluster, member).await?;
-    let contents = quorate_ctl::backup::save(channel, &path, consistency).await?;
+    let contents = quorate_restore::save(channel, &path, consistency).await?;
     warn(&contents.warnings);
     Ok(print(&format!("{}: {contents}\n", path.display()))?)
 }
@@ -40,7 +40,7 @@ pub async fn restore(
     let channel = reach(connection, cluster, None).await?;
     let show_progress = |written, all| note(&format!("{written} of {all} keys are sent"));
     let label = backup.label(file.display().to_string());
-    let restored = quorate_ctl::backup::restore(channel, &backup, &label, options, show_progress).await?;
+    let restored = quorate_restore::restore(channel, &backup, &label, options, show_progress).await?;
     warn(&restored.warnings);
     Ok(print(&format!("{cluster}: {restored}\n"))?)
 }

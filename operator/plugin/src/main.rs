@@ -114,7 +114,7 @@ async fn command(cli: Cli) -> Result<ExitCode> {
         Command::Migrate(migrate) => {
             return ctl::run_on_admin_port(&cli.connect, &migrate.cluster, migrate.command()?).await;
         }
-        Command::Tx { command } => transactions::run(&connect().await?, command).await,
+        Command::Tx { command } => return transactions::run(&cli.connect, command).await,
         Command::Report { cluster, file, tail } => {
             let path = file.clone().unwrap_or_else(|| PathBuf::from(format!("{cluster}-report.tar.gz")));
             let (files, unread) = bundle::write(&connect().await?, cluster, &path, *tail).await?;

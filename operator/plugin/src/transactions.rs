@@ -1,24 +1,25 @@
-//! `kubectl quorate tx`: lists, shows and resolves cross-cluster transactions. Resolution uses the members' API, which rejects unsafe
-//! requests.
+//! `kubectl quorate tx`: lists, shows and resolves cross-cluster transactions. It finds the cluster, and `quoratectl tx` shows or
+//! resolves the transaction.
 
 use std::collections::BTreeMap;
+use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use quorate_api::{ConsistentCluster, names};
 use quorate_client::{ClientConfig, Connection as MemberConnection, Pem};
+use quorate_ctl::{ForcedDecision, Quoratectl, TxCommand};
 use quorate_process::{note, print};
 use quorate_proto::quorate::v1 as pb;
-use quorate_proto::quorate::v1::resolve_request::Decision;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
 use serde_json::{Value, json};
-use tonic::{Response, Status};
 
-use crate::args::{ResolveDecision, TransactionsCommand};
+use crate::args::{ConnectArgs, TransactionsCommand};
 use crate::connect::Connection;
+use crate::ctl;
 use crate::etcdctl::running_members;
 use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
@@ -35,32 +36,33 @@ const KEYS_SHOWN: usize = 3;
 
 /// # Errors
 /// Fails if no member is reachable, or the member rejects the request.
-pub async fn run(connection: &Connection, command: &TransactionsCommand) -> Result<()> {
-    match command {
-        TransactionsCommand::List { cluster, over, json } => list(connection, cluster.as_deref(), *over, *json).await,
+pub async fn run(connect: &ConnectArgs, command: &TransactionsCommand) -> Result<ExitCode> {
+    let connection = &Connection::open(connect).await?;
+    let (name, command) = match command.clone() {
+        TransactionsCommand::List { cluster, over, json } => {
+            return list(connection, cluster.as_deref(), over, json).await.map(|()| ExitCode::SUCCESS);
+        }
         TransactionsCommand::Get { id, cluster } => {
-            let name = coordinator(connection, id, cluster.as_deref()).await?;
-            let mut client = client(connection, &name).await?;
-            let found = response(client.get(pb::GetTransactionRequest { id: id.clone() })).await?;
-            Ok(print(&shown(&found))?)
+            (coordinator(connection, &id, cluster).await?, TxCommand::Show { id })
         }
         TransactionsCommand::Resolve { id, cluster, decision, coordinator_is_gone, gone, dry_run } => {
-            let name = coordinator(connection, id, cluster.as_deref()).await?;
-            let asked = connection.cluster(&name).await?;
-            let word = match decision {
-                None => Decision::AsDecided,
-                Some(ResolveDecision::Commit) => Decision::Commit,
-                Some(ResolveDecision::Abort) => Decision::Abort,
-            };
-            let request = pb::ResolveRequest {
-                id: id.clone(),
-                decision: word.into(),
-                coordinator_is_gone: *coordinator_is_gone,
-                gone: gone.clone(),
-            };
-            resolve(connection, &asked, (request, *decision), *dry_run).await
+            let name = coordinator(connection, &id, cluster).await?;
+            let cluster = connection.cluster(&name).await?;
+            let in_doubt = transactions(connection, &name, false).await?.in_doubt;
+            note(&intended(&cluster, &id, in_doubt.iter().find(|one| one.id == id), decision));
+            if dry_run {
+                return Ok(ExitCode::SUCCESS);
+            }
+            (name, TxCommand::Resolve { id, decision, coordinator_is_gone, gone })
         }
-    }
+    };
+    ctl::run_command(connect, &name, Quoratectl::tx(command)).await
+}
+
+async fn transactions(connection: &Connection, cluster: &str, over: bool) -> Result<pb::ListTransactionsResponse> {
+    let mut client = TransactionsClient::new(reach(connection, cluster, None).await?);
+    let listed = tokio::time::timeout(CALL_TIMEOUT, client.list(pb::ListTransactionsRequest { over, limit: 0 })).await;
+    Ok(listed.context("the member does not respond")?.map_err(|status| anyhow!("{}", status.message()))?.into_inner())
 }
 
 async fn list(connection: &Connection, cluster: Option<&str>, over: bool, as_json: bool) -> Result<()> {
@@ -71,12 +73,7 @@ async fn list(connection: &Connection, cluster: Option<&str>, over: bool, as_jso
     let mut listed = Vec::new();
     for found in clusters {
         let name = found.metadata.name.unwrap_or_default();
-        let asked = async {
-            let request = pb::ListTransactionsRequest { over, limit: 0 };
-            let mut client = client(connection, &name).await?;
-            response(client.list(request)).await
-        };
-        match asked.await {
+        match transactions(connection, &name, over).await {
             Ok(answer) => listed.push((name, answer)),
             Err(error) if cluster.is_some() => return Err(error),
             Err(error) => note(&format!("{name} is left out: {error:#}")),
@@ -86,9 +83,9 @@ async fn list(connection: &Connection, cluster: Option<&str>, over: bool, as_jso
 }
 
 /// Finds the cluster that coordinates a transaction. A transaction ID starts with the coordinator's cluster ID.
-async fn coordinator(connection: &Connection, id: &str, cluster: Option<&str>) -> Result<String> {
+async fn coordinator(connection: &Connection, id: &str, cluster: Option<String>) -> Result<String> {
     if let Some(name) = cluster {
-        return Ok(name.to_owned());
+        return Ok(name);
     }
     let clusters = connection.list().await?;
     coordinator_among(&clusters, id).with_context(|| {
@@ -107,35 +104,18 @@ fn coordinator_among(clusters: &[ConsistentCluster], id: &str) -> Option<String>
     clusters.iter().find(is_it)?.metadata.name.clone()
 }
 
-async fn resolve(
-    connection: &Connection,
-    cluster: &ConsistentCluster,
-    (request, decision): (pb::ResolveRequest, Option<ResolveDecision>),
-    dry_run: bool,
-) -> Result<()> {
-    let name = cluster.metadata.name.as_deref().unwrap_or_default();
-    let mut client = client(connection, name).await?;
-    let in_doubt = response(client.list(pb::ListTransactionsRequest::default())).await?.in_doubt;
-    note(&intended(cluster, &request.id, in_doubt.iter().find(|one| one.id == request.id), decision));
-    if dry_run {
-        return Ok(());
-    }
-    let ended = response(client.resolve(request)).await?;
-    Ok(print(&shown(&ended))?)
-}
-
 /// Describes what a request to resolve a transaction would do. The coordinator case is checked first, because the coordinating cluster
 /// can also be a participant that has prepared the transaction.
 fn intended(
     cluster: &ConsistentCluster,
     id: &str,
     in_doubt: Option<&pb::InDoubt>,
-    decision: Option<ResolveDecision>,
+    decision: Option<ForcedDecision>,
 ) -> String {
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
-    let word = decision.map(ResolveDecision::word);
+    let word = decision.map(|decision| format!("{decision:?}").to_lowercase());
     if coordinator_among(std::slice::from_ref(cluster), id).is_some() {
-        let word = word.unwrap_or("abort");
+        let word = word.as_deref().unwrap_or("abort");
         return format!(
             "{name} coordinates {id} and would be asked to {word} it; the request is refused unless the transaction can still be aborted"
         );
@@ -154,19 +134,6 @@ fn intended(
             "{name} prepared {id} {age} ago and locks {keys}; it would be asked to {word} it, and refuses if other clusters can determine the outcome"
         ),
     }
-}
-
-/// Awaits the response to a call, without retrying. If the member rejects the call, the error contains the member's message.
-async fn response<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => bail!("{}", status.message()),
-        Err(_) => bail!("Timeout expired"),
-    }
-}
-
-async fn client(connection: &Connection, cluster: &str) -> Result<TransactionsClient<MemberConnection>> {
-    Ok(TransactionsClient::new(reach(connection, cluster, None).await?))
 }
 
 /// Connects through a port-forward to the named member, or to any running member. The member forwards requests to its leader. The caller
@@ -257,31 +224,6 @@ pub fn rows(listed: &[(String, pb::ListTransactionsResponse)]) -> String {
     table(&["CLUSTER", "TRANSACTION", "STATE", "AGE", "PARTICIPANTS"], &rows, 5)
 }
 
-/// Formats one transaction with the state of each participant.
-pub fn shown(transaction: &pb::Transaction) -> String {
-    use pb::TransactionState as State;
-    let state = transaction.state();
-    let why = if transaction.message.is_empty() { String::new() } else { format!(": {}", transaction.message) };
-    let mut text = format!("{} {}{why}, began {} ago\n", transaction.id, state.as_str_name(), age(transaction.age_ms));
-    let vote = match state {
-        State::Unknown | State::Initiated => "has not been contacted yet",
-        State::Preparing => "is preparing",
-        State::Prepared | State::PreCommitting | State::PreCommitted => "voted yes",
-        State::Committing => "voted yes, and is committing",
-        State::Committed => "committed",
-        State::Aborting => "is aborting",
-        State::Aborted => "aborted",
-    };
-    for one in &transaction.participants {
-        let did = match one.revision {
-            0 => vote.to_owned(),
-            revision => format!("voted yes, and applied it at revision {revision}"),
-        };
-        text += &format!("  {} {did}\n", one.participant);
-    }
-    text
-}
-
 fn as_value(listed: &[(String, pb::ListTransactionsResponse)]) -> Value {
     let participant = |one: &pb::ParticipantResult| json!({"name": one.participant, "revision": one.revision});
     let coordinated = |one: &pb::Transaction| {
@@ -336,13 +278,6 @@ mod tests {
         assert_eq!(lines[1], "orders   2e.1.7       IN DOUBT   3 min  locks a, b, c and 2 more keys");
         assert_eq!(lines[2], "orders   1f.1.812     PREPARING  3 s    orders, stock");
         assert!(rows(&[]).contains("no transaction"));
-    }
-
-    #[test]
-    fn each_participants_state_is_shown() {
-        let text = shown(&transaction(pb::TransactionState::Committing, [17, 0]));
-        assert!(text.contains("orders voted yes, and applied it at revision 17"), "{text}");
-        assert!(text.contains("stock voted yes, and is committing"), "{text}");
     }
 
     #[test]

@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::api::{AttachParams, ListParams};
 use kube::{Api, ResourceExt};
 use quorate_api::backup::LABEL_SCHEDULE_UID;
-use quorate_ctl::{ArchiveCommand, ConnectionArgs, KeyHistoryArgs, OutputFormat, Quoratectl, RemoteArchive, UndoArgs};
+use quorate_ctl::{ConnectionArgs, KeyHistoryArgs, OutputFormat, Quoratectl, UndoArgs};
+use quorate_undo::{ArchiveCommand, RemoteArchive};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::sync::mpsc::Sender;
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::folder::ArchiveFolder;
 use crate::error::FailureReason::{Failed, Interrupted, InvalidConfiguration, LogGap};
 use crate::error::{RepositoryError, Result};
-use crate::manifest::HistoryId;
+use crate::history::HistoryId;
 use crate::store::{CONCURRENCY, Repository};
 
 /// How long a reader waits for a revision that is not archived yet. It exceeds the default of `--max-lag`.
@@ -146,7 +146,8 @@ impl ArchiveFolder {
             let BasePart { chunks } = self.get(name.part(number)).await?;
             chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
         }
-        crate::blocking(move || Ok(ChangeReplay::new(loader.finish(&manifest.mark)?, &manifest.mark, &query))).await
+        crate::system::blocking(move || Ok(ChangeReplay::new(loader.finish(&manifest.mark)?, &manifest.mark, &query)))
+            .await
     }
 
     /// Replays one plan and sends its changes in pages. After each page, sets `next` to the first revision that has not been sent.
@@ -173,7 +174,7 @@ impl ArchiveFolder {
         {
             let segment = downloaded.map_err(|error| Failed.error(error.to_string()))??;
             let page;
-            (page, replay) = crate::blocking(move || Ok((replay.push(&segment)?, replay))).await?;
+            (page, replay) = crate::system::blocking(move || Ok((replay.push(&segment)?, replay))).await?;
             if let Some(page) = page {
                 *next = page.last_revision + 1;
                 send(pages, page).await?;

@@ -1,19 +1,22 @@
 //! Typed access to the objects in the log archive of one backup history.
 
 use prost::Message;
-use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, LogSegment, decode_object, encode_object};
+use quorate_archive::{
+    ArchiveListing, ArchiveName, BaseManifest, LogSegment, RestoreTarget, decode_object, encode_object,
+};
+use quorate_proto::quorate::v1::LogMark;
 
 use crate::envelope::overhead;
-use crate::error::FailureReason::Corrupt;
+use crate::error::FailureReason::{AccessDenied, Corrupt};
 use crate::error::{RepositoryError, Result};
-use crate::manifest::HistoryId;
+use crate::history::HistoryId;
 use crate::store::Repository;
 
 /// The number of most recent object names that a summarized listing keeps unmerged.
 pub(super) const DETAILED_NAMES: usize = 2_000;
 
-#[derive(Clone)]
-pub(super) struct ArchiveFolder {
+#[derive(Clone, Debug)]
+pub struct ArchiveFolder {
     pub repository: Repository,
     pub history: HistoryId,
 }
@@ -70,5 +73,35 @@ impl ArchiveFolder {
         matches
             .then_some(manifest)
             .ok_or_else(|| Corrupt.error(format!("the contents of {name} do not match its name")))
+    }
+
+    /// Checks that a new restore window may begin. Fails if the existing archive probably cannot be continued only because of a wrong
+    /// key file or missing permissions. `obstacle` is the error from reading the end of the archive.
+    pub async fn ensure_can_begin_window(
+        &self,
+        listing: &ArchiveListing,
+        obstacle: Option<&RepositoryError>,
+    ) -> Result<()> {
+        let inventory = self.repository.inventory().await?;
+        if let Some(denied) = obstacle.filter(|error| error.reason == AccessDenied && inventory.backups.is_empty())
+            && let Some(base) = listing.bases().pop()
+            && self.base(base).await.is_err_and(|error| error.reason != Corrupt)
+        {
+            return Err(denied.clone());
+        }
+        self.repository.check_key_of_newest_data(&inventory).await
+    }
+
+    /// Returns the last object and log mark of the newest restore window. Returns `None` if there is no window, or if a gap follows the
+    /// window.
+    pub async fn last_position(&self, listing: &ArchiveListing) -> Result<Option<(ArchiveName, LogMark)>> {
+        let Some(plan) = listing.plans(RestoreTarget::Latest).ok().and_then(|mut plans| plans.next()) else {
+            return Ok(None);
+        };
+        let mark = match plan.segments.iter().max() {
+            Some(last) => self.segment(*last).await?.end(),
+            None => self.base(plan.base).await?.mark,
+        };
+        Ok(Some((plan.end, LogMark { complete_us: plan.end.time_us, ..mark })))
     }
 }

@@ -1,33 +1,22 @@
-//! Transfers the log archive between a cluster and a repository. The crate [`quorate_archive`] defines the archive format, and decides
+//! Reads, scans and prunes the log archive in a repository. The crate [`quorate_archive`] defines the archive format, and decides
 //! which objects to restore and which to delete.
 
-mod archiver;
 mod changes;
-mod clock;
-mod cut;
 mod folder;
-mod maintenance;
 mod readable;
 mod reader;
 mod replay;
 mod retention;
 mod scan;
-mod shipping;
-mod source;
-mod status;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_archive::ArchiveError;
 
 use crate::error::{FailureReason, RepositoryError};
 
-pub use archiver::{ArchiveOptions, Archiver};
-pub use cut::{CutCluster, save_cut};
+pub use folder::ArchiveFolder;
 pub use reader::{ArchiveReader, ArchivedBase};
-pub use replay::ReplayedBackup;
-pub use source::{BaseDownload, ClusterLogClient};
-pub use status::{ArchiverStatus, BackupScan, render_metric};
+pub use replay::{ReplayedBackup, write_backup};
+pub use scan::{LogScan, LogScanner};
 
 impl From<ArchiveError> for RepositoryError {
     fn from(error: ArchiveError) -> RepositoryError {
@@ -40,8 +29,4 @@ impl From<ArchiveError> for RepositoryError {
         };
         reason.error(error.to_string())
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

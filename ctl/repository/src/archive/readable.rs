@@ -9,8 +9,8 @@ use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp}
 use super::folder::ArchiveFolder;
 use crate::error::FailureReason::{Corrupt, WrongKey};
 use crate::error::{RepositoryError, Result};
+use crate::history::HistoryId;
 use crate::keys::KeyEvidence;
-use crate::manifest::HistoryId;
 use crate::restore_points::RestorePoints;
 use crate::store::Repository;
 
@@ -18,7 +18,7 @@ use crate::store::Repository;
 const OVERLAPPING_SEGMENTS_MAX: usize = 3;
 
 #[derive(Default, Debug)]
-pub(super) struct UnreadableRanges {
+pub struct UnreadableRanges {
     /// The unreadable ranges, expressed as the names of failed-replay records. Adding these names to a listing excludes the ranges from
     /// its restore windows.
     pub records: Vec<ArchiveName>,

@@ -11,7 +11,7 @@ use quorate_proto::quorate::v1::LogMark;
 use super::folder::ArchiveFolder;
 use crate::error::FailureReason::{InvalidConfiguration, LogGap};
 use crate::error::Result;
-use crate::manifest::HistoryId;
+use crate::history::HistoryId;
 use crate::store::Repository;
 
 /// If no new object appears for this long, the reader lists all timelines. A running archiver writes more often than this, even if the

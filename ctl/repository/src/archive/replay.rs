@@ -13,7 +13,8 @@ use quorate_proto::quorate::v1::{ArchivedRegister, ReadRegistersResponse};
 use super::folder::ArchiveFolder;
 use crate::error::FailureReason::{Corrupt, Failed};
 use crate::error::Result;
-use crate::manifest::{BackupManifest, HistoryId};
+use crate::history::HistoryId;
+use crate::manifest::BackupManifest;
 use crate::store::{CONCURRENCY, Repository};
 
 /// The default of `--registers-every`. The archiver checks the registers this often and stores a copy if they have changed. Even an old
@@ -64,7 +65,7 @@ impl Repository {
                 }
             }
             let write = move || write_backup(&backup_of(&view, history.cluster_id, registers, warnings), &path);
-            return Ok(ReplayedBackup { contents: crate::blocking(write).await?, time_us });
+            return Ok(ReplayedBackup { contents: crate::system::blocking(write).await?, time_us });
         }
         Err(reason.unwrap_or(Corrupt).error(warnings.join("; ")))
     }
@@ -110,7 +111,7 @@ fn has_later_registers(backup: &BackupManifest, copy: &ReadRegistersResponse, ti
         && (timestamp(copied_us)..=timestamp(time_us)).contains(&backup.created_at)
 }
 
-pub(super) fn write_backup(backup: &Backup, path: &Path) -> Result<Contents> {
+pub fn write_backup(backup: &Backup, path: &Path) -> Result<Contents> {
     quorate_backup::write(backup, path).map_err(|error| Failed.error(format!("{error:#}")))
 }
 
@@ -121,7 +122,7 @@ impl ArchiveFolder {
         while let Some(BasePart { chunks }) = parts.try_next().await? {
             chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
         }
-        crate::blocking(move || Ok(LogReplay::new(loader.finish(&manifest.mark)?, manifest.mark, target))).await
+        crate::system::blocking(move || Ok(LogReplay::new(loader.finish(&manifest.mark)?, manifest.mark, target))).await
     }
 
     async fn apply_segments(&self, mut replay: LogReplay, plan: ReplayPlan) -> Result<ReplayedState> {
@@ -140,7 +141,9 @@ impl ArchiveFolder {
         {
             match segment {
                 Ok(segment) if !unreadable.is_empty() && segment.start.index > replay.position().index => break,
-                Ok(segment) => replay = crate::blocking(move || Ok(replay.push(&segment).map(|()| replay)?)).await?,
+                Ok(segment) => {
+                    replay = crate::system::blocking(move || Ok(replay.push(&segment).map(|()| replay)?)).await?
+                }
                 Err(error) if error.is_unreadable_object() => unreadable.push((name, error)),
                 Err(error) => return Err(error),
             }

@@ -18,8 +18,7 @@ use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp}
 use super::folder::{ArchiveFolder, DETAILED_NAMES};
 use crate::error::FailureReason::{Corrupt, WrongKey};
 use crate::error::Result;
-use crate::manifest::HistoryId;
-use crate::restore_points::HistoryWindow;
+use crate::history::{HistoryId, HistoryWindow};
 use crate::store::{Repository, StoredObject};
 
 /// The maximum number of objects that one scan reads among those whose size was not recorded earlier. The scanner picks the objects
@@ -31,7 +30,7 @@ const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
 type ListedObjects = BTreeMap<(u64, ArchiveName), (u64, Timestamp)>;
 
 #[derive(Debug, Default)]
-pub(super) struct LogScanner {
+pub struct LogScanner {
     /// The most recent objects of the previous listing.
     recent: ListedObjects,
     /// A cutoff time. Earlier scans have already considered every object that was modified before it.
@@ -44,7 +43,7 @@ pub(super) struct LogScanner {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct LogScan {
+pub struct LogScan {
     /// A summarized listing of the log archive. Each damaged base snapshot or segment is marked by a failure record, and damaged copies
     /// of the registers are omitted.
     pub listing: ArchiveListing,

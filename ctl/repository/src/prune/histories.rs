@@ -9,7 +9,8 @@ use super::PruneOutcome;
 use crate::error::FailureReason::{Corrupt, LastVerifiedBackup, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
 use crate::inventory::{Inventory, StoredBackup};
-use crate::manifest::{HistoryId, MANIFEST};
+use crate::history::HistoryId;
+use crate::manifest::MANIFEST;
 use crate::store::{RefusedDeletions, Repository, StoredObject};
 
 /// The name of the empty object that marks a backup history as replaced by a restore. The retention period of that history starts at

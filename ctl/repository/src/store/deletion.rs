@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use futures::{StreamExt, stream};
 use object_store::ObjectStoreExt;
 
+use super::directory;
 use super::{CONCURRENCY, Repository, is_absent};
-use crate::directory;
 use crate::error::FailureReason::StorageUnreachable;
 use crate::error::{RepositoryError, Result};
 
@@ -16,7 +16,7 @@ const REFUSALS_MAX: usize = 100;
 
 /// The objects that the storage refused to delete, with the reasons.
 #[derive(Default, Debug)]
-pub(crate) struct RefusedDeletions(pub Vec<(String, RepositoryError)>);
+pub struct RefusedDeletions(pub Vec<(String, RepositoryError)>);
 
 impl RefusedDeletions {
     /// Fails with the first refusal, if there was any.
@@ -39,7 +39,7 @@ impl Repository {
     }
 
     /// Deletes the objects, and records each deletion that the storage refuses. Fails after an outage or too many refusals.
-    pub(crate) async fn delete_each(&self, paths: Vec<String>, refused: &mut RefusedDeletions) -> Result<()> {
+    pub async fn delete_each(&self, paths: Vec<String>, refused: &mut RefusedDeletions) -> Result<()> {
         let delete = |path: String| async move { self.delete(&path).await.map_err(|error| (path, error)) };
         let mut results = stream::iter(paths).map(delete).buffered(CONCURRENCY);
         while let Some(result) = results.next().await {

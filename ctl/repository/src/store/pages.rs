@@ -7,12 +7,12 @@ use futures::stream::BoxStream;
 use jiff::Timestamp;
 use object_store::ObjectMeta;
 
+use super::directory;
 use super::{Repository, StoredObject};
-use crate::directory;
 use crate::error::Result;
 
 /// The number of names that an object store returns for one listing request.
-pub(crate) const LISTING_PAGE: usize = 1_000;
+pub const LISTING_PAGE: usize = 1_000;
 /// The page size for a repository in a directory. It is larger than for an object store, because each page requires a pass over all
 /// names.
 const DIRECTORY_PAGE: usize = 10_000;

@@ -33,6 +33,7 @@ pub fn names(root: &Path) -> Result<PublicNames> {
         ("declared-metric", "node/src", "quorate_tls_", "_"),
         ("declared-metric", "node/repository/src", "quorate_archive_", "_"),
         ("declared-metric", "ctl/repository/src", "quorate_archive_", "_"),
+        ("declared-metric", "ctl/archiver/src", "quorate_archive_", "_"),
         ("kubernetes-key", "operator/api/src", "quorate.dev/", "-"),
         ("kubernetes-key", "operator/src", "quorate.dev/", "-"),
     ] {

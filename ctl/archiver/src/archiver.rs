@@ -1,0 +1,61 @@
+//! The state that the archiver's tasks share.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use quorate_client::ClientConfig;
+use quorate_process::locked;
+use quorate_repository::{Repository, Result};
+
+use crate::log_client::ClusterLogClient;
+use crate::options::ArchiveOptions;
+use crate::status::{ArchiverActivity, ArchiverState, ArchiverStatus, BackupScan};
+
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub struct Archiver {
+    pub(crate) options: ArchiveOptions,
+    pub(crate) source: Arc<ClusterLogClient>,
+    pub(crate) log: fn(&str),
+    pub(crate) repository: Repository,
+    state: Mutex<ArchiverState>,
+    started: Instant,
+}
+
+impl Archiver {
+    pub fn new(repository: Repository, cluster: ClientConfig, options: ArchiveOptions, log: fn(&str)) -> Archiver {
+        let source = ClusterLogClient::new(cluster);
+        Archiver { options, source, log, repository, state: Mutex::default(), started: Instant::now() }
+    }
+
+    pub fn status(&self) -> ArchiverStatus {
+        self.state().status(self.started.elapsed(), self.options.max_lag)
+    }
+
+    /// Returns the result of the last scan of the cluster's backups, or `None` before the first scan.
+    pub fn backups(&self) -> Option<BackupScan> {
+        let (started, scan) = self.state().backups.clone()?;
+        Some(BackupScan { age_seconds: started.elapsed().as_secs_f64(), ..scan })
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, ArchiverState> {
+        locked(&self.state)
+    }
+
+    /// Records the result of an archiver activity, and logs it if the failure reason has changed.
+    pub(crate) fn report<T>(&self, activity: ArchiverActivity, result: Result<T>) -> Option<T> {
+        let previous = match &result {
+            Ok(_) => self.state().failures.remove(&activity),
+            Err(error) => self.state().failures.insert(activity, error.clone()),
+        };
+        match (&result, previous.map(|error| error.reason)) {
+            (Ok(_), Some(_)) => (self.log)(&format!("{activity:?}: recovered")),
+            (Err(error), reason) if reason != Some(error.reason) => {
+                (self.log)(&format!("{activity:?}: {error}; retrying"))
+            }
+            _ => {}
+        }
+        result.ok()
+    }
+}

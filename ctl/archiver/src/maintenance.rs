@@ -1,0 +1,386 @@
+//! The archiver's periodic tasks: scanning the repository, storing base snapshots, copying the quorum registers, and deleting expired
+//! objects.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, BasePart};
+use quorate_process::locked;
+use quorate_proto::quorate::v1::ReadRegistersResponse;
+use quorate_repository::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
+use quorate_repository::{
+    BackupScanner, BackupState, LISTING_PAGE, LogScan, LogScanner, RefusedDeletions, RepositoryError, Result,
+    StoredObject,
+};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use crate::archiver::RETRY_PAUSE;
+use crate::log_client::BaseDownload;
+use crate::shipping::TimelineWriter;
+use crate::status::{ArchiverActivity, BackupScan};
+
+const PART_BYTES: usize = 8 << 20;
+/// Sets how often a large archive is listed completely. The number of scans between two complete listings is this value times the
+/// number of pages in the listing.
+const SCANS_PER_PAGE: usize = 4;
+/// Between complete listings, the start and end of the restore window are checked once in this many scans.
+const SCANS_PER_END_CHECK: u32 = 10;
+/// The time after which the deletion of locked objects is tried again.
+const LOCKED_RETRY: Duration = Duration::from_hours(1);
+const READABILITY_INTERVAL_MIN: Duration = Duration::from_secs(60);
+
+/// The name and contents of the most recently uploaded copy of the quorum registers.
+type RegisterCopy = Mutex<Option<(ArchiveName, ReadRegistersResponse)>>;
+
+/// The state that is kept between the scans of one timeline.
+#[derive(Default)]
+struct ScanMemory {
+    log: LogScanner,
+    backups: BackupScanner,
+    /// The number of objects of the log archive in the last complete listing.
+    objects: usize,
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Returns the number of scans between complete listings of the log archive. The number grows with the size of the archive, so that the
+/// rate of storage requests stays constant.
+fn scans_per_log_listing(objects: usize, interval: Duration, longest: Duration) -> u32 {
+    let limit = longest.as_millis() / interval.as_millis().max(1);
+    let scans = if objects <= LISTING_PAGE { 1 } else { objects.div_ceil(LISTING_PAGE) * SCANS_PER_PAGE };
+    u32::try_from(limit.min(scans as u128)).unwrap_or(u32::MAX).max(1)
+}
+
+/// Whether the timeline's restore window starts later in `after` than in `before`, and has thereby lost points within the retention
+/// period. Older points are ignored, because another archiver may have deleted them as expired.
+fn has_lost_points(before: &ArchiveListing, after: &ArchiveListing, timeline: u64, keep_us: u64) -> bool {
+    let newest = |listing: &ArchiveListing| {
+        let mut own = listing.intact();
+        own.names.retain(|name| name.timeline == timeline);
+        own.windows().pop()
+    };
+    newest(before).zip(newest(after)).is_some_and(|(before, after)| {
+        after.from_us > before.from_us && after.from_us > after.to_us.saturating_sub(keep_us)
+    })
+}
+
+impl TimelineWriter<'_> {
+    pub async fn maintain(&self) {
+        let (archiver, copied) = (self.archiver, RegisterCopy::default());
+        // Copy the registers first, because a restore window needs a copy that is older than its first base snapshot.
+        let mut is_copied = archiver.report(ArchiverActivity::Registers, self.copy_registers(&copied).await).is_some();
+        let registers = async {
+            let every = archiver.options.registers_every;
+            while self.pause(if is_copied { every } else { every.min(5 * RETRY_PAUSE) }).await {
+                is_copied = archiver.report(ArchiverActivity::Registers, self.copy_registers(&copied).await).is_some();
+            }
+        };
+        tokio::join!(registers, self.maintain_bases(&copied));
+    }
+
+    async fn maintain_bases(&self, copied: &RegisterCopy) {
+        let (archiver, mut backoff) = (self.archiver, RETRY_PAUSE);
+        let (mut memory, longest) = (ScanMemory::default(), archiver.options.base_every / 4);
+        let interval = archiver.options.scan_every.min(longest);
+        let (mut retention_due, mut readability_checked) = (Instant::now(), Instant::now());
+        loop {
+            // Check periodically that the objects are still readable. A lifecycle rule can move objects to cold storage without
+            // changing the listing.
+            if readability_checked.elapsed() >= longest.max(READABILITY_INTERVAL_MIN) && self.check_readability().await
+            {
+                readability_checked = Instant::now();
+            }
+            let ensured = self.ensure_window(&mut memory, copied).await;
+            let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
+            // Delete expired objects even if the previous step failed, because that failure may be caused by a full repository.
+            if Instant::now() >= retention_due {
+                let pruned = self.prune().await;
+                if pruned.as_ref().is_err_and(|error| error.reason == DeletionRefused) {
+                    retention_due = Instant::now() + LOCKED_RETRY.min(longest);
+                }
+                archiver.report(ArchiverActivity::Retention, pruned);
+            }
+            let scans = scans_per_log_listing(memory.objects, interval, longest);
+            backoff =
+                if succeeded { RETRY_PAUSE } else { (interval * scans.min(SCANS_PER_END_CHECK)).min(2 * backoff) };
+            let continues = if succeeded {
+                self.scan_partially(&mut memory, copied, interval, scans).await
+            } else {
+                self.pause(backoff).await
+            };
+            if !continues {
+                return;
+            }
+        }
+    }
+
+    /// Runs partial scans until a complete listing is due. A partial scan checks only the backups and the start and end of the restore
+    /// window. Returns false if the timeline has ended.
+    async fn scan_partially(
+        &self,
+        memory: &mut ScanMemory,
+        copied: &RegisterCopy,
+        interval: Duration,
+        scans: u32,
+    ) -> bool {
+        for scan in 1..scans {
+            if !self.pause(interval).await {
+                return false;
+            }
+            let started = Instant::now();
+            let listed = self.folder.repository.list(&self.folder.history.backups_prefix()).await;
+            // If a backup has disappeared, objects of the log archive may have been removed too, so start a complete listing now.
+            if self.scan_backups(&mut memory.backups, started, &listed).await {
+                return true;
+            }
+            if scan % SCANS_PER_END_CHECK == 0 && self.needs_no_repair(&mut memory.log, copied).await != Ok(true) {
+                return true;
+            }
+        }
+        self.pause(interval).await
+    }
+
+    /// Returns true if three conditions hold: no new base snapshot is due, the first base of the restore window still exists, and the
+    /// latest state can still be restored. Only the newest base and the objects after it are listed.
+    async fn needs_no_repair(&self, log: &mut LogScanner, copied: &RegisterCopy) -> Result<bool> {
+        let (restorable, shipped) = (self.archiver.state().restorable(), self.shipped.borrow().index);
+        let base_every_us = micros(self.archiver.options.base_every);
+        let Some(plan) = restorable.current_plan(self.timeline).filter(|plan| !plan.is_base_due(base_every_us)) else {
+            return Ok(false);
+        };
+        let from_us = restorable.windows().pop().map(|window| window.from_us);
+        let first_base = restorable.bases().into_iter().find(|base| Some(base.time_us) == from_us);
+        let copy = copied.try_lock().ok().and_then(|copy| copy.as_ref().map(|(name, _)| *name));
+        for name in first_base.into_iter().chain(copy) {
+            if !self.folder.contains(name).await? {
+                return Ok(false);
+            }
+        }
+        let uploads = std::mem::take(&mut *locked(&self.uploads));
+        let tail = log.scan(&self.folder, Some(plan.base), &uploads).await?.listing;
+        Ok(tail
+            .intact()
+            .current_plan(self.timeline)
+            .is_some_and(|found| found.base == plan.base && found.end.index >= shipped))
+    }
+
+    /// Checks which objects are unreadable, and stores the result in the archiver's state. Returns false if the storage could not be
+    /// checked.
+    async fn check_readability(&self) -> bool {
+        let listing = self.archiver.state().listing.clone();
+        let Ok(found) = self.folder.unreadable_ranges(&listing).await else { return false };
+        let previous = std::mem::replace(&mut self.archiver.state().unreadable, found.records.clone());
+        if let Some(warning) = found.warning(self.folder.history).filter(|_| previous.last() != found.records.last()) {
+            (self.archiver.log)(&warning);
+        }
+        true
+    }
+
+    /// Scans the backups and stores the result in the archiver's status. Returns whether a backup that was intact in the previous scan
+    /// is now missing or no longer intact.
+    async fn scan_backups(
+        &self,
+        scanner: &mut BackupScanner,
+        started: Instant,
+        listed: &Result<Vec<StoredObject>>,
+    ) -> bool {
+        let history = self.folder.history;
+        let found = match listed {
+            Ok(objects) => scanner.scan(&self.folder.repository, history, objects).await,
+            Err(error) => Err(error.clone()),
+        };
+        let scan = BackupScan { history, age_seconds: 0.0, backups: found.clone().ok(), error: found.clone().err() };
+        let previous = self.archiver.state().backups.replace((started, scan)).and_then(|(_, scan)| scan.backups);
+        previous.zip(found.ok()).is_some_and(|(previous, found)| {
+            previous.iter().any(|(name, state)| *state == BackupState::Intact && found.get(name) != Some(state))
+        })
+    }
+
+    /// Sleeps for `duration` and returns true. If the timeline ends first, returns false immediately.
+    async fn pause(&self, duration: Duration) -> bool {
+        timeout(duration, self.shipped.subscribe().wait_for(|shipped| shipped.is_final)).await.is_err()
+    }
+
+    async fn copy_registers(&self, copied: &RegisterCopy) -> Result<()> {
+        let mut previous = copied.lock().await;
+        let copy = self.archiver.source.registers(self.folder.history).await?;
+        let is_stored = previous.as_ref().is_some_and(|(name, stored)| {
+            (&stored.registers, &stored.warnings) == (&copy.registers, &copy.warnings)
+                && copy.time_us.saturating_sub(name.time_us) < micros(self.archiver.options.base_every)
+                && self.is_intact(name)
+        });
+        if !is_stored {
+            let name = ArchiveName::registers(self.timeline, copy.time_us);
+            self.put(name, &copy).await?;
+            self.archiver.state().listing.names.insert(name);
+            // Advance the end of the restore window past this copy of the registers, because a restore uses only copies that were made
+            // before that end.
+            self.request_upload(Some(Instant::now()));
+            *previous = Some((name, copy));
+        }
+        Ok(())
+    }
+
+    /// Whether this copy of the registers is in the cached listing, and no failed replay ends at or after the time of the copy. Such a
+    /// replay could have failed because of this copy.
+    fn is_intact(&self, copy: &ArchiveName) -> bool {
+        let state = self.archiver.state();
+        state.listing.names.contains(copy) && !state.listing.has_failed_since(copy.time_us)
+    }
+
+    /// Lists the backups and the log archive in one pass. Then uploads a copy of the registers or a base snapshot if one is due, or is
+    /// needed to restore the latest state.
+    async fn ensure_window(&self, memory: &mut ScanMemory, copied: &RegisterCopy) -> Result<()> {
+        let (started, known) = (Instant::now(), self.archiver.state().listing.names.clone());
+        let uploads = std::mem::take(&mut *locked(&self.uploads));
+        let mut scan = memory.log.scan(&self.folder, None, &uploads).await;
+        let backups = scan.as_mut().map(|scan| std::mem::take(&mut scan.backups)).map_err(|error| error.clone());
+        self.scan_backups(&mut memory.backups, started, &backups).await;
+        let LogScan { listing, objects, .. } = scan?;
+        memory.objects = objects;
+        let is_base_due = self.adopt_listing(listing, &known);
+        let recorded = memory.log.record_failures(&self.folder).await;
+        // Replace the last copy of the registers if it is missing or may be damaged. If the mutex is held, a new copy is already being
+        // made.
+        if copied.try_lock().is_ok_and(|copy| copy.as_ref().is_some_and(|(name, _)| !self.is_intact(name))) {
+            self.copy_registers(copied).await?;
+        }
+        if is_base_due {
+            // Copy the registers before storing the base snapshot. Otherwise the new base could depend on a much older copy, which a
+            // lifecycle rule would move to cold storage earlier than the base.
+            if copied.try_lock().is_ok() {
+                self.archiver.report(ArchiverActivity::Registers, self.copy_registers(copied).await);
+            }
+            self.store_base().await?;
+        }
+        recorded
+    }
+
+    /// Replaces the cached listing with `listing`, but keeps the names that were added to the cache during the listing request. `known`
+    /// holds the cached names from before that request. Returns whether a new base snapshot is due.
+    fn adopt_listing(&self, mut listing: ArchiveListing, known: &BTreeSet<ArchiveName>) -> bool {
+        let (options, mut state) = (self.archiver.options, self.archiver.state());
+        listing.names.extend(state.listing.names.difference(known));
+        let before = std::mem::replace(&mut state.listing, listing);
+        let current =
+            state.restorable().current_plan(self.timeline).filter(|plan| plan.end.index >= self.shipped.borrow().index);
+        if current.is_none() && !state.needs_base {
+            (self.archiver.log)(
+                "objects of the archive are missing, damaged or unreadable: beginning a new window of restorable revisions",
+            );
+            (state.gaps, state.archived_at) = (state.gaps + 1, None);
+        } else if !state.needs_base && has_lost_points(&before, &state.listing, self.timeline, micros(options.keep_for))
+        {
+            (self.archiver.log)(
+                "objects of the archive are missing or damaged: the restorable revisions now begin at a later base snapshot",
+            );
+            state.gaps += 1;
+        }
+        state.needs_base = current.is_none();
+        state.wants_base || current.is_none_or(|plan| plan.is_base_due(micros(options.base_every)))
+    }
+
+    async fn store_base(&self) -> Result<()> {
+        let download = self.archiver.source.snapshot(self.folder.history).await?;
+        let name = ArchiveName::base(self.timeline, &download.mark);
+        let mut manifest = BaseManifest { mark: download.mark, parts: 0 };
+        let (taken, is_first) = (Some(Instant::now()), self.archiver.state().needs_base);
+        let stored = tokio::select! {
+            stored = self.store_parts(name, download, &mut manifest.parts) => stored.map(|()| true),
+            _ = self.pause(Duration::MAX), if !is_first => Ok(false),
+        };
+        // The new base snapshot is usable only after a later read of the log has been uploaded. That read confirms that the snapshot
+        // belongs to this timeline and that the segments reach its index. The first base of a timeline is usable without this
+        // confirmation.
+        let is_usable = stored == Ok(true) && (self.ship_past(taken).await || is_first);
+        if !is_usable {
+            // Delete the uploaded parts of the unusable base snapshot. If the deletion fails, retention removes the parts later.
+            let parts = (0..manifest.parts).map(|number| self.folder.path(name.part(number))).collect();
+            let _ = self.folder.repository.delete_each(parts, &mut RefusedDeletions::default()).await;
+            return stored.map(drop);
+        }
+        self.put(name, &manifest).await?;
+        self.archiver.state().listing.names.insert(name);
+        self.archiver.state().needs_base = false;
+        self.archiver.state().wants_base = false;
+        self.update_lag();
+        (self.archiver.log)(&format!("stored a base snapshot at revision {}", name.revision));
+        Ok(())
+    }
+
+    /// Waits until the entries from a log read that began after `instant` have been uploaded. Returns false if the timeline ends first.
+    async fn ship_past(&self, instant: Option<Instant>) -> bool {
+        self.request_upload(instant);
+        let mut shipped = self.shipped.subscribe();
+        let waited = shipped.wait_for(|shipped| shipped.is_final || shipped.read_at > instant).await;
+        waited.is_ok_and(|shipped| shipped.read_at > instant)
+    }
+
+    /// Uploads a base snapshot in parts. Each part is read back and compared, because retention will delete older bases once this base
+    /// exists.
+    async fn store_parts(&self, base: ArchiveName, mut download: BaseDownload, count: &mut u64) -> Result<()> {
+        loop {
+            let (mut part, mut bytes) = (BasePart::default(), 0);
+            while bytes < PART_BYTES
+                && let Some(chunk) = download.chunk().await?
+            {
+                bytes += chunk.len();
+                part.chunks.push(chunk);
+            }
+            let name = base.part(*count);
+            *count += 1;
+            self.put(name, &part).await?;
+            if self.folder.get::<BasePart>(name).await? != part {
+                return Err(Corrupt.error(format!("{name} differs from what was uploaded; check the storage")));
+            }
+            if bytes < PART_BYTES {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn prune(&self) -> Result<()> {
+        let expired = self.archiver.state().listing.expired(micros(self.archiver.options.keep_for));
+        if expired.is_empty() {
+            return Ok(());
+        }
+        let expired = ArchiveListing { names: expired.into_iter().collect() };
+        let removed = async {
+            let locked = self.folder.delete_expired(&expired).await?;
+            let is_kept = |name: &ArchiveName| locked.iter().any(|(locked, _)| [*name, name.owner()].contains(locked));
+            self.archiver.state().listing.names.retain(|name| !expired.names.contains(name) || is_kept(name));
+            locked.first().map_or(Ok(()), |(_, error)| Err(error.clone()))
+        };
+        removed.await.map_err(|RepositoryError { reason, message }| {
+            let reason = if reason == AccessDenied { DeletionRefused } else { reason };
+            reason.error(format!("expired objects cannot be removed: {message}"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_archive::ArchiveObjectKind;
+
+    use super::*;
+
+    #[test]
+    fn a_larger_archive_is_listed_less_often() {
+        let scans = |objects| scans_per_log_listing(objects, Duration::from_secs(60), Duration::from_hours(6));
+        assert_eq!([0, 1_000, 1_001, 5_000, 200_000].map(scans), [1, 1, 8, 20, 360]);
+    }
+
+    #[test]
+    fn a_shortened_restore_window_counts_as_data_loss_unless_retention_caused_it() {
+        let name = |index, kind| ArchiveName { timeline: 1, index, time_us: index, revision: 1, kind };
+        let (base, after) = (ArchiveObjectKind::Base, |after| ArchiveObjectKind::Segment { after });
+        let names = [name(10, base), name(50, after(10)), name(50, base), name(90, after(50))];
+        let from = |first: usize| ArchiveListing { names: names[first..].iter().copied().collect() };
+        assert!(has_lost_points(&from(0), &from(1), 1, 60));
+        assert!(!has_lost_points(&from(0), &from(1), 1, 40));
+        assert!(!has_lost_points(&from(0), &from(0), 1, 100));
+    }
+}

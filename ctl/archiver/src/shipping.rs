@@ -1,0 +1,250 @@
+//! Reads the cluster's log and uploads it in segments. Reading and uploading run concurrently, so a stall in one does not delay the
+//! other.
+//!
+//! An idle cluster still logs the probe writes of its consistency auditor. These writes change no restorable data, so they do not count
+//! as lag. They are uploaded only with the next real write, or after `--idle-every`.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use quorate_archive::{ArchiveName, LogSegment};
+use quorate_process::locked;
+use quorate_proto::quorate::v1::{CommittedEntry, LogMark, ReadLogResponse};
+use quorate_repository::FailureReason::{AccessDenied, LogGap, StorageUnreachable};
+use quorate_repository::{ArchiveFolder, Result};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::archiver::{Archiver, RETRY_PAUSE};
+use crate::status::ArchiverActivity;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+/// The initial time limit for a read or an upload. It doubles with each failure, so that slow links still make progress.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A segment that reaches this size is uploaded immediately.
+const SEGMENT_BYTES: usize = 4 << 20;
+/// Reading the log pauses while this many bytes are waiting to be uploaded.
+const BUFFER_BYTES: usize = 32 << 20;
+
+pub(crate) struct TimelineWriter<'a> {
+    pub archiver: &'a Archiver,
+    pub folder: ArchiveFolder,
+    pub timeline: u64,
+    pub shipped: watch::Sender<ShippedLog>,
+    /// The sizes of the objects that were stored since the last scan.
+    pub uploads: Mutex<BTreeMap<ArchiveName, u64>>,
+    /// If set, an upload must cover the log past this instant, even if the log has no new writes.
+    awaited: Mutex<Option<Instant>>,
+    upload_now: Notify,
+    buffer: Mutex<UnshippedLog>,
+    stopped: OnceLock<Instant>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct ShippedLog {
+    pub index: u64,
+    /// The uploaded segments have every entry that was acknowledged before this instant.
+    pub read_at: Option<Instant>,
+    /// The uploaded segments have every write that was acknowledged before this instant. Probe writes may be missing.
+    writes_until: Option<Instant>,
+    pub is_final: bool,
+}
+
+struct UnshippedLog {
+    segment: LogSegment,
+    bytes: usize,
+    /// The instant at which the most recent complete read began. A read is complete if it reached the end of the log.
+    read_at: Option<Instant>,
+    is_final: bool,
+}
+
+impl UnshippedLog {
+    /// Whether the upload buffer is full. Only entries up to a log mark can be uploaded, so a buffer without a mark never counts as
+    /// full. Its size is then bounded by the size of the member's log.
+    fn is_full(&self) -> bool {
+        self.bytes >= BUFFER_BYTES && !self.segment.marks.is_empty()
+    }
+}
+
+fn time_limit(failures: u32) -> Duration {
+    FIRST_TIMEOUT * (1 << failures.min(8))
+}
+
+impl TimelineWriter<'_> {
+    pub fn new(archiver: &Archiver, folder: ArchiveFolder, timeline: u64, start: LogMark) -> TimelineWriter<'_> {
+        let buffer =
+            Mutex::new(UnshippedLog { segment: LogSegment::after(start), bytes: 0, read_at: None, is_final: false });
+        let shipped =
+            watch::Sender::new(ShippedLog { index: start.index, read_at: None, writes_until: None, is_final: false });
+        TimelineWriter {
+            archiver,
+            folder,
+            timeline,
+            shipped,
+            uploads: Mutex::default(),
+            awaited: Mutex::default(),
+            upload_now: Notify::new(),
+            buffer,
+            stopped: OnceLock::new(),
+        }
+    }
+
+    /// Runs until the cluster cannot continue this timeline, or until it is stopped. Returns the last archived index.
+    pub async fn run(&self) -> u64 {
+        tokio::join!(self.read(), self.upload(), self.maintain());
+        self.shipped.borrow().index
+    }
+
+    /// Requests a stop, and returns the instant of the first such request. [`TimelineWriter::run`] returns once it has uploaded every
+    /// write that was acknowledged before that instant.
+    pub fn stop(&self) -> Instant {
+        self.upload_now.notify_one();
+        *self.stopped.get_or_init(Instant::now)
+    }
+
+    /// Requests that the log be uploaded past `instant` within the usual lag, even if the cluster is idle.
+    pub fn request_upload(&self, instant: Option<Instant>) {
+        let mut awaited = locked(&self.awaited);
+        *awaited = instant.max(*awaited);
+    }
+
+    async fn read(&self) {
+        let (mut surveyed, mut failures, mut suspects_gap) = (Instant::now(), 0, false);
+        while self.stopped.get().is_none_or(|stopped| locked(&self.buffer).read_at < Some(*stopped)) {
+            let result = async {
+                if suspects_gap || failures > 0 || surveyed.elapsed() >= SURVEY_INTERVAL {
+                    let source = &self.archiver.source;
+                    if suspects_gap { source.full_survey().await } else { source.survey().await }?;
+                    surveyed = Instant::now();
+                    self.archiver.report(ArchiverActivity::Clock, self.archiver.source.clock.check());
+                }
+                self.read_once(time_limit(failures)).await
+            };
+            let result = result.await;
+            let is_gap = result.as_ref().is_err_and(|error| error.reason == LogGap);
+            let suspected_gap = std::mem::replace(&mut suspects_gap, is_gap);
+            match result {
+                // Treat a gap as final only after all members have been queried, because a slow member may have the entries.
+                Err(_) if is_gap && !suspected_gap => {}
+                Err(error) if is_gap => {
+                    (self.archiver.log)(&format!("the log cannot be continued: {error}"));
+                    break;
+                }
+                // Do not report the first failure, because the next attempt can succeed on another member.
+                Err(_) if failures == 0 => failures = 1,
+                result => {
+                    failures = self.archiver.report(ArchiverActivity::Reading, result).map_or(failures + 1, |()| 0);
+                    sleep(RETRY_PAUSE.min(POLL_INTERVAL * failures.max(1))).await;
+                }
+            }
+        }
+        locked(&self.buffer).is_final = true;
+        self.upload_now.notify_one();
+    }
+
+    async fn read_once(&self, limit: Duration) -> Result<()> {
+        if locked(&self.buffer).is_full() {
+            return Ok(());
+        }
+        let (began, after) = (Instant::now(), locked(&self.buffer).segment.end());
+        let reading = self.archiver.source.read_log(self.folder.history, after, limit, |message| self.receive(message));
+        if reading.await?.is_continue() {
+            locked(&self.buffer).read_at = Some(began);
+        }
+        Ok(())
+    }
+
+    fn receive(&self, ReadLogResponse { entries, marks, .. }: ReadLogResponse) -> Result<ControlFlow<()>> {
+        let mut buffer = locked(&self.buffer);
+        // Copy each proposal, because a slice would retain the whole receive buffer of its call.
+        let copy = |entry: CommittedEntry| CommittedEntry { proposal: entry.proposal.to_vec().into(), ..entry };
+        buffer.bytes +=
+            entries.iter().map(|entry| entry.proposal.len() + size_of::<(CommittedEntry, LogMark)>()).sum::<usize>();
+        let extended = buffer.segment.extend(entries.into_iter().map(copy).collect(), &marks);
+        extended.map_err(|_| LogGap.error("the member's log contradicts the entries received earlier"))?;
+        if buffer.bytes >= SEGMENT_BYTES {
+            self.upload_now.notify_one();
+        }
+        Ok(if buffer.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    async fn upload(&self) {
+        let (mut previous, mut sealed) = (None::<ArchiveName>, Instant::now());
+        while !self.shipped.borrow().is_final {
+            self.archiver.state().waits_for_cluster = true;
+            let pause = (self.archiver.options.max_lag / 3).saturating_sub(sealed.elapsed());
+            tokio::select! { () = sleep(pause) => {}, () = self.upload_now.notified() => {} }
+            sealed = Instant::now();
+            if let Some(read_at) = self.idle_until() {
+                self.shipped.send_modify(|shipped| shipped.writes_until = Some(read_at));
+                self.update_lag();
+                continue;
+            }
+            let (segment, read_at, is_final) = {
+                let mut buffer = locked(&self.buffer);
+                buffer.bytes = 0;
+                (buffer.segment.seal(), buffer.read_at, buffer.is_final)
+            };
+            let name = segment.name(self.timeline);
+            if previous.is_none_or(|previous| (previous.index, previous.time_us) < (name.index, name.time_us)) {
+                self.archiver.state().waits_for_cluster = false;
+                self.store(name, &segment).await;
+                if let Some(stamp) = previous.replace(name).filter(ArchiveName::is_idle_stamp) {
+                    self.archiver.state().listing.names.remove(&stamp);
+                    let folder = self.folder.clone();
+                    // If this deletion fails, retention removes the old idle-time segment later.
+                    tokio::spawn(async move { folder.delete(stamp).await });
+                }
+            }
+            self.shipped.send_replace(ShippedLog { index: name.index, read_at, writes_until: read_at, is_final });
+            self.update_lag();
+        }
+    }
+
+    /// Returns `None` if an upload is due. Otherwise returns the instant up to which the cluster is known to have had no new writes.
+    fn idle_until(&self) -> Option<Instant> {
+        let uploaded = self.shipped.borrow().read_at?;
+        let is_due =
+            uploaded.elapsed() >= self.archiver.options.idle_interval() || Some(uploaded) <= *locked(&self.awaited);
+        let buffer = locked(&self.buffer);
+        let can_wait = !is_due && !buffer.is_final && buffer.bytes < SEGMENT_BYTES && !buffer.segment.has_writes();
+        buffer.read_at.filter(|_| can_wait)
+    }
+
+    pub fn update_lag(&self) {
+        let mut state = self.archiver.state();
+        if !state.needs_base {
+            state.archived_at = state.archived_at.max(self.shipped.borrow().writes_until);
+        }
+    }
+
+    pub async fn put(&self, name: ArchiveName, message: &impl prost::Message) -> Result<()> {
+        let size = self.folder.put(name, message).await?;
+        locked(&self.uploads).insert(name, size);
+        Ok(())
+    }
+
+    async fn store(&self, name: ArchiveName, segment: &LogSegment) {
+        // The time limit grows by one second for each MiB.
+        let allowance = Duration::from_secs((prost::Message::encoded_len(segment) >> 20) as u64);
+        for failures in 0.. {
+            let limit = time_limit(failures) + allowance;
+            let slow =
+                |_| Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
+            let result = match timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow) {
+                // A write-once bucket may already contain this segment, uploaded by another archiver with different times in its log
+                // marks.
+                Err(error) if error.reason == AccessDenied && self.folder.segment(name).await.is_ok() => Ok(()),
+                result => result,
+            };
+            if self.archiver.report(ArchiverActivity::Uploading, result).is_some() {
+                break;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        self.archiver.state().listing.names.insert(name);
+    }
+}

@@ -1,0 +1,108 @@
+//! The reasons why a follower cannot continue.
+
+use quorate_client::Reason;
+use quorate_proto::quorate::v1::replica_status::Halt;
+use quorate_repository::{FailureReason, RepositoryError};
+use serde::Serialize;
+
+/// The variant names appear in the follower's status and metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub enum FollowReason {
+    SourceUnavailable,
+    ReplicaUnavailable,
+    AccessDenied,
+    /// Following the source would discard data of the target cluster.
+    TargetNotEmpty,
+    /// The source no longer has the next change that the replica needs.
+    LogGap,
+    /// The replica and the source have different data at the same position.
+    Diverged,
+    /// The source was restored, replaced or made a replica.
+    SourceChanged,
+    Unsupported,
+    InvalidConfiguration,
+    Failed,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, thiserror::Error)]
+#[error("{reason:?}: {message}")]
+pub struct FollowError {
+    pub reason: FollowReason,
+    pub message: String,
+}
+
+impl FollowReason {
+    pub fn error(self, message: impl Into<String>) -> FollowError {
+        FollowError { reason: self, message: message.into() }
+    }
+
+    /// The halt state that the replica records for this reason.
+    pub(crate) fn halt(self) -> Halt {
+        match self {
+            FollowReason::LogGap => Halt::Gap,
+            FollowReason::Diverged => Halt::Diverged,
+            FollowReason::SourceChanged => Halt::SourceChanged,
+            _ => Halt::None,
+        }
+    }
+
+    pub fn of_halt(halt: Halt) -> Option<FollowReason> {
+        match halt {
+            Halt::None => None,
+            Halt::Gap => Some(FollowReason::LogGap),
+            Halt::Diverged => Some(FollowReason::Diverged),
+            Halt::SourceChanged => Some(FollowReason::SourceChanged),
+            Halt::SourceNewer => Some(FollowReason::Unsupported),
+        }
+    }
+}
+
+impl FollowError {
+    pub fn of_source(error: &quorate_client::Error) -> FollowError {
+        let login = "the --source-* flags must name a user with the root role";
+        FollowError::of_call(error, "source", FollowReason::SourceUnavailable, login)
+    }
+
+    pub fn of_replica(error: &quorate_client::Error) -> FollowError {
+        let login = "connect to the admin port, or log in as a user with the root role; after the initial copy, a replica has the users of its source";
+        FollowError::of_call(error, "replica", FollowReason::ReplicaUnavailable, login)
+    }
+
+    fn of_call(error: &quorate_client::Error, side: &str, unavailable: FollowReason, login: &str) -> FollowError {
+        let message = error.message();
+        match error.reason() {
+            Reason::Configuration => FollowReason::InvalidConfiguration.error(format!("{side}: {message}")),
+            Reason::Unauthenticated | Reason::PermissionDenied => {
+                FollowReason::AccessDenied.error(format!("{side}: {message}: {login}"))
+            }
+            Reason::Unsupported => FollowReason::Unsupported
+                .error(format!("{side}: expected a Quorate cluster at cluster version 0.4 or later ({error})")),
+            _ if error.is_transient() => unavailable.error(format!("{side}: {error}")),
+            _ => FollowReason::Failed.error(format!("{side}: {error}")),
+        }
+    }
+
+    /// Whether the cause usually resolves without an administrator's action.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.reason, FollowReason::SourceUnavailable | FollowReason::ReplicaUnavailable)
+    }
+}
+
+/// Classifies a failure to read the source's log, from the cluster or from its archive.
+impl From<RepositoryError> for FollowError {
+    fn from(RepositoryError { reason, message }: RepositoryError) -> FollowError {
+        let reason = match reason {
+            FailureReason::ClusterUnavailable | FailureReason::StorageUnreachable => FollowReason::SourceUnavailable,
+            FailureReason::AccessDenied | FailureReason::WrongKey => FollowReason::AccessDenied,
+            FailureReason::LogGap | FailureReason::Corrupt => FollowReason::LogGap,
+            FailureReason::LogDiverged => FollowReason::Diverged,
+            FailureReason::Unsupported | FailureReason::UnsupportedFormat => FollowReason::Unsupported,
+            FailureReason::InvalidConfiguration
+            | FailureReason::BucketNotFound
+            | FailureReason::BackupNotFound
+            | FailureReason::AmbiguousHistory => FollowReason::InvalidConfiguration,
+            _ => FollowReason::Failed,
+        };
+        reason.error(format!("source: {message}"))
+    }
+}

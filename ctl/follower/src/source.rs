@@ -1,0 +1,167 @@
+//! The places from which a follower reads the state and the log of a Quorate cluster.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt};
+use quorate_archiver::ClusterLogClient;
+use quorate_client::{Client, ClientConfig};
+use quorate_proto::quorate::v1::replica_source::Kind;
+use quorate_proto::quorate::v1::replica_status::Role;
+use quorate_proto::quorate::v1::{LogMark, ReplicaSource, ReplicaStatus};
+use quorate_repository::{ArchivedBase, HistoryId, Repository};
+use tokio::sync::OnceCell;
+
+use crate::decide::SourceState;
+use crate::failure::{FollowError, FollowReason};
+use crate::service::{connect, identity, replica_status};
+
+#[derive(Debug)]
+pub enum LogSource {
+    /// A running cluster, with an optional backup repository that supplies the log entries that the cluster has discarded.
+    Cluster(Box<SourceCluster>, Option<Repository>),
+    /// A log archive as the only source, with the history that `--history` selects.
+    Archive(Repository, Option<HistoryId>),
+}
+
+#[derive(Debug)]
+pub struct SourceCluster {
+    pub(crate) log: Arc<ClusterLogClient>,
+    config: ClientConfig,
+    client: OnceCell<Client>,
+}
+
+/// The complete state of the source at `mark`, as the chunks of a checkpoint.
+pub(crate) struct SourceCopy {
+    pub mark: LogMark,
+    pub chunks: BoxStream<'static, Result<Bytes, FollowError>>,
+}
+
+pub(crate) fn history_of(ReplicaSource { cluster_id, incarnation, dataset_id, .. }: ReplicaSource) -> HistoryId {
+    HistoryId { dataset_id, incarnation, cluster_id }
+}
+
+fn source_of(HistoryId { dataset_id, incarnation, cluster_id }: HistoryId) -> ReplicaSource {
+    ReplicaSource { kind: Kind::Quorate.into(), cluster_id, incarnation, dataset_id }
+}
+
+/// Whether the backup history `found` has replaced the history `followed` through a restore, a failover or the loss of all data.
+/// Returns false for the history of an unrelated cluster. Such a cluster may be the source's successor, or the address may be
+/// misconfigured, and neither case should halt the replica.
+pub(crate) fn is_restored(followed: HistoryId, found: HistoryId) -> bool {
+    found != followed
+        && (found.cluster_id == followed.cluster_id
+            || (found.dataset_id == followed.dataset_id && found.incarnation > followed.incarnation))
+}
+
+impl SourceCluster {
+    pub fn new(config: ClientConfig) -> Box<SourceCluster> {
+        Box::new(SourceCluster { log: ClusterLogClient::new(config.clone()), config, client: OnceCell::new() })
+    }
+
+    pub(crate) async fn client(&self) -> Result<&Client, FollowError> {
+        self.client.get_or_try_init(|| connect(&self.config)).await.map_err(|error| FollowError::of_source(&error))
+    }
+
+    pub(crate) async fn status(&self) -> Result<ReplicaStatus, FollowError> {
+        replica_status(self.client().await?).await.map_err(|error| FollowError::of_source(&error))
+    }
+}
+
+/// Returns the name under which a replica displays its source. Endpoint URLs are safe to display, because they cannot contain
+/// credentials.
+pub fn display_name(config: &ClientConfig) -> String {
+    config.urls().unwrap_or_default().join(",")
+}
+
+impl LogSource {
+    /// Reads the source's identity and role without changing anything. If the source is a log archive, the initial copy uses a base
+    /// snapshot that was taken no later than `seed_before_us`.
+    pub(crate) async fn inspect(
+        &self,
+        replica: &ReplicaStatus,
+        seed_before_us: u64,
+    ) -> Result<SourceState, FollowError> {
+        match self {
+            LogSource::Cluster(cluster, _) => {
+                let status = cluster.status().await?;
+                Ok(SourceState { id: identity(&status), status: Some(status) })
+            }
+            LogSource::Archive(repository, chosen) => {
+                let followed = replica.source.filter(|_| replica.role() == Role::Replica && replica.position.is_some());
+                let history = match followed.map(history_of) {
+                    Some(followed) if chosen.is_none_or(|chosen| chosen == followed) => {
+                        newest_successor(repository, followed, chosen.is_some()).await?
+                    }
+                    _ => usable_base(repository, *chosen, seed_before_us).await?.history,
+                };
+                Ok(SourceState { id: source_of(history), status: None })
+            }
+        }
+    }
+
+    /// Returns the source identity for the replica to record. It can differ from `inspected`, because a cluster receives its dataset ID
+    /// only when its log is first read.
+    pub(crate) async fn final_identity(&self, inspected: ReplicaSource) -> Result<ReplicaSource, FollowError> {
+        match self {
+            LogSource::Cluster(cluster, _) => Ok(source_of(cluster.log.survey().await?.0)),
+            LogSource::Archive(..) => Ok(inspected),
+        }
+    }
+
+    pub(crate) async fn copy(&self, id: ReplicaSource, before_us: u64) -> Result<SourceCopy, FollowError> {
+        match self {
+            LogSource::Cluster(cluster, _) => {
+                cluster.log.survey().await?;
+                let download = cluster.log.snapshot(history_of(id)).await?;
+                let mark = download.mark;
+                let chunks = stream::try_unfold(download, |mut download| async move {
+                    Ok::<_, FollowError>(download.chunk().await?.map(|chunk| (chunk, download)))
+                });
+                Ok(SourceCopy { mark, chunks: chunks.boxed() })
+            }
+            LogSource::Archive(repository, _) => {
+                let base = usable_base(repository, Some(history_of(id)), before_us).await?;
+                let mark = base.mark;
+                let chunks = stream::try_unfold(base, |mut base| async move {
+                    Ok::<_, FollowError>(base.next_part().await?.map(|part| (part, base)))
+                });
+                Ok(SourceCopy { mark, chunks: chunks.boxed() })
+            }
+        }
+    }
+}
+
+async fn usable_base(
+    repository: &Repository,
+    history: Option<HistoryId>,
+    before_us: u64,
+) -> Result<ArchivedBase, FollowError> {
+    let base = repository.archived_base(history, before_us).await?;
+    if base.mark.data_hash == 0 {
+        return Err(FollowReason::Unsupported.error(format!(
+            "source: the base backup at revision {} was archived before release 0.4: upgrade the source and its archiver, and wait for a new base backup",
+            base.mark.revision
+        )));
+    }
+    Ok(base)
+}
+
+/// Returns the newest backup history in the repository that has replaced `followed` through a restore. Returns `followed` if no history
+/// has replaced it, or if `is_pinned` is set.
+pub(crate) async fn newest_successor(
+    repository: &Repository,
+    followed: HistoryId,
+    is_pinned: bool,
+) -> Result<HistoryId, FollowError> {
+    let histories = repository.histories().await?;
+    if !histories.contains(&followed) {
+        return Err(FollowReason::InvalidConfiguration.error(format!(
+            "source: the repository does not have history {followed}, which the replica follows: check --repository and --prefix, or \
+             name the new source with --history"
+        )));
+    }
+    let is_later =
+        |other: &HistoryId| other.dataset_id == followed.dataset_id && other.incarnation > followed.incarnation;
+    Ok(histories.into_iter().filter(|other| !is_pinned && is_later(other)).max().unwrap_or(followed))
+}

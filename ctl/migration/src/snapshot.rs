@@ -1,0 +1,88 @@
+//! Downloads a cluster's snapshot. A snapshot is the only way to read password hashes, and the cheapest way to read old versions of
+//! keys.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use quorate_backup::partial::PIECE_WITHIN;
+use quorate_backup::{BackupError, BackupFile, SavedVersion};
+use quorate_follower::{FollowError, FollowReason};
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AuthRoleListRequest, AuthUserListRequest, SnapshotRequest};
+use quorate_state::auth::AuthImage;
+use quorate_state::replica::EtcdHistory;
+use quorate_state::{KeyValue, KeyValueFields, Machine};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::store::{ClusterConnection, ClusterKind, Result, call};
+
+fn unreadable(side: ClusterKind, error: impl Into<anyhow::Error>) -> FollowError {
+    FollowReason::Failed.error(format!("cannot use the snapshot of {side}: {:#}", error.into()))
+}
+
+/// Downloads a snapshot into an unnamed temporary file, so that a killed process leaves no data behind. Call this after a linearizable
+/// read, which brings the member up to date.
+async fn download(store: &ClusterConnection) -> Result<BackupFile> {
+    let side = store.side;
+    let unwritable = |error: std::io::Error| {
+        let directory = std::env::temp_dir();
+        FollowReason::Failed.error(format!(
+            "cannot store the snapshot of {side} in {}: {error}; set TMPDIR to another directory",
+            directory.display()
+        ))
+    };
+    let stalled = |_| side.unavailable("the snapshot download stalled");
+    let mut file = tempfile::tempfile().map_err(unwritable)?;
+    let mut stub = MaintenanceClient::new(store.client.connection());
+    let response = timeout(PIECE_WITHIN, stub.snapshot(SnapshotRequest {})).await.map_err(stalled)?;
+    let mut pieces = store.check(response)?.into_inner();
+    while let Some(piece) = store.check(timeout(PIECE_WITHIN, pieces.message()).await.map_err(stalled)?)? {
+        file.write_all(&piece.blob).map_err(unwritable)?;
+    }
+    let opened = spawn_blocking(move || BackupFile::from_file(file, false)).await;
+    opened.map_err(|error| unreadable(side, error))?.map_err(|error| unreadable(side, error))
+}
+
+/// Reads the users and roles. A snapshot is downloaded only if the cluster has any users or roles.
+pub(crate) async fn users(store: &ClusterConnection) -> Result<AuthImage> {
+    let users = store.check(call!(store, AuthClient::user_list, AuthUserListRequest {}))?.users;
+    let roles = store.check(call!(store, AuthClient::role_list, AuthRoleListRequest {}))?.roles;
+    if users.is_empty() && roles.is_empty() {
+        return Ok(AuthImage::default());
+    }
+    Ok(download(store).await?.auth().clone())
+}
+
+/// Returns etcd's state, with all versions that it retains, as the chunks of a checkpoint.
+pub(crate) async fn checkpoint(etcd: &ClusterConnection) -> Result<impl Iterator<Item = Bytes> + Send + use<>> {
+    // Read the auth version before the snapshot, so that the users are read again if they change during the download.
+    let auth_revision = etcd.auth_version().await?;
+    let file = download(etcd).await?;
+    let convert = move || Ok::<_, anyhow::Error>(Machine::from_etcd(history(&file, auth_revision)?)?);
+    let machine = spawn_blocking(convert).await.map_err(|error| unreadable(ClusterKind::Etcd, error))?;
+    Ok(machine.map_err(|error| unreadable(ClusterKind::Etcd, error))?.view().snapshot_chunks(b""))
+}
+
+fn history(file: &BackupFile, auth_revision: u64) -> Result<EtcdHistory, BackupError> {
+    let versions = file.versions().map(|saved| saved.map(|saved| version(&saved)));
+    let versions: Vec<KeyValue> = versions.collect::<Result<_, _>>()?;
+    let compact_revision = file.compact_revision();
+    // An empty store is at revision 1.
+    let revision = versions.last().map_or(1, |last| last.mod_revision()).max(compact_revision);
+    let (leases, auth) = (file.leases().clone(), file.auth().clone());
+    Ok(EtcdHistory { versions, revision, compact_revision, leases, auth, auth_revision })
+}
+
+fn version(saved: &SavedVersion) -> KeyValue {
+    KeyValue::new(KeyValueFields {
+        key: &saved.key,
+        value: &saved.value,
+        create_revision: saved.create_revision,
+        mod_revision: saved.made_at.0,
+        sub_revision: u32::try_from(saved.made_at.1).unwrap_or(u32::MAX),
+        version: if saved.is_deletion { 0 } else { saved.version },
+        lease: saved.lease,
+    })
+}

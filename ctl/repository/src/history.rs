@@ -1,0 +1,84 @@
+//! Backup histories and their restore windows.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use quorate_archive::{ArchiveWindow, timestamp};
+use quorate_backup::BackupOrigin;
+use serde::{Deserialize, Serialize};
+
+/// Identifies a backup history, which is the lifetime of a cluster between two restores. Revisions are comparable only within one
+/// history.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct HistoryId {
+    /// The dataset ID, which a restore preserves. It is 0 below cluster version 0.2.
+    pub dataset_id: u64,
+    pub incarnation: u64,
+    pub cluster_id: u64,
+}
+
+impl HistoryId {
+    pub fn of(origin: &BackupOrigin) -> HistoryId {
+        HistoryId { dataset_id: origin.dataset_id, incarnation: origin.incarnation, cluster_id: origin.cluster_id }
+    }
+
+    pub fn log_prefix(self) -> String {
+        format!("{self}/log")
+    }
+
+    pub fn backups_prefix(self) -> String {
+        format!("{self}/backups")
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{:016x}-{}", self.dataset_id, self.cluster_id, self.incarnation)
+    }
+}
+
+impl FromStr for HistoryId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<HistoryId, String> {
+        let mut fields = text.split('-');
+        let mut next = |radix| u64::from_str_radix(fields.next()?, radix).ok();
+        let mut parse = || Some(HistoryId { dataset_id: next(16)?, cluster_id: next(16)?, incarnation: next(10)? });
+        let id = parse().filter(|id| id.to_string() == text);
+        id.ok_or_else(|| format!("{text:?} is not a history: copy one from `quoratectl backup list`"))
+    }
+}
+
+impl From<HistoryId> for String {
+    fn from(id: HistoryId) -> String {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for HistoryId {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<HistoryId, String> {
+        text.parse()
+    }
+}
+
+/// A restore window of one backup history. Every revision and time in the window can be restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HistoryWindow {
+    pub history: HistoryId,
+    pub from_revision: i64,
+    pub from_time: Timestamp,
+    pub to_revision: i64,
+    pub to_time: Timestamp,
+}
+
+impl HistoryWindow {
+    pub fn of_archive(history: HistoryId, window: ArchiveWindow) -> HistoryWindow {
+        let ArchiveWindow { from_revision, to_revision, from_us, to_us } = window;
+        HistoryWindow { history, from_revision, from_time: timestamp(from_us), to_revision, to_time: timestamp(to_us) }
+    }
+}

@@ -1,0 +1,55 @@
+//! Chooses the changes to undo if the user knows only the last good revision or time. This module does no I/O.
+//!
+//! The mistake may be the first write after that point. Alternatively, that write may be ordinary traffic, and the mistake is a later
+//! deletion. Each possibility is tracked in its own ledger (a record of the affected keys), and the ledger that covers more keys is
+//! chosen. On a tie the deletions are chosen, because undoing them replaces no existing value.
+
+use quorate_proto::quorate::v1::RevisionChanges;
+
+use crate::ledger::{Mistake, UndoLedger};
+
+#[derive(Debug)]
+pub struct MistakeSearch {
+    ledger: UndoLedger,
+    deletions: Option<UndoLedger>,
+}
+
+impl MistakeSearch {
+    /// Creates the search. Only [`Mistake::NextWrite`] needs a second ledger, which tracks deletions. `overwrites` is true if the user
+    /// asked to overwrite conflicts.
+    pub fn new(mistake: &Mistake, overwrites: bool) -> MistakeSearch {
+        let deletions = match *mistake {
+            Mistake::NextWrite { after } => Some(Mistake::Deletions { after, keeps_newer_values: !overwrites }),
+            _ => None,
+        };
+        MistakeSearch { ledger: UndoLedger::new(mistake.clone()), deletions: deletions.map(UndoLedger::new) }
+    }
+
+    pub fn apply(&mut self, changes: &RevisionChanges) {
+        self.ledger.apply(changes);
+        if let Some(deletions) = &mut self.deletions {
+            deletions.apply(changes);
+        }
+    }
+
+    pub fn has_found_mistake(&self) -> bool {
+        self.ledger.mistaken_writes > 0
+    }
+
+    /// Returns the final ledger for the changes that were chosen to be undone.
+    pub fn finish(self) -> UndoLedger {
+        let next_write = &self.ledger;
+        // Find the start of any earlier undo attempt, because a repeated command must not select deletions made after that attempt. A
+        // mistake that changed only one key gives no evidence of an attempt, because ordinary traffic can also return a key to its
+        // earlier value.
+        let attempted_at = next_write.undo_began_at.filter(|_| next_write.mistaken_keys() > 1);
+        let deletions = self.deletions.filter(|deletions| {
+            let first = deletions.mistaken_revisions.as_ref().map(|revisions| *revisions.start());
+            let follows_attempt = attempted_at.zip(first).is_some_and(|(attempt, first)| attempt < first);
+            !follows_attempt && deletions.mistaken_keys() >= next_write.mistaken_keys()
+        });
+        let mut ledger = deletions.unwrap_or(self.ledger);
+        ledger.seal();
+        ledger
+    }
+}
