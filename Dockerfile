@@ -17,19 +17,23 @@ ENV RUSTFLAGS="-C target-feature=+crt-static"
 ENV AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16
 # Naming the target keeps the static flag away from procedural macros, which must stay dynamic.
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && cargo build --release --locked --target "$target" -p quorate-operator -p quorate-node -p quorate-kubectl -p quorate-ctl -p quorate-postgres \
-    && mkdir /out \
-    && cd "target/$target/release" && cp quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate quoratectl quorate-postgres /out/ \
+    && programs="quorate-operator quorate-node kubectl-quorate quoratectl quorate-postgres" \
+    && cargo build --release --locked --target "$target" $(printf -- '--bin %s ' $programs) \
+        -p quorate-operator -p quorate-node -p quorate-kubectl -p quorate-ctl -p quorate-postgres \
+    && mkdir -p /out/bin \
+    && cd "target/$target/release" && cp $programs /out/bin/ \
+    && ln -s quoratectl /out/bin/quorate-backup && ln -s quoratectl /out/bin/quorate-tx \
     && cp /etc/ssl/certs/ca-certificates.crt /out/
 
 FROM scratch AS prebuilt
-COPY quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate quoratectl quorate-postgres ca-certificates.crt /out/
+COPY quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate quoratectl quorate-postgres /out/bin/
+COPY ca-certificates.crt /out/
 
 FROM ${PROGRAMS} AS programs
 
 FROM scratch
 COPY --from=programs /out/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-COPY --from=programs /out/quorate-operator /out/quorate-node /out/quorate-tx /out/quorate-backup /out/kubectl-quorate /out/quoratectl /out/quorate-postgres /usr/local/bin/
+COPY --from=programs /out/bin/ /usr/local/bin/
 ENV PATH=/usr/local/bin
 USER 65532:65532
 ENTRYPOINT ["quorate-operator"]

@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::manifests::helm;
 use super::platform::ReleasePlatform;
-use super::{CHECKSUMS, INSTALL_YAML, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image, programs};
+use super::{
+    CHECKSUMS, CTL, CTL_LINKS, INSTALL_YAML, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image, programs,
+};
 use crate::baseline::{BASELINES, Baseline};
 use crate::cmd::{self, Programs};
 use crate::compatibility::PREVIOUS_PROGRAMS;
@@ -23,6 +25,24 @@ pub fn files(programs: &Programs) -> Result<()> {
     cmd::run(Command::new(tools::actionlint()?).current_dir(cmd::root()))?;
     chart()?;
     package(programs, tempfile::tempdir()?.path())
+}
+
+/// Runs the manual's `cargo install` command on the current commit, and returns the installed programs with the test driver.
+pub fn cargo_install(root: &Path) -> Result<Programs> {
+    let manual = std::fs::read_to_string(cmd::root().join("docs/operate/install.md"))?;
+    let line = manual.lines().find_map(|line| line.strip_prefix("cargo install "));
+    let url = format!("file://{}", cmd::root().display());
+    let words = line.context("install.md has no `cargo install` command")?.split(' ');
+    let mut install = cmd::cargo();
+    install.arg("install").args(words.map(|word| if word == "URL" { &url } else { word })).arg("--root").arg(root);
+    cmd::run(install.current_dir(root))?;
+    let programs = Programs { dir: root.join("bin"), is_static: false };
+    for name in [CTL].into_iter().chain(CTL_LINKS) {
+        let version = cmd::output(Command::new(programs.dir.join(name)).arg("--version"))?;
+        ensure!(version.trim() == format!("{name} {VERSION}"), "{name} --version printed {version:?}");
+    }
+    kind::copy(&cmd::build_programs(&["quorate-e2e"])?.e2e(), &programs.e2e())?;
+    Ok(programs)
 }
 
 /// Checks that the chart renders with numeric image tags. Also checks that it renders with the values of earlier chart versions, which

@@ -62,6 +62,12 @@ pub fn build(
     let work = tempfile::tempdir()?;
     let (rootfs, layout, blob) = (work.path().join("rootfs"), work.path().join("layout"), work.path().join("blob"));
     for name in programs {
+        if let Ok(target) = fs::read_link(bin.join(name))
+            && programs.iter().any(|name| target == Path::new(name))
+        {
+            std::os::unix::fs::symlink(target, rootfs.join(BIN).join(name))?;
+            continue;
+        }
         copy(&bin.join(name), &rootfs.join(BIN).join(name))?;
         if header::read(&bin.join(name))?.needs_loader {
             copy_libraries(&bin.join(name), &rootfs)?;
@@ -142,9 +148,15 @@ mod tests {
     #[test]
     fn the_image_matches_the_dockerfile() {
         let dockerfile = fs::read_to_string(crate::cmd::root().join("Dockerfile")).unwrap();
-        let programs = crate::release::IMAGE_PROGRAMS.join(" /out/");
+        let programs = crate::release::IMAGE_PROGRAMS.join(" ");
+        assert!(dockerfile.contains(&format!("programs=\"{programs}\"")), "{programs}");
+        assert!(
+            crate::release::CTL_LINKS
+                .iter()
+                .all(|name| dockerfile.contains(&format!("ln -s quoratectl /out/bin/{name}")))
+        );
         let expected = format!(
-            "/{CA_BUNDLE}\nCOPY --from=programs /out/{programs} /{BIN}/\n\
+            "/{CA_BUNDLE}\nCOPY --from=programs /out/bin/ /{BIN}/\n\
              ENV PATH=/{BIN}\nUSER {USER}\nENTRYPOINT [\"{ENTRYPOINT}\"]\n"
         );
         assert!(dockerfile.ends_with(&expected), "{expected}");

@@ -27,14 +27,16 @@ use crate::tools::write;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PLUGIN: &str = "kubectl-quorate";
 const INSTALL_YAML: &str = "install.yaml";
-pub const IMAGE_PROGRAMS: [&str; 7] =
-    ["quorate-operator", "quorate-node", "quorate-tx", "quorate-backup", PLUGIN, "quoratectl", "quorate-postgres"];
+pub const IMAGE_PROGRAMS: [&str; 5] = ["quorate-operator", "quorate-node", PLUGIN, CTL, "quorate-postgres"];
+pub const CTL: &str = "quoratectl";
+/// The programs that are released as symbolic links to [`CTL`], which behaves as the name that it is called by.
+pub const CTL_LINKS: [&str; 2] = ["quorate-backup", "quorate-tx"];
 /// The packages that build [`IMAGE_PROGRAMS`].
 const IMAGE_PACKAGES: [&str; 5] =
     ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres"];
 /// The program of the history checker. It is released but is not part of the image.
-const AUDIT: &str = "quorate-audit";
-/// The package that builds [`AUDIT`].
+const CHECKER: &str = "quorate-audit";
+/// The package that builds [`CHECKER`].
 const CHECKER_PACKAGE: &str = "quorate-checker";
 
 #[derive(Args, Debug)]
@@ -162,12 +164,16 @@ fn package_platform(
     let level = if packaging == Packaging::Release { archive::DEFAULT_LEVEL } else { archive::FASTEST_LEVEL };
     let plugin = tempfile::tempdir()?;
     copy(&bin.join(PLUGIN), &plugin.path().join(PLUGIN))?;
+    if platform.is_linux() {
+        CTL_LINKS.iter().try_for_each(|name| std::os::unix::fs::symlink(CTL, bin.join(name)))?;
+    }
     for (dir, name) in [(bin, platform.file_name("quorate", "tar.gz")), (plugin.path(), platform.plugin_archive())] {
         copy(&cmd::root().join("LICENSE"), &dir.join("LICENSE"))?;
         archive::create_at_level(dir, &dist.join(name), level)?;
     }
     if platform.is_linux() {
-        image::build(platform, bin, &IMAGE_PROGRAMS, repository, VERSION, &dist.join(platform.image_archive()))?;
+        let programs = [&IMAGE_PROGRAMS[..], &CTL_LINKS].concat();
+        image::build(platform, bin, &programs, repository, VERSION, &dist.join(platform.image_archive()))?;
     }
     Ok(())
 }
@@ -227,6 +233,7 @@ mod tests {
             let listing = tar(&["-tvzf", &platform.file_name("quorate", "tar.gz")]);
             let executables = listing.lines().filter(|line| line.starts_with("-rwxr-xr-x")).count();
             assert!(executables == platform.programs().len() && listing.contains("LICENSE"), "{listing}");
+            assert_eq!(listing.contains("quorate-backup -> quoratectl"), platform.is_linux(), "{listing}");
             let selector = format!("os: {}\n          arch: {}\n", platform.os, platform.arch);
             let entry = krew.split("- selector:").find(|entry| entry.contains(&selector)).unwrap();
             let name = platform.plugin_archive();

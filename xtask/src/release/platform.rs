@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Result, bail};
 
-use super::{AUDIT, CHECKER_PACKAGE, IMAGE_PACKAGES, IMAGE_PROGRAMS, PLUGIN, VERSION};
+use super::{CHECKER, CHECKER_PACKAGE, IMAGE_PACKAGES, IMAGE_PROGRAMS, PLUGIN, VERSION};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReleasePlatform {
@@ -41,7 +41,7 @@ impl ReleasePlatform {
     }
 
     pub fn programs(self) -> Vec<&'static str> {
-        if self.is_linux() { [&IMAGE_PROGRAMS[..], &[AUDIT]].concat() } else { vec!["quoratectl", PLUGIN] }
+        if self.is_linux() { [&IMAGE_PROGRAMS[..], &[CHECKER]].concat() } else { vec!["quoratectl", PLUGIN] }
     }
 
     /// The packages that build [`Self::programs`].

@@ -129,6 +129,9 @@ pub static PARTS: &[TestPart] = {
         full("install-all", &[History, Kind, Go, Python], |_| {
             release::check::on_kind(&optimized()?, &RELEASE_0_4, true)
         }),
+        full("cargo-install", &[Build, History, Go], |_| {
+            suite::local_suite(&release::check::cargo_install(tempfile::tempdir()?.path())?)
+        }),
         full("kubernetes-all-1", &[Kind, Servers, Go], |_| kubernetes_shard("1/4")),
         full("kubernetes-all-2", &[Kind, Servers, Go], |_| kubernetes_shard("2/4")),
         full("kubernetes-all-3", &[Kind, Servers, Go], |_| kubernetes_shard("3/4")),

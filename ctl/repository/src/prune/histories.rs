@@ -8,8 +8,8 @@ use quorate_archive::{ArchiveName, ArchiveObjectKind, timestamp};
 use super::PruneOutcome;
 use crate::error::FailureReason::{Corrupt, LastVerifiedBackup, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
-use crate::inventory::{Inventory, StoredBackup};
 use crate::history::HistoryId;
+use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::MANIFEST;
 use crate::store::{RefusedDeletions, Repository, StoredObject};
 
