@@ -1,5 +1,7 @@
 //! Checks the Go and Python clients, and runs the example applications with all three clients installed from packages.
 
+pub mod released;
+
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -160,24 +162,38 @@ impl ClientSuite {
     }
 
     fn install_crates(&self) -> Result<()> {
-        let (dir, target) = (self.app("rust"), cmd::target_dir().join("packaged"));
         let mut manifest = format!(
-            "[package]\nname = 'inventory'\nedition = '2024'\n[workspace]\n\
-             [profile.dev]\ndebug = false\nincremental = false\n\
-             [dependencies]\nquorate-client = '{VERSION}'\ntokio = {{ version = '1', features = ['full'] }}\n\
+            "[dependencies]\nquorate-client = '{VERSION}'\ntokio = {{ version = '1', features = ['full'] }}\n\
              [patch.crates-io]\n"
         );
         for (name, archive) in CRATES.iter().zip(packages::crates(self.apps.path())?) {
             cmd::run(self.command(self.apps.path(), "tar -xzmf").arg(archive))?;
             manifest += &format!("{name} = {{ path = '../{name}-{VERSION}' }}\n");
         }
+        tools::write(&self.app("rust/src/main.rs"), fs::read(source("rust/examples/inventory.rs"))?)?;
+        cmd::run(self.cargo_package("inventory", &manifest)?.args(["build", "-q"]))?;
+        fs::copy(packaged_target_dir().join("debug/inventory"), self.app("inventory-rust"))?;
+        Ok(())
+    }
+
+    /// Writes the manifest of a Cargo package outside the workspace, and returns a cargo command for it. `tables` has the package's
+    /// dependencies and targets.
+    fn cargo_package(&self, name: &str, tables: &str) -> Result<Command> {
+        let dir = self.app("rust");
+        let manifest = format!(
+            "[package]\nname = '{name}'\nedition = '2024'\n[workspace]\n\
+             [profile.dev]\ndebug = false\nincremental = false\n{tables}"
+        );
         tools::write(&dir.join("Cargo.toml"), manifest)?;
-        tools::write(&dir.join("src/main.rs"), fs::read(source("rust/examples/inventory.rs"))?)?;
         for pinned in ["Cargo.lock", "rust-toolchain.toml"] {
             fs::copy(cmd::root().join(pinned), dir.join(pinned))?;
         }
-        cmd::run(cmd::cargo().current_dir(dir).args(["build", "-q", "--target-dir"]).arg(&target))?;
-        fs::copy(target.join("debug/inventory"), self.app("inventory-rust"))?;
-        Ok(())
+        let mut command = cmd::cargo();
+        command.current_dir(dir).env("CARGO_TARGET_DIR", packaged_target_dir());
+        Ok(command)
     }
+}
+
+fn packaged_target_dir() -> PathBuf {
+    cmd::target_dir().join("packaged")
 }

@@ -61,6 +61,7 @@ const PROMTOOL: GoProgram =
     program("promtool", "prometheus", "github.com/prometheus/prometheus/cmd/promtool", PROMETHEUS_MODULE);
 const ACTIONLINT: GoProgram =
     program("actionlint", "actionlint", "github.com/rhysd/actionlint/cmd/actionlint", "github.com/rhysd/actionlint");
+const APIDIFF: GoProgram = program("apidiff", "apidiff", "golang.org/x/exp/cmd/apidiff", "golang.org/x/exp");
 const MINIO: GoProgram = program("minio", "minio", "github.com/minio/minio", "github.com/minio/minio");
 const KIND: GoProgram = program("kind", "kind", "sigs.k8s.io/kind", "sigs.k8s.io/kind");
 const COREDNS: GoProgram = program("coredns", "addons", "./coredns", "github.com/coredns/coredns");
@@ -121,6 +122,10 @@ pub fn promtool() -> Result<PathBuf> {
 
 pub fn actionlint() -> Result<PathBuf> {
     ACTIONLINT.installed()
+}
+
+pub fn apidiff() -> Result<PathBuf> {
+    APIDIFF.installed()
 }
 
 pub fn helm() -> Result<PathBuf> {
@@ -390,6 +395,7 @@ mod tests {
             &BENCHMARK,
             &HELM,
             &ACTIONLINT,
+            &APIDIFF,
             &KIND,
             &MINIO,
             &COREDNS,

@@ -104,6 +104,9 @@ pub static PARTS: &[TestPart] = {
         part("clients", Default, Foreground, &[Build, Servers, Go, Python], |run| {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
+        part("client-api", Default, Foreground, &[Build, History, Go, Python], |run| {
+            clients::released::check_go_and_python(&run.programs()?)
+        }),
         part("console", Default, Foreground, &[Build, Browser], |run| console::suite(&run.programs()?)),
         part("packaging", Default, Foreground, &[Build, History, Go, Python], |run| {
             release::check::files(&run.programs()?)
@@ -115,6 +118,9 @@ pub static PARTS: &[TestPart] = {
         }),
         part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
         full("applications", &[Build, Servers, Go, Python], |run| clients::applications(&run.programs()?)),
+        full("client-releases", &[Build, History, Servers, Go, Python], |run| {
+            clients::released::check_rust_and_run_tests(&run.programs()?)
+        }),
         full("install", &[Build, History, Kind, Go, Python], |run| {
             release::check::on_kind(&run.programs()?, &RELEASE_0_4, false)
         }),

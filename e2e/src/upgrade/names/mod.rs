@@ -1,7 +1,6 @@
 //! Records and checks the list of a release's public names, such as flags, metrics and API fields. Every later build must still have
 //! all of these names.
 
-mod clients;
 mod proto;
 mod running;
 mod source;
@@ -42,7 +41,6 @@ pub async fn run(args: PublicNamesArgs) -> Result<()> {
     names.extend(running::served(&args.programs, args.work, &source::route_candidates(&args.source)?).await?);
     if args.record != Some(EarlierRelease::V0_1) {
         names.extend(running::command_lines(&args.programs, &running::PROGRAMS_SINCE_0_3).await?);
-        names.extend(clients::names(&args.source)?);
     }
     for list in &args.list {
         if args.record.is_some() {

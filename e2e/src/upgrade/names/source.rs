@@ -91,7 +91,7 @@ fn literals(path: &Path) -> Result<Vec<String>> {
 }
 
 /// The contents of the files with this extension at or below `path`.
-pub fn files(path: &Path, extension: &str) -> Result<Vec<String>> {
+fn files(path: &Path, extension: &str) -> Result<Vec<String>> {
     let mut texts = Vec::new();
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {

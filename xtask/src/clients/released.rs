@@ -1,0 +1,142 @@
+//! Checks that programs written for the client libraries of earlier releases work with the current libraries.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+
+use super::{ClientSuite, GO_MODULE, packaged_target_dir, source};
+use crate::baseline::{Baseline, RELEASE_0_3, RELEASE_0_4};
+use crate::cmd::{self, Programs};
+use crate::tools::{self, run::step};
+
+/// The releases that have client libraries.
+const RELEASES: [&Baseline; 2] = [&RELEASE_0_3, &RELEASE_0_4];
+
+/// The third-party crates that the Rust tests and examples of the releases use.
+const RUST_TEST_DEPENDENCIES: &str = "bytes = '1'\nfutures = '0.3'\nserde = { version = '1', features = ['derive'] }\n\
+     serde_json = '1'\ntempfile = '3'\ntokio = { version = '1', features = ['full'] }\n\
+     tonic = '0.14'\ntower = { version = '0.5', features = ['util'] }\n";
+
+/// A check of the current library against the `clients` directory of a release.
+type ReleaseCheck = fn(&ClientSuite, &Path) -> Result<()>;
+
+/// Runs the checks that take only seconds.
+pub fn check_go_and_python(programs: &Programs) -> Result<()> {
+    run(programs, &[("Go API", go_api), ("Python API", python_api)])
+}
+
+/// Runs the checks that compile the Rust client or start members.
+pub fn check_rust_and_run_tests(programs: &Programs) -> Result<()> {
+    run(programs, &[("Rust API", rust_api), ("Rust tests", rust_tests), ("Python tests", python_tests)])
+}
+
+fn run(programs: &Programs, checks: &[(&str, ReleaseCheck)]) -> Result<()> {
+    let suite = ClientSuite::new(programs)?;
+    suite.install_wheel()?;
+    for (name, check) in checks {
+        for release in RELEASES {
+            let released = release.source()?.join("clients");
+            step("clients", &format!("{name} of {}", release.version), || check(&suite, &released))?;
+        }
+    }
+    Ok(())
+}
+
+fn go_api(suite: &ClientSuite, released: &Path) -> Result<()> {
+    // The directory of installed tools is in the search path of the suite.
+    tools::apidiff()?;
+    let apidiff = |dir: &Path, line| cmd::output(suite.command(dir, line).arg(suite.app("go-api")).arg(GO_MODULE));
+    apidiff(&released.join("go"), "apidiff -m -w")?;
+    // apidiff succeeds even if it reports changes.
+    let changes = apidiff(&source("go"), "apidiff -m -incompatible")?;
+    ensure!(changes.is_empty(), "the Go client has incompatible changes:\n{changes}");
+    cmd::run(suite.command(&source("go"), "go vet").arg(released.join("go/examples/inventory/main.go")))
+}
+
+fn python_api(suite: &ClientSuite, released: &Path) -> Result<()> {
+    let names = |path: PathBuf| {
+        let listed = cmd::output(suite.command(&source(""), "python -B public_api.py").env("PYTHONPATH", path))?;
+        anyhow::Ok(listed.lines().map(String::from).collect())
+    };
+    ensure_none_removed(&names(released.join("python/src"))?, &names(suite.app("site"))?)?;
+    cmd::run(suite.command(&source("python"), "mypy").arg(released.join("python/examples")))
+}
+
+/// Runs the test files that use no private name of the library.
+fn python_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(released.join("python/tests"))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("test_") {
+            let text = fs::read_to_string(entry.path())?;
+            files.extend((!text.contains("._") && !text.contains(", _threads")).then(|| entry.path()));
+        }
+    }
+    ensure!(!files.is_empty(), "every test file of the release uses private names");
+    cmd::run(suite.pytest_command("--rootdir").arg(released.join("python")).args(files))
+}
+
+fn rust_api(suite: &ClientSuite, released: &Path) -> Result<()> {
+    ensure_none_removed(&rust_names(suite, &released.join("rust"))?, &rust_names(suite, &source("rust"))?)
+}
+
+/// Lists the link targets in the documentation of a Rust client, such as `struct.Client.html#method.get`.
+fn rust_names(suite: &ClientSuite, library: &Path) -> Result<BTreeSet<String>> {
+    const KINDS: [&str; 6] = ["associatedconstant.", "impl-", "method.", "reexport.", "structfield.", "variant."];
+    // Every version of the library writes to the same directory.
+    let pages = packaged_target_dir().join("doc/quorate_client");
+    if pages.exists() {
+        fs::remove_dir_all(&pages)?;
+    }
+    let tables = format!("[lib]\npath = 'lib.rs'\n[dependencies]\nquorate-client.path = '{}'\n", library.display());
+    tools::write(&suite.app("rust/lib.rs"), "")?;
+    cmd::run(suite.cargo_package("documented", &tables)?.args(["doc", "-q", "--no-deps", "-p", "quorate-client"]))?;
+    let index = fs::read_to_string(pages.join("all.html"))?;
+    let items = index.split("<li><a href=\"").filter_map(|link| link.split('"').next());
+    let mut names = BTreeSet::new();
+    for page in items.filter(|link| link.ends_with(".html")).chain(["index.html"]) {
+        let text = fs::read_to_string(pages.join(page))?;
+        // Blanket implementations come from the dependencies.
+        let own = text.split(" id=\"blanket-implementations\"").next().unwrap_or_default();
+        let anchors = own.split(" id=\"").filter_map(|anchor| anchor.split('"').next());
+        // A private field can change these marker traits, which the library does not promise.
+        let anchors = anchors.filter(|anchor| !anchor.contains("UnwindSafe-") && !anchor.contains("Freeze-"));
+        // Drop the number that rustdoc appends to a repeated name.
+        let anchors =
+            anchors.map(|anchor| anchor.rsplit_once('-').filter(is_numbered).map_or(anchor, |(name, _)| name));
+        let anchors = anchors.filter(|anchor| KINDS.iter().any(|kind| anchor.starts_with(kind)));
+        names.extend(anchors.map(|anchor| format!("{page}#{anchor}")).chain([page.to_owned()]));
+    }
+    Ok(names)
+}
+
+fn is_numbered((_, suffix): &(&str, &str)) -> bool {
+    suffix.parse::<u32>().is_ok()
+}
+
+/// Compiles the release's example, and runs its integration tests with its own testbed.
+fn rust_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
+    let (library, old) = (source("rust"), released.display());
+    let tables = format!(
+        "[[test]]\nname = 'integration'\npath = '{old}/rust/tests/integration/main.rs'\n\
+         [[example]]\nname = 'inventory'\npath = '{old}/rust/examples/inventory.rs'\n\
+         [dependencies]\nquorate-client.path = '{}'\nquorate-testbed.path = '{old}/../e2e/testbed'\n\
+         {RUST_TEST_DEPENDENCIES}",
+        library.display()
+    );
+    // Since 0.4, the tests read this file from the parent of their package's directory.
+    if released.join("scenarios.json").exists() {
+        fs::copy(released.join("scenarios.json"), suite.app("scenarios.json"))?;
+    }
+    let mut cargo = suite.cargo_package("released", &tables)?;
+    cmd::run(cargo.args(["test", "-q"]).env("QUORATE_PROGRAMS", &suite.programs))
+}
+
+fn ensure_none_removed(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Result<()> {
+    ensure!(released.len() > 100, "only {} public names were found in the release", released.len());
+    let missing: Vec<&str> = released.difference(current).map(String::as_str).collect();
+    ensure!(missing.is_empty(), "public names are missing; restore them or add aliases:\n{}", missing.join("\n"));
+    Ok(())
+}
