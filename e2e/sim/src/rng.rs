@@ -1,6 +1,6 @@
-//! The only source of randomness in a run: the log crate's SplitMix64, with helpers for the simulation.
+//! The only source of randomness in a run: the Raft crate's SplitMix64, with helpers for the simulation.
 
-use quorate_log::faulty::SplitMix;
+use quorate_raft::rng::SplitMix;
 
 #[derive(Clone, Debug)]
 pub struct Rng(SplitMix);
@@ -23,7 +23,7 @@ impl Rng {
     }
     /// Returns true with a probability of `per_mille` in 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
-        self.below(1000) < per_mille
+        self.0.chance(per_mille)
     }
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         if items.is_empty() {

@@ -15,35 +15,12 @@ use std::fmt;
 use std::io;
 use std::rc::Rc;
 
+use quorate_raft::rng::SplitMix;
+
 use crate::disk::{Disk, FileId};
 
 /// The unit that a disk normally writes atomically.
 pub const SECTOR_BYTES: usize = 512;
-
-/// A small seeded generator (SplitMix64; Steele, Lea, Flood 2014).
-#[derive(Clone, Debug)]
-pub struct SplitMix(u64);
-
-impl SplitMix {
-    pub fn new(seed: u64) -> SplitMix {
-        SplitMix(seed)
-    }
-    pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-    /// Returns a random number below `bound`, or 0 if `bound` is 0.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        if bound == 0 { 0 } else { self.next_u64() % bound }
-    }
-    /// Returns true with a probability of `per_mille` / 1000.
-    pub fn chance(&mut self, per_mille: u64) -> bool {
-        self.below(1000) < per_mille
-    }
-}
 
 /// A recorded disk operation.
 #[derive(Clone, PartialEq, Eq, Debug)]

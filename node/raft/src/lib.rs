@@ -93,7 +93,7 @@ pub mod membership;
 pub mod node;
 mod progress;
 pub mod quorum;
-mod rng;
+pub mod rng;
 pub mod settings;
 pub mod types;
 pub mod wire;

@@ -3,9 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_log::faulty::{Op, SECTOR_BYTES, SplitMix, Survival};
+use quorate_log::faulty::{Op, SECTOR_BYTES, Survival};
 use quorate_log::format::{BLOCK_BYTES, BatchHeader, MetaSlot, SegmentHeader, decode_records, encode_record};
 use quorate_log::{DirectoryOwner, ErrorVerdict, FaultyDisk, Log, LogError, RealDisk};
+use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{Entry, HardState, MemberId, Payload, Record, WriteSeq};
 
 use crate::{ID, Model, entry, hard, mark, models, names_of, options, run_script, run_script_full, script};

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_log::faulty::{Op, SplitMix, Survival};
+use quorate_log::faulty::{Op, Survival};
 use quorate_log::format::BLOCK_BYTES;
 use quorate_log::{Disk, FaultyDisk, Log, LogError, Repair, RepairStatus, Scrub, Scrubbed};
+use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{Entry, Index, Record, Recovered, SnapshotMeta, WriteSeq};
 
 use crate::{ID, Model, entry, hard, mark, models, names_of, options, run_script};

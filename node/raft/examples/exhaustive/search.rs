@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_raft::io::{Change, Effect, Input};
 use quorate_raft::membership::changed;
+use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{
     ConfigId, Entry, HardState, Index, MemberId, MemberInfo, Membership, Record, Recovered, SnapshotMeta, Term, Time,
     Token, WriteSeq,
@@ -212,7 +213,7 @@ impl World {
     fn fingerprint(&self) -> u64 {
         let counts = u32::from_le_bytes([self.crashes, self.doubled, self.proposals, self.changes]);
         let words = self.members.iter().chain(&self.net).chain([&self.truth, &counts]);
-        words.fold(0x9E37_79B9_7F4A_7C15, |hash, word| mix(hash ^ u64::from(*word)))
+        words.fold(0x9E37_79B9_7F4A_7C15, |hash, word| SplitMix::new(hash ^ u64::from(*word)).next_u64())
     }
 
     fn key(&self) -> ([u32; MEMBERS_MAX], [u32; NET_MAX], u32) {
@@ -222,14 +223,6 @@ impl World {
     fn flights(&self) -> usize {
         self.net.iter().take_while(|flight| **flight != NONE).count()
     }
-}
-
-/// Mixes the bits of a hash with a bijection. Source: Steele, Lea, Flood (SplitMix64), OOPSLA 2014.
-fn mix(value: u64) -> u64 {
-    let mut mixed = value.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
 }
 
 /// An action on one member.

@@ -21,7 +21,7 @@ use crate::io::{Effect, Input, RaftEvent, ReadMode, Refusal, RequestOutcome, Ste
 use crate::log::Log;
 use crate::membership::{ConfigEntry, ConfigHistory};
 use crate::progress::ReplicationState;
-use crate::rng::CoreRng;
+use crate::rng::SplitMix;
 use crate::settings::Settings;
 use crate::types::{
     ConfigId, Entry, HardState, Index, MemberId, Membership, Payload, Record, Recovered, SnapshotMeta, Term, Time,
@@ -49,7 +49,7 @@ const NEVER: Time = Time(u64::MAX);
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Node {
     settings: Settings,
-    rng: CoreRng,
+    rng: SplitMix,
     now: Time,
     incarnation: u64,
     hard: HardState,
@@ -194,7 +194,7 @@ impl Node {
         }
         assert!(log.last_term() <= hard.term, "a term is durable before any of its entries");
         let mut node = Node {
-            rng: CoreRng::new(seed),
+            rng: SplitMix::new(seed),
             now,
             incarnation,
             hard,

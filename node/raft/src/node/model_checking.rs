@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::io::Effect;
-use crate::rng::CoreRng;
+use crate::rng::SplitMix;
 use crate::types::{Index, MemberId, Membership, Time};
 
 use super::{NEVER, Node, Role};
@@ -14,7 +14,7 @@ impl Node {
     /// due. Returns the amount by which the sequence numbers were lowered.
     pub fn forget_time(&mut self) -> u64 {
         self.now = Time(0);
-        self.rng = CoreRng::new(0);
+        self.rng = SplitMix::new(0);
         self.contact = None;
         self.last_contact = Time(0);
         self.refuse_until = Time(0);

@@ -5,21 +5,18 @@
 use bytes::Bytes;
 use quorate_raft::Settings;
 use quorate_raft::io::{Change, Input, ReadMode, RequestOutcome};
+use quorate_raft::rng::SplitMix;
 use quorate_raft::settings::LeaseSettings;
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, SnapshotMeta, Time};
 use quorate_raft::wire::Msg;
 
 use crate::net::{Flight, Net, Packet, bootstrap, id};
 
-/// A seeded random number generator. Source: Steele, Lea, Flood (SplitMix64), OOPSLA 2014.
-struct Dice(u64);
+struct Dice(SplitMix);
 
 impl Dice {
     fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
     fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.roll() % bound as u64).unwrap()
@@ -68,7 +65,7 @@ pub struct Chaos {
 
 impl Chaos {
     fn new(seed: u64) -> Chaos {
-        let mut dice = Dice(seed);
+        let mut dice = Dice(SplitMix::new(seed));
         let mut net = Net::new(seed);
         let has_leases = dice.one_in(2);
         let voters: Vec<u64> = (1..=1 + dice.below(4) as u64).collect();
@@ -328,7 +325,7 @@ pub fn run_schedule(seed: u64) -> Chaos {
 /// (`guard_us`) is zero, so only the protocol keeps reads linearizable.
 pub fn run_lease_schedule(seed: u64) -> Net {
     const TIMEOUTS_US: [u64; 3] = [150_000, 150_000, 450_000];
-    let mut dice = Dice(seed);
+    let mut dice = Dice(SplitMix::new(seed));
     let mut net = Net::new(seed);
     let count = dice.pick(&[3, 3, 5]);
     let voters: Vec<u64> = (1..=count).collect();

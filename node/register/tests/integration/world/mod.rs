@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_checker::registers::{RegisterCall, RegisterEnd, RegisterTag};
 use quorate_log::FaultyDisk;
-use quorate_log::faulty::{SplitMix, Survival};
+use quorate_log::faulty::Survival;
+use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{MemberId, Time};
 use quorate_register::{
     Ask, Asked, Done, DurableReplica, Epoch, FixedQuorum, Handover, Operation, RegisterOwner, RegisterQuestion, Reply,
