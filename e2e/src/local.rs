@@ -15,6 +15,7 @@ use tokio::process::{Child, Command};
 use crate::chaos::members::channel;
 use crate::poll;
 use crate::scenario::ScenarioReport;
+use crate::write_loop::WriteLoop;
 use crate::writer::{ClientTlsArgs, Writer, WriterArgs};
 
 const READY_LIMIT: Duration = Duration::from_secs(90);
@@ -76,11 +77,11 @@ async fn suite(local: &mut LocalCluster, report: &mut ScenarioReport) -> Result<
         .await?;
     report.scenario("etcdctl_puts_gets_watches_txns_and_lists_on_every_member", etcdctl_tour(local)).await?;
     let writer = Writer::start(local.writer_args()?)?;
-    writer.progress(100, READY_LIMIT).await?;
-    report.scenario("leader_killed_writes_go_on", leader_killed(local, &writer)).await?;
-    report.scenario("scale_to_five_by_editing_the_manifest", scaled(local, &writer, 5)).await?;
-    report.scenario("scale_back_to_three", scaled(local, &writer, 3)).await?;
-    report.scenario("an_invalid_edit_is_shown_and_changes_nothing", invalid_edit(local, &writer)).await?;
+    writer.workers.progress(100, READY_LIMIT).await?;
+    report.scenario("leader_killed_writes_go_on", leader_killed(local, &writer.workers)).await?;
+    report.scenario("scale_to_five_by_editing_the_manifest", scaled(local, &writer.workers, 5)).await?;
+    report.scenario("scale_back_to_three", scaled(local, &writer.workers, 3)).await?;
+    report.scenario("an_invalid_edit_is_shown_and_changes_nothing", invalid_edit(local, &writer.workers)).await?;
     report.scenario("nothing_acknowledged_is_lost", async { writer.stop_and_check().await?.check() }).await?;
     report.scenario("alarms_that_refuse_writes_appear_in_the_status", alarms_reported(local)).await?;
     report.scenario("interrupt_stops_cleanly_and_keeps_data", restarted(local)).await?;
@@ -166,7 +167,7 @@ fn interrupt(child: &Child) -> Result<()> {
     Ok(rustix::process::kill_process(raw.context("the process has already exited")?, rustix::process::Signal::INT)?)
 }
 
-async fn leader_killed(local: &LocalCluster, writer: &Writer) -> Result<String> {
+async fn leader_killed(local: &LocalCluster, writer: &WriteLoop) -> Result<String> {
     let (leader, term) =
         poll::until("a leader", READY_LIMIT, POLL, async || Ok((local.leader()?, local.term()?))).await?;
     let pid = local.member_pid(&leader)?;
@@ -190,7 +191,7 @@ async fn leader_killed(local: &LocalCluster, writer: &Writer) -> Result<String> 
     Ok(format!("{leader} killed, {now} leads, write gap {gap} ms"))
 }
 
-async fn scaled(local: &LocalCluster, writer: &Writer, replicas: u64) -> Result<String> {
+async fn scaled(local: &LocalCluster, writer: &WriteLoop, replicas: u64) -> Result<String> {
     writer.take_gap_ms();
     local.edit(&|line| line.trim_start().starts_with("replicas:").then(|| format!("  replicas: {replicas}")))?;
     local.ready(replicas).await?;
@@ -198,7 +199,7 @@ async fn scaled(local: &LocalCluster, writer: &Writer, replicas: u64) -> Result<
     Ok(format!("worst gap {} ms", writer.take_gap_ms()))
 }
 
-async fn invalid_edit(local: &LocalCluster, writer: &Writer) -> Result<String> {
+async fn invalid_edit(local: &LocalCluster, writer: &WriteLoop) -> Result<String> {
     let good = std::fs::read_to_string(local.manifest())?;
     local.edit(&|line| line.trim_start().starts_with("replicas:").then(|| "  replicas: 4000".to_owned()))?;
     let message = poll::until("the invalid edit to be reported", READY_LIMIT, POLL, async || {

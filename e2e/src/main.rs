@@ -19,6 +19,7 @@ mod scenario;
 mod switchover_load;
 mod transfers;
 mod upgrade;
+mod write_loop;
 mod writer;
 
 use clap::{Parser, Subcommand};

@@ -5,22 +5,23 @@
 //! delivered exactly the keys that exist, in order.
 
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, Endpoint};
 
 use crate::poll;
+use crate::write_loop::{WriteAttempt, WriteLoop};
+use crate::writer::{self, ClientTlsArgs};
 
 pub const PREFIX: &str = "load/";
 const PREFIX_END: &str = "load0";
@@ -42,7 +43,7 @@ pub struct SwitchoverLoadArgs {
 }
 
 /// A key and the revision at which it was written.
-type Version = (Bytes, i64);
+type Version = (String, i64);
 
 #[derive(Debug, Clone)]
 struct AcknowledgedPut {
@@ -67,8 +68,13 @@ pub async fn run(args: SwitchoverLoadArgs) -> Result<()> {
     let sites = [channel(&args, 0)?, channel(&args, 1)?];
     let load =
         SwitchoverLoad { sites, started: Instant::now(), acknowledged: Mutex::default(), events: Mutex::default() };
+    let load = Arc::new(load);
+    let mut workers = load.start_workers();
     let work = async {
-        futures::future::join_all((0..WORKERS).map(|worker| load.write(worker, &args))).await;
+        while !args.stop_file.exists() {
+            sleep(PAUSE).await;
+        }
+        workers.stop().await?;
         load.check().await
     };
     let outcome = tokio::select! {
@@ -81,36 +87,36 @@ pub async fn run(args: SwitchoverLoadArgs) -> Result<()> {
 }
 
 fn channel(args: &SwitchoverLoadArgs, site: usize) -> Result<Channel> {
-    let read = |key: &str| {
-        std::fs::read(args.secret_dir.join(format!("{site}.{key}"))).with_context(|| format!("{site}.{key}"))
-    };
-    let identity = Identity::from_pem(read("tls.crt")?, read("tls.key")?);
-    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read("ca.crt")?)).identity(identity);
-    Ok(Endpoint::from_shared(read("endpoints")?)?.tls_config(tls)?.connect_timeout(REQUEST_TIMEOUT).connect_lazy())
+    let tls = ClientTlsArgs::from_secret(&args.secret_dir, &format!("{site}.")).config()?;
+    let name = format!("{site}.endpoints");
+    let endpoint = Endpoint::from_shared(std::fs::read(args.secret_dir.join(&name)).context(name)?)?;
+    Ok(endpoint.tls_config(tls)?.connect_timeout(REQUEST_TIMEOUT).connect_lazy())
 }
 
 impl SwitchoverLoad {
     async fn put(&self, site: usize, key: String) -> Result<i64> {
-        let key = Bytes::from(key);
-        let mut client = KvClient::new(self.sites[site].clone());
-        let response =
-            timeout(REQUEST_TIMEOUT, client.put(PutRequest { key: key.clone(), ..PutRequest::default() })).await??;
-        let revision = response.into_inner().header.context("the response has no header")?.revision;
+        let revision = writer::put(&mut KvClient::new(self.sites[site].clone()), &key, "").await?;
         locked(&self.acknowledged).push(AcknowledgedPut { version: (key, revision), site, at: self.started.elapsed() });
         Ok(revision)
     }
 
-    /// Writes keys until the stop file appears. Each write goes to the worker's assigned cluster first, and to the other cluster only
-    /// if that fails. The test can therefore detect both clusters accepting writes at once.
-    async fn write(&self, worker: usize, args: &SwitchoverLoadArgs) {
-        for number in (0u64..).take_while(|_| !args.stop_file.exists()) {
-            for site in [worker % 2, 1 - worker % 2] {
-                if self.put(site, format!("{PREFIX}{worker}/{number}/{site}")).await.is_ok() {
-                    break;
+    /// Each write goes to the worker's assigned cluster first, and to the other cluster only if that fails. The test can therefore
+    /// detect both clusters accepting writes at once.
+    fn start_workers(self: &Arc<Self>) -> WriteLoop {
+        let workers = (0..WORKERS).map(|worker| {
+            let load = self.clone();
+            move |attempt: WriteAttempt| {
+                let load = load.clone();
+                async move {
+                    let put = |site| load.put(site, format!("{PREFIX}{worker}/{}/{site}", attempt.number));
+                    if put(worker % 2).await.is_err() {
+                        put(1 - worker % 2).await?;
+                    }
+                    Ok(())
                 }
             }
-            sleep(PAUSE).await;
-        }
+        });
+        WriteLoop::start(workers, PAUSE, PAUSE)
     }
 
     async fn watch(&self) {
@@ -134,8 +140,8 @@ impl SwitchoverLoad {
         let mut responses = WatchClient::new(self.sites[site].clone()).watch(requests).await?.into_inner();
         while let Some(response) = responses.message().await? {
             ensure!(!response.canceled, "the watch was cancelled: {}", response.cancel_reason);
-            locked(&self.events)
-                .extend(response.events.into_iter().filter_map(|event| event.kv).map(|kv| (kv.key, kv.mod_revision)));
+            let changed = response.events.iter().filter_map(|event| event.kv.as_ref()).map(writer::plain);
+            locked(&self.events).extend(changed.map(|kv| (kv.key, kv.mod_revision)));
         }
         Ok(())
     }
@@ -152,16 +158,9 @@ impl SwitchoverLoad {
     }
 
     async fn stored(&self, site: usize, revision: i64) -> Result<Vec<Version>> {
-        let range = RangeRequest {
-            key: PREFIX.into(),
-            range_end: PREFIX_END.into(),
-            revision,
-            serializable: true,
-            ..Default::default()
-        };
-        let response =
-            timeout(REQUEST_TIMEOUT, KvClient::new(self.sites[site].clone()).range(range)).await??.into_inner();
-        let mut versions: Vec<Version> = response.kvs.into_iter().map(|kv| (kv.key, kv.mod_revision)).collect();
+        let read = writer::pages(KvClient::new(self.sites[site].clone()), PREFIX, Some(revision));
+        let (_, stored) = timeout(REQUEST_TIMEOUT, read).await??;
+        let mut versions: Vec<Version> = stored.into_iter().map(|kv| (kv.key, kv.mod_revision)).collect();
         versions.sort_by_key(|(_, revision)| *revision);
         Ok(versions)
     }

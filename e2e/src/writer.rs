@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -18,6 +18,7 @@ use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::acks::{self, AckFile};
+use crate::write_loop::{WriteAttempt, WriteFailure, WriteLoop, WritingClient};
 
 /// How long one put may take before its outcome counts as unknown.
 const PUT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -111,7 +112,7 @@ pub async fn run(args: WriterArgs) -> Result<()> {
         tokio::time::sleep(Duration::from_millis(100)).await;
         if last_printed.elapsed() >= PROGRESS_EVERY {
             last_printed = Instant::now();
-            let gap_ms = writer.take_gap_ms();
+            let gap_ms = writer.workers.take_gap_ms();
             worst_ms = worst_ms.max(gap_ms);
             println!("{}", writer.progress_line(gap_ms));
         }
@@ -122,136 +123,90 @@ pub async fn run(args: WriterArgs) -> Result<()> {
     summary.check().map(|text| eprintln!("{text}"))
 }
 
-/// Counters shared by the workers.
+/// The failures of all workers.
 #[derive(Debug, Default)]
 struct WriterCounters {
-    stop: AtomicBool,
-    acknowledged: AtomicU64,
     unknown: AtomicU64,
     unconnected: AtomicU64,
-    /// The time of the last acknowledgement, in microseconds since `origin`.
-    last_ack_us: AtomicU64,
-    gap_us: AtomicU64,
 }
 
 #[derive(Debug)]
 pub struct Writer {
     args: WriterArgs,
-    shared: Arc<WriterCounters>,
-    workers: Vec<tokio::task::JoinHandle<Result<()>>>,
+    counters: Arc<WriterCounters>,
+    pub workers: WriteLoop,
 }
 
 impl Writer {
     pub fn start(args: WriterArgs) -> Result<Writer> {
         std::fs::create_dir_all(&args.dir).with_context(|| format!("cannot make {}", args.dir.display()))?;
-        let shared = Arc::new(WriterCounters::default());
-        let origin = Instant::now();
+        let counters = Arc::new(WriterCounters::default());
         let run = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis();
-        let workers = (0..args.workers)
-            .map(|worker| {
-                let (args, shared) = (args.clone(), shared.clone());
-                let prefix = format!("{}{run}/{worker}/", args.prefix);
-                let record = AckFile::create(&args.dir.join(format!("acks-{run}-{worker}")))?;
-                Ok(tokio::spawn(work(args, shared, origin, worker, prefix, record)))
+        let worker = |index| {
+            Ok(PutWorker {
+                args: args.clone(),
+                counters: counters.clone(),
+                index,
+                prefix: format!("{}{run}/{index}/", args.prefix),
+                record: AckFile::create(&args.dir.join(format!("acks-{run}-{index}")))?,
+                endpoint: index,
+                connection: None,
             })
-            .collect::<Result<Vec<_>>>()?;
-        Ok(Writer { args, shared, workers })
-    }
-
-    pub fn acknowledged(&self) -> u64 {
-        self.shared.acknowledged.load(Ordering::SeqCst)
+        };
+        let workers = (0..args.workers).map(worker).collect::<Result<Vec<_>>>()?;
+        let workers = WriteLoop::start(workers, Duration::from_millis(args.pause_ms), RETRY_PAUSE);
+        Ok(Writer { args, counters, workers })
     }
 
     fn progress_line(&self, gap_ms: u64) -> serde_json::Value {
         let of = |count: &AtomicU64| count.load(Ordering::SeqCst);
-        let (unknown, unconnected) = (of(&self.shared.unknown), of(&self.shared.unconnected));
+        let (unknown, unconnected) = (of(&self.counters.unknown), of(&self.counters.unconnected));
         serde_json::json!({
-            "progress": self.acknowledged(), "gapMs": gap_ms, "unknown": unknown, "unconnected": unconnected,
+            "progress": self.workers.acknowledged(), "gapMs": gap_ms, "unknown": unknown, "unconnected": unconnected,
         })
     }
 
-    /// Returns the longest gap between acknowledged writes since this method was last called, in milliseconds.
-    pub fn take_gap_ms(&self) -> u64 {
-        self.shared.gap_us.swap(0, Ordering::SeqCst) / 1000
-    }
-
-    /// Waits until `count` further writes were acknowledged.
-    pub async fn progress(&self, count: u64, limit: Duration) -> Result<()> {
-        let goal = self.acknowledged() + count;
-        crate::poll::until("writes to be acknowledged", limit, Duration::from_millis(20), async || {
-            let now = self.acknowledged();
-            if now >= goal { Ok(()) } else { bail!("{now} of {goal} writes acknowledged") }
-        })
-        .await
-    }
-
-    pub async fn stop_and_check(self) -> Result<Summary> {
-        self.shared.stop.store(true, Ordering::SeqCst);
-        for worker in self.workers {
-            worker.await.context("a writer's worker panicked")??;
-        }
-        let lost = check(&self.args.endpoints, &self.args.dir, &self.args.prefix, &self.args.tls).await?;
+    pub async fn stop_and_check(mut self) -> Result<Summary> {
         Ok(Summary {
-            acknowledged: self.shared.acknowledged.load(Ordering::SeqCst),
-            unknown: self.shared.unknown.load(Ordering::SeqCst),
-            unconnected: self.shared.unconnected.load(Ordering::SeqCst),
-            gap_ms: self.shared.gap_us.load(Ordering::SeqCst) / 1000,
-            lost,
+            acknowledged: self.workers.stop().await?,
+            unknown: self.counters.unknown.load(Ordering::SeqCst),
+            unconnected: self.counters.unconnected.load(Ordering::SeqCst),
+            gap_ms: self.workers.take_gap_ms(),
+            lost: check(&self.args.endpoints, &self.args.dir, &self.args.prefix, &self.args.tls).await?,
         })
     }
 }
 
-async fn work(
+struct PutWorker {
     args: WriterArgs,
-    shared: Arc<WriterCounters>,
-    origin: Instant,
-    worker: usize,
+    counters: Arc<WriterCounters>,
+    index: usize,
     prefix: String,
-    mut record: AckFile,
-) -> Result<()> {
-    let mut endpoint = worker;
-    let mut client = None;
-    let mut count = 0u64;
-    while !shared.stop.load(Ordering::SeqCst) {
-        if client.is_none() {
-            endpoint += 1;
-            client = args.tls.connect(&args.endpoints[endpoint % args.endpoints.len()]).await.ok();
-        }
-        let Some(kv) = &mut client else {
-            shared.unconnected.fetch_add(1, Ordering::SeqCst);
-            tokio::time::sleep(RETRY_PAUSE).await;
-            continue;
-        };
-        count += 1;
-        let (key, value) = (format!("{prefix}{count:08}"), format!("value-{worker}-{count}"));
-        match put(kv, &key, &value).await {
-            Ok(revision) => {
-                record.record(&Ack { key, value, revision })?;
-                acknowledge(&shared, origin);
-                if args.reconnect_every > 0 && count.is_multiple_of(args.reconnect_every) {
-                    client = None;
-                }
-                if args.pause_ms > 0 {
-                    tokio::time::sleep(Duration::from_millis(args.pause_ms)).await;
-                }
-            }
-            Err(_) => {
-                shared.unknown.fetch_add(1, Ordering::SeqCst);
-                client = None;
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-        }
-    }
-    Ok(())
+    record: AckFile,
+    endpoint: usize,
+    connection: Option<KvClient<Channel>>,
 }
 
-fn acknowledge(shared: &WriterCounters, origin: Instant) {
-    let now = u64::try_from(origin.elapsed().as_micros()).unwrap_or(u64::MAX);
-    let last = shared.last_ack_us.swap(now, Ordering::SeqCst);
-    if last != 0 {
-        shared.gap_us.fetch_max(now.saturating_sub(last), Ordering::SeqCst);
+impl WritingClient for PutWorker {
+    async fn write(&mut self, attempt: WriteAttempt) -> Result<(), WriteFailure> {
+        let count_failure = |count: &AtomicU64| _ = count.fetch_add(1, Ordering::SeqCst);
+        let mut kv = match self.connection.take() {
+            Some(kv) => kv,
+            None => {
+                self.endpoint += 1;
+                let endpoint = &self.args.endpoints[self.endpoint % self.args.endpoints.len()];
+                self.args.tls.connect(endpoint).await.inspect_err(|_| count_failure(&self.counters.unconnected))?
+            }
+        };
+        let number = attempt.number + 1;
+        let (key, value) = (format!("{}{number:08}", self.prefix), format!("value-{}-{number}", self.index));
+        let revision = put(&mut kv, &key, &value).await.inspect_err(|_| count_failure(&self.counters.unknown))?;
+        self.record.record(&Ack { key, value, revision }).map_err(WriteFailure::Fatal)?;
+        if self.args.reconnect_every == 0 || !number.is_multiple_of(self.args.reconnect_every) {
+            self.connection = Some(kv);
+        }
+        Ok(())
     }
-    shared.acknowledged.fetch_add(1, Ordering::SeqCst);
 }
 
 pub async fn connect(endpoint: &str) -> Result<KvClient<Channel>> {
@@ -285,7 +240,14 @@ impl ClientTlsArgs {
         Ok(to.connect().await?)
     }
 
-    fn config(&self) -> Result<ClientTlsConfig> {
+    /// Uses the files `ca.crt`, `tls.crt` and `tls.key` in `dir`, with `prefix` before each name.
+    pub fn from_secret(dir: &Path, prefix: &str) -> ClientTlsArgs {
+        let [cacert, cert, key] =
+            ["ca.crt", "tls.crt", "tls.key"].map(|name| Some(dir.join(format!("{prefix}{name}"))));
+        ClientTlsArgs { cacert, cert, key }
+    }
+
+    pub fn config(&self) -> Result<ClientTlsConfig> {
         let read = |path: &Option<PathBuf>, flag: &str| {
             let path = path.as_ref().with_context(|| format!("an https endpoint needs {flag}"))?;
             std::fs::read(path).with_context(|| format!("{flag} {}: cannot be read", path.display()))
@@ -295,7 +257,8 @@ impl ClientTlsArgs {
     }
 }
 
-async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> Result<i64> {
+/// Returns the revision of the put.
+pub async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> Result<i64> {
     let request = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
     let answer = tokio::time::timeout(PUT_TIMEOUT, kv.put(request)).await??.into_inner();
     Ok(answer.header.context("the put response has no header")?.revision)
@@ -362,7 +325,8 @@ pub async fn read_all(endpoint: &str, prefix: &str, local_revision: Option<i64>)
     pages(connect(endpoint).await?, prefix, local_revision).await
 }
 
-async fn pages(kv: KvClient<Channel>, prefix: &str, local_revision: Option<i64>) -> Result<(i64, Vec<Kv>)> {
+/// Like [`read_all`], on an existing connection.
+pub async fn pages(kv: KvClient<Channel>, prefix: &str, local_revision: Option<i64>) -> Result<(i64, Vec<Kv>)> {
     // Raise the message size limit, because the disk-full tests write values of 256 KiB.
     let mut kv = kv.max_decoding_message_size(1 << 30);
     let mut end = prefix.as_bytes().to_vec();

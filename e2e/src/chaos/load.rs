@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 
 use crate::chaos::members::channel;
 use crate::poll;
+use crate::write_loop::{WriteProgress, await_writes};
 use crate::writer::plain;
 
 /// The number of contended keys.
@@ -56,11 +57,9 @@ pub struct ChaosRecorder {
     acks: Mutex<BTreeMap<u64, Vec<Ack>>>,
     order: AtomicU64,
     started: Instant,
-    acknowledged: AtomicU64,
+    writes: Mutex<WriteProgress>,
     reads: AtomicU64,
     refused: AtomicU64,
-    last_ack_us: AtomicU64,
-    gap_us: AtomicU64,
     /// Bytes of padding to add to each value.
     padding: AtomicUsize,
     stop: AtomicBool,
@@ -81,11 +80,9 @@ impl ChaosRecorder {
             acks: Mutex::default(),
             order: AtomicU64::new(1),
             started: Instant::now(),
-            acknowledged: AtomicU64::new(0),
+            writes: Mutex::default(),
             reads: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            last_ack_us: AtomicU64::new(0),
-            gap_us: AtomicU64::new(0),
             padding: AtomicUsize::new(0),
             stop: AtomicBool::new(false),
         }
@@ -93,6 +90,10 @@ impl ChaosRecorder {
 
     fn line(&self, line: Line) {
         self.lines.lock().expect("the lock is not poisoned").push(line);
+    }
+
+    fn writes(&self) -> MutexGuard<'_, WriteProgress> {
+        self.writes.lock().expect("the lock is not poisoned")
     }
 
     fn tick(&self) -> u64 {
@@ -135,12 +136,7 @@ impl ChaosRecorder {
             self.reads.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let last = self.last_ack_us.swap(now, Ordering::SeqCst);
-        if last != 0 {
-            self.gap_us.fetch_max(now.saturating_sub(last), Ordering::SeqCst);
-        }
-        self.acknowledged.fetch_add(1, Ordering::SeqCst);
+        self.writes().acknowledge();
         if let Call::Put { key, value } = call
             && key.starts_with(ONCE_PREFIX)
         {
@@ -150,7 +146,7 @@ impl ChaosRecorder {
     }
 
     pub fn acknowledged(&self) -> u64 {
-        self.acknowledged.load(Ordering::SeqCst)
+        self.writes().count()
     }
     pub fn operations(&self) -> u64 {
         self.acknowledged() + self.reads.load(Ordering::Relaxed)
@@ -163,15 +159,12 @@ impl ChaosRecorder {
     }
     /// Returns the longest gap between acknowledged writes since this method was last called. A gap that has not ended yet is included.
     pub fn take_gap(&self) -> Duration {
-        let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        let open = now.saturating_sub(self.last_ack_us.load(Ordering::SeqCst));
-        Duration::from_micros(self.gap_us.swap(0, Ordering::SeqCst).max(open))
+        let mut writes = self.writes();
+        writes.take_gap().max(writes.open_gap().unwrap_or_else(|| self.started.elapsed()))
     }
     /// Resets the measurement of gaps between acknowledged writes, so that earlier delays are not attributed to the next fault.
     pub fn forget_gap(&self) {
-        let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.last_ack_us.store(now, Ordering::SeqCst);
-        self.gap_us.store(0, Ordering::SeqCst);
+        self.writes().forget_gap();
     }
     pub fn pad_values(&self, bytes: usize) {
         self.padding.store(bytes, Ordering::Relaxed);
@@ -232,12 +225,7 @@ impl Load {
 
     /// Waits until `count` more writes have been acknowledged.
     pub async fn progress(&self, count: u64, limit: Duration) -> Result<()> {
-        let goal = self.recorder.acknowledged() + count;
-        poll::until("writes to be acknowledged", limit, Duration::from_millis(5), async || {
-            let now = self.recorder.acknowledged();
-            if now >= goal { Ok(()) } else { bail!("{now} of {goal}") }
-        })
-        .await
+        await_writes(count, limit, || self.recorder.acknowledged()).await
     }
 
     /// Stops the clients after their current operations.

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::MigrationArgs;
-use super::clients::{AddressClients, SequenceWriter, ensure_sequence};
+use super::clients::{AddressClients, ensure_sequence, makes_progress, write_sequence};
 use super::rig::{HANG_LIMIT, LoggedProcess, MigrationRig, POLL};
 use crate::{kube_apiserver, poll};
 
@@ -23,7 +23,7 @@ const TOKEN: &str = "migration-test";
 fn start_server(args: &MigrationArgs, rig: &MigrationRig, test_ca: &TempCa) -> Result<(LoggedProcess, kube::Client)> {
     let (identity, port, tokens) = (test_ca.issue("kube-apiserver"), free_port(), rig.quorate.dir().join("tokens.csv"));
     std::fs::write(&tokens, format!("{TOKEN},admin,1,system:masters\n"))?;
-    let mut command = Command::from(kube_apiserver::command(&args.kube_apiserver, &rig.address.url, port, &identity));
+    let mut command = Command::from(kube_apiserver::command(&args.kube_apiserver, &rig.address.url(), port, &identity));
     command.arg("--etcd-compaction-interval=20s").arg("--token-auth-file").arg(tokens);
     let mut config = kube::Config::new(format!("https://127.0.0.1:{port}").parse()?);
     (config.accept_invalid_certs, config.auth_info.token) = (true, Some(TOKEN.to_owned().into()));
@@ -34,7 +34,7 @@ fn number_of(object: &ConfigMap) -> Option<usize> {
     object.metadata.name.as_ref()?.strip_prefix("w-")?.parse().ok()
 }
 
-async fn create(objects: Api<ConfigMap>, number: usize) -> Result<()> {
+async fn create(objects: Api<ConfigMap>, number: u64) -> Result<()> {
     let metadata = ObjectMeta { name: Some(format!("w-{number:07}")), ..ObjectMeta::default() };
     match objects.create(&PostParams::default(), &ConfigMap { metadata, ..ConfigMap::default() }).await {
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
@@ -68,28 +68,28 @@ pub async fn run(args: &MigrationArgs) -> Result<String> {
     watching.spawn(watch(client.clone(), from, sender));
     let direct = AddressClients::start(&rig, &LOCK_TTL.to_string()).await?;
     let writing = objects.clone();
-    let mut writer = SequenceWriter::start(move |number| create(writing.clone(), number));
-    writer.makes_progress().await?;
+    let mut writer = write_sequence(move |number| create(writing.clone(), number));
+    makes_progress(&writer).await?;
 
     let mut sync = rig.migrate(&["--sync"])?;
     sync.prints("compared all").await?;
-    let before = writer.count();
+    writer.take_gap_ms();
     sync.prints("Moved to Quorate").await?;
-    writer.makes_progress().await?;
-    let forward_gap = writer.longest_gap_ms(before);
+    makes_progress(&writer).await?;
+    let forward_gap = writer.take_gap_ms();
     // Wait longer than the lock's TTL. The lock survives only if its holder renews the lease on the new primary.
     sleep(Duration::from_secs(LOCK_TTL + 10)).await;
 
     let mut back = rig.migrate(&["back"])?;
     back.prints("compared").await?;
-    let before = writer.count();
+    writer.take_gap_ms();
     let back = back.exits_with(0, "Moved to etcd").await?;
-    writer.makes_progress().await?;
-    let back_gap = writer.longest_gap_ms(before);
+    makes_progress(&writer).await?;
+    let back_gap = writer.take_gap_ms();
     let forward = sync.exits_with(0, "etcd is the primary again").await?;
     sleep(Duration::from_secs(LOCK_TTL + 2)).await;
 
-    let acknowledged = writer.stop().await;
+    let acknowledged = usize::try_from(writer.stop().await?)?;
     let stored: Vec<usize> = objects.list(&ListParams::default()).await?.items.iter().filter_map(number_of).collect();
     ensure_sequence("the API server's list", &stored, acknowledged)?;
     let mut events = Vec::new();

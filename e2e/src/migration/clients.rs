@@ -1,81 +1,32 @@
 //! Clients that must keep working during a migration: a writer, and etcdctl processes that run a watch and hold a lock.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_client::{Client, KeyValue, Keys, Txn};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::rig::{HANG_LIMIT, LoggedProcess, MigrationRig, POLL, connect, transact};
-use crate::poll;
+use super::rig::{HANG_LIMIT, LoggedProcess, MigrationRig, connect, transact};
+use crate::write_loop::{WriteAttempt, WriteLoop};
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Writes consecutive numbers starting at 0, and retries each write until it is acknowledged.
-#[derive(Debug)]
-pub struct SequenceWriter {
-    acknowledged: Arc<Mutex<Vec<Instant>>>,
-    task: JoinSet<()>,
+/// Writes consecutive numbers starting at 0, and retries each write until it is acknowledged. `write` must be idempotent: if an earlier
+/// attempt took effect, a retry must succeed without taking effect again.
+pub fn write_sequence<F>(write: impl Fn(u64) -> F + Send + 'static) -> WriteLoop
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    let client = move |attempt: WriteAttempt| {
+        let written = timeout(ATTEMPT_LIMIT, write(attempt.write));
+        async move { Ok(written.await??) }
+    };
+    WriteLoop::start([client], WRITE_INTERVAL, WRITE_INTERVAL)
 }
 
-impl SequenceWriter {
-    /// Starts the writer. `write` must be idempotent: if an earlier attempt took effect, a retry must succeed without taking effect
-    /// again.
-    pub fn start<F>(write: impl Fn(usize) -> F + Send + 'static) -> SequenceWriter
-    where
-        F: Future<Output = Result<()>> + Send + 'static,
-    {
-        let (acknowledged, mut task) = (Arc::new(Mutex::new(Vec::new())), JoinSet::new());
-        let times = acknowledged.clone();
-        task.spawn(async move {
-            let mut number = 0;
-            loop {
-                let attempt = write(number);
-                if matches!(timeout(ATTEMPT_LIMIT, attempt).await, Ok(Ok(()))) {
-                    times.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now());
-                    number += 1;
-                }
-                sleep(WRITE_INTERVAL).await;
-            }
-        });
-        SequenceWriter { acknowledged, task }
-    }
-
-    fn times(&self) -> MutexGuard<'_, Vec<Instant>> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn count(&self) -> usize {
-        self.times().len()
-    }
-
-    pub async fn makes_progress(&self) -> Result<()> {
-        let wanted = self.count() + 10;
-        let has_progressed = async || {
-            ensure!(self.count() >= wanted, "only {} of {wanted} writes were acknowledged", self.count());
-            Ok(())
-        };
-        poll::until("the writer", HANG_LIMIT, POLL, has_progressed).await
-    }
-
-    /// Returns the longest time between two consecutive acknowledgements. Only gaps that end at write number `first` or later are
-    /// counted.
-    pub fn longest_gap_ms(&self, first: usize) -> u128 {
-        self.times()[first.saturating_sub(1)..]
-            .windows(2)
-            .map(|pair| (pair[1] - pair[0]).as_millis())
-            .max()
-            .unwrap_or(0)
-    }
-
-    /// Stops the writer and returns the number of acknowledged writes.
-    pub async fn stop(&mut self) -> usize {
-        self.task.shutdown().await;
-        self.count()
-    }
+pub async fn makes_progress(writer: &WriteLoop) -> Result<()> {
+    writer.progress(10, HANG_LIMIT).await
 }
 
 /// Checks that `found` contains consecutive numbers starting at 0, without duplicates, and has at least `acknowledged` entries.
@@ -93,7 +44,7 @@ fn numbers<'a>(lines: impl Iterator<Item = &'a str>, prefix: &str) -> Vec<usize>
 
 #[derive(Debug)]
 pub struct AddressClients {
-    pub writer: SequenceWriter,
+    pub writer: WriteLoop,
     client: Client,
     watch: LoggedProcess,
     /// The sequence numbers that the watch delivered before it was last restarted.
@@ -104,7 +55,7 @@ pub struct AddressClients {
 
 impl AddressClients {
     pub async fn start(rig: &MigrationRig, lock_ttl: &str) -> Result<AddressClients> {
-        let url = &rig.address.url;
+        let url = &rig.address.url();
         let client = connect(url).await?;
         let mut holder = rig.start_etcdctl(url, &["lock", "/lock", "--ttl", lock_ttl])?;
         holder.prints("/lock/").await?;
@@ -112,11 +63,11 @@ impl AddressClients {
             client.range(Keys::prefix("/lock/")).await?.kvs.pop().context("the key of the lock does not exist")?;
         let watch = rig.start_etcdctl(url, &["watch", "--prefix", "/w/", "--rev", &lock.mod_revision.to_string()])?;
         let writing = client.clone();
-        let writer = SequenceWriter::start(move |number| {
+        let writer = write_sequence(move |number| {
             let (client, key) = (writing.clone(), format!("/w/{number:07}"));
             async move { transact(&client, Txn::new().if_absent(&key).put(&key, "v")).await }
         });
-        writer.makes_progress().await?;
+        makes_progress(&writer).await?;
         Ok(AddressClients { writer, client, watch, watched: Vec::new(), holder, lock })
     }
 
@@ -129,14 +80,15 @@ impl AddressClients {
         self.watched.extend(numbers(self.watch.output().lines(), "/w/"));
         let last = format!("/w/{:07}", self.watched.last().context("the watch has delivered no event")?);
         let next = self.client.get(&last).await?.context("a watched key is missing")?.mod_revision + 1;
-        self.watch = rig.start_etcdctl(&rig.address.url, &["watch", "--prefix", "/w/", "--rev", &next.to_string()])?;
+        self.watch =
+            rig.start_etcdctl(&rig.address.url(), &["watch", "--prefix", "/w/", "--rev", &next.to_string()])?;
         Ok(())
     }
 
     /// Stops the writer, and checks its writes, the watch and the lock.
     pub async fn verify(mut self) -> Result<usize> {
-        self.writer.makes_progress().await?;
-        let acknowledged = self.writer.stop().await;
+        makes_progress(&self.writer).await?;
+        let acknowledged = usize::try_from(self.writer.stop().await?)?;
         let keys = self.client.range(Keys::prefix("/w/")).await?.kvs;
         let stored = numbers(keys.iter().filter_map(|kv| std::str::from_utf8(&kv.key).ok()), "/w/");
         ensure_sequence("the store", &stored, acknowledged)?;

@@ -11,11 +11,12 @@ use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_proto::quorate::v1::ReplicaStatusRequest;
 use quorate_proto::quorate::v1::replica_client::ReplicaClient;
 use quorate_proto::quorate::v1::replica_status::Role;
+use quorate_testbed::Breakpoint;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::MigrationArgs;
-use super::clients::AddressClients;
+use super::clients::{AddressClients, makes_progress};
 use super::rig::{LoggedProcess, MigrationRig, POLL, connect};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +76,8 @@ impl KillRun {
     /// migration committed before that chunk.
     async fn disturbed_move(&mut self, is_forward: bool, victim: KillVictim, piece: usize) -> Result<bool> {
         let words: &[&str] = if is_forward { &[] } else { &["back"] };
-        let (mut held, mut command, mut count) = (self.rig.to_quorate.hold(), self.rig.migrate(words)?, 0);
+        let (mut held, mut command, mut count) =
+            (self.rig.to_quorate.pause_at(Breakpoint::EveryRequest), self.rig.migrate(words)?, 0);
         while count < piece && command.is_running() {
             let Ok(Some(_held)) = timeout(POLL, held.recv()).await else { continue };
             count += usize::from(self.is_paused(is_forward).await?);
@@ -91,7 +93,7 @@ impl KillRun {
             command.output()
         );
         if victim != KillVictim::CommandAndGuard {
-            let progress = self.clients.writer.makes_progress().await;
+            let progress = makes_progress(&self.clients.writer).await;
             progress.with_context(|| {
                 format!("writes did not resume automatically after the process was killed:\n{}", command.output())
             })?;
@@ -111,7 +113,7 @@ impl KillRun {
             let context = || format!("after:\n{}\nand:\n{}", earlier.output(), again.output());
             self.rig.migrate(words)?.exits_with(0, "").await.with_context(context)?;
         }
-        self.clients.writer.makes_progress().await
+        makes_progress(&self.clients.writer).await
     }
 
     /// Kills `quoratectl migrate` from within its `--switch-command`, before the clients are switched to the other cluster.
@@ -125,7 +127,7 @@ impl KillRun {
             "quoratectl migrate was not killed by its switch command:\n{}",
             command.output()
         );
-        self.clients.writer.makes_progress().await.with_context(|| command.output())
+        makes_progress(&self.clients.writer).await.with_context(|| command.output())
     }
 }
 

@@ -3,7 +3,6 @@
 mod apiserver;
 mod clients;
 mod kills;
-mod proxy;
 mod rig;
 mod scenarios;
 

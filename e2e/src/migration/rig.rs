@@ -10,12 +10,11 @@ use anyhow::{Context, Result, ensure};
 use quorate_client::{Client, ClientConfig, Txn};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_testbed::{LOOPBACK, MemberPorts, Testbed, TestbedMember, initial_cluster, program};
+use quorate_testbed::{LOOPBACK, MemberPorts, TcpProxy, Testbed, TestbedMember, initial_cluster, program};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::MigrationArgs;
-use super::proxy::SwitchedProxy;
 use crate::poll;
 
 /// A generous timeout that only detects hangs.
@@ -27,9 +26,9 @@ pub struct MigrationRig {
     pub etcd: Vec<TestbedMember>,
     pub quorate: Testbed,
     /// The proxy that clients connect to. It initially routes to etcd.
-    pub address: SwitchedProxy,
+    pub address: TcpProxy,
     /// The proxy through which `quoratectl` reaches Quorate.
-    pub to_quorate: SwitchedProxy,
+    pub to_quorate: TcpProxy,
     etcdctl: PathBuf,
     logs: AtomicUsize,
 }
@@ -42,6 +41,15 @@ pub async fn connect(url: &str) -> Result<Client> {
 pub async fn transact(client: &Client, request: impl Into<TxnRequest>) -> Result<()> {
     KvClient::new(client.connection()).txn(request.into()).await?;
     Ok(())
+}
+
+/// Starts a proxy that follows the file `route`, which lists ports separated by spaces.
+async fn start_proxy(route: PathBuf) -> Result<TcpProxy> {
+    let ports = move || {
+        let text = std::fs::read_to_string(&route).unwrap_or_default();
+        text.split_whitespace().filter_map(|port| port.parse().ok()).collect()
+    };
+    Ok(TcpProxy::start_routed(LOOPBACK.parse()?, ports).await?)
 }
 
 impl MigrationRig {
@@ -62,8 +70,8 @@ impl MigrationRig {
         for (route, members) in [("to-etcd", &etcd), ("to-quorate", &quorate.members), ("address", &etcd)] {
             std::fs::write(dir.join(route), ports(members).join(" "))?;
         }
-        let address = SwitchedProxy::start(dir.join("address")).await?;
-        let to_quorate = SwitchedProxy::start(dir.join("to-quorate")).await?;
+        let address = start_proxy(dir.join("address")).await?;
+        let to_quorate = start_proxy(dir.join("to-quorate")).await?;
         let rig = MigrationRig {
             etcd,
             quorate,
@@ -108,7 +116,7 @@ impl MigrationRig {
     pub fn quoratectl(&self, words: &[&str]) -> Result<LoggedProcess> {
         let source: Vec<&str> = self.etcd.iter().map(|member| member.client_url.as_str()).collect();
         let mut command = Command::new(program("quoratectl"));
-        command.env("ETCDCTL_ENDPOINTS", &self.to_quorate.url).env("QUORATE_SOURCE_ENDPOINTS", source.join(","));
+        command.env("ETCDCTL_ENDPOINTS", self.to_quorate.url()).env("QUORATE_SOURCE_ENDPOINTS", source.join(","));
         self.spawn(command.args(words))
     }
 

@@ -60,8 +60,8 @@ pub async fn refusals(args: &MigrationArgs) -> Result<String> {
     rig.migrate(&["--reseed", "--switch-command", "exit 7"])?.exits_with(4, "--switch-command failed").await?;
     rig.migrate(&["abort"])?.exits_with(1, "migrate back").await?;
     rig.migrate(&[])?.exits_with(0, "already the primary").await?;
-    shows(&rig, &rig.address.url, "get a --print-value-only", "5").await?;
-    rig.etcdctl(&rig.address.url, "put a 6").await?;
+    shows(&rig, &rig.address.url(), "get a --print-value-only", "5").await?;
+    rig.etcdctl(&rig.address.url(), "put a 6").await?;
     rig.start_etcdctl(etcd, &["put", "a", "7"])?.exits_with(1, "corrupt cluster").await?;
     rig.migrate(&["abort", "--force"])?.exits_with(0, "Lifted the fence").await?;
     rig.etcdctl(etcd, "put a 7").await.map(|_| String::new())

@@ -1,11 +1,10 @@
 //! The clients that run throughout a rolling upgrade, and the check that their acknowledged writes survived.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::cluster::MixedCluster;
@@ -15,6 +14,7 @@ use crate::chaos::judge::{check_acks, current_revision, same_hashes};
 use crate::chaos::load::Load;
 use crate::chaos::members::channel;
 use crate::transfers::{Bank, NOTES};
+use crate::write_loop::{WriteAttempt, WriteFailure, WriteLoop, WritingClient};
 use crate::writer::{ClientTlsArgs, read_all};
 
 const PATTERN_PREFIX: &str = "pattern/";
@@ -22,20 +22,13 @@ const PATTERN_PREFIX: &str = "pattern/";
 const NAMES: [&str; 3] = ["upgraded", "previous", "current"];
 const ACCOUNTS: usize = 10;
 
-#[derive(Default)]
-struct PatternProgress {
-    /// For each member, the start time of the last completed round of requests that wrote through that member.
-    began: [Option<Instant>; 3],
-    acknowledged: Vec<String>,
-    last_error: String,
-}
-
 pub struct UpgradeWorkload {
     keys: Load,
     bank: Arc<Bank>,
     transfers: JoinSet<Result<()>>,
-    patterns: JoinSet<Result<()>>,
-    progress: watch::Receiver<PatternProgress>,
+    /// One client for each member.
+    patterns: WriteLoop,
+    pattern_keys: Arc<Mutex<Vec<String>>>,
 }
 
 impl UpgradeWorkload {
@@ -51,26 +44,29 @@ impl UpgradeWorkload {
         }
         let bank = Arc::new(Bank::new(endpoints.to_vec(), names.into(), ACCOUNTS, ClientTlsArgs::default()));
         tokio::time::timeout(WAIT_LIMIT, bank.open()).await.context("the first transaction did not commit")??;
-        let (sender, progress) = watch::channel(PatternProgress::default());
-        let patterns = (0..3).map(|at| run_patterns(endpoints[0].clone(), at, from, sender.clone())).collect();
+        let pattern_keys = Arc::new(Mutex::default());
+        let client =
+            |at| PatternClient { endpoints: endpoints[0].clone(), at, from, acknowledged: pattern_keys.clone() };
+        let patterns = WriteLoop::start((0..3).map(client), POLL, POLL);
         let keys = Load::start(endpoints[0].clone(), 1, 1);
-        Ok(UpgradeWorkload { keys, transfers: bank.start(clusters.len()), bank, patterns, progress })
+        Ok(UpgradeWorkload { keys, transfers: bank.start(clusters.len()), bank, patterns, pattern_keys })
     }
 
     /// Waits until transactions commit and a round of requests succeeds through every member.
     pub async fn advance(&mut self) -> Result<()> {
         let (called, transfers) = (Some(Instant::now()), self.bank.committed());
         let advanced = eventually("every client to make progress", async || {
-            let now = self.progress.borrow();
-            if let Some(at) = now.began.iter().position(|began| *began < called) {
-                bail!("no new round of requests has completed through member m{at}: {}", now.last_error);
+            if let Err(error) = self.patterns.check() {
+                return Ok(Err(error.context("the pattern client stopped")));
+            }
+            if let Some((at, client)) = self.patterns.clients().iter().enumerate().find(|(_, c)| c.began < called) {
+                bail!("no new round of requests has completed through member m{at}: {}", client.last_error);
             }
             ensure!(self.bank.committed() >= transfers + 10, "transactions: {}", self.bank.describe());
-            Ok(())
+            Ok(Ok(()))
         });
         tokio::select! {
-            advanced = advanced => advanced?,
-            Some(ended) = self.patterns.join_next() => bail!("the pattern client stopped: {ended:?}"),
+            advanced = advanced => advanced??,
             Some(ended) = self.transfers.join_next() => bail!("a transaction client stopped: {ended:?}"),
         }
         self.keys.answers_everywhere(WAIT_LIMIT).await
@@ -79,7 +75,7 @@ impl UpgradeWorkload {
     /// Stops the clients, and checks that the clusters contain every acknowledged write.
     pub async fn verify(mut self, clusters: [&MixedCluster; 3]) -> Result<String> {
         self.advance().await?;
-        self.patterns.shutdown().await;
+        self.patterns.stop().await?;
         let recorder = self.keys.stop().await?;
         tokio::time::timeout(WAIT_LIMIT, self.bank.end(self.transfers)).await.context("transactions did not end")??;
         let mut notes = BTreeSet::new();
@@ -93,7 +89,7 @@ impl UpgradeWorkload {
         let (url, channel) = (clusters[0].url(0), clusters[0].connect(0).await?);
         let puts = check_acks(&recorder, &url).await?;
         let (_, stored) = read_all(&url, PATTERN_PREFIX, None).await?;
-        let keys = self.progress.borrow().acknowledged.clone();
+        let keys = self.pattern_keys.lock().expect("the lock is not poisoned").clone();
         for key in &keys {
             let found = stored.iter().find(|kv| kv.key == *key);
             ensure!(found.is_some_and(|kv| kv.value == *key && kv.version == 1), "{key} is {found:?}");
@@ -106,28 +102,31 @@ impl UpgradeWorkload {
 }
 
 /// Runs rounds of requests that write through the member `at` and read through the next member.
-async fn run_patterns(
+struct PatternClient {
     endpoints: Vec<String>,
     at: usize,
     from: EarlierRelease,
-    progress: watch::Sender<PatternProgress>,
-) -> Result<()> {
-    for number in (at..).step_by(endpoints.len()) {
-        tokio::time::sleep(POLL).await;
-        let began = Some(Instant::now());
-        let Ok(writer) = channel(&endpoints[at], CALL_LIMIT).await else { continue };
-        let Ok(reader) = channel(&endpoints[(at + 1) % endpoints.len()], CALL_LIMIT).await else { continue };
-        let round = PatternRound { writer, reader, key: format!("{PATTERN_PREFIX}{number}") };
-        let acknowledged = || progress.send_modify(|progress| progress.acknowledged.push(round.key.clone()));
-        let requests = async {
-            round.run(acknowledged).await?;
-            if from >= EarlierRelease::V0_3 { round.run_additions(NAMES[0]).await } else { Ok(()) }
+    /// The keys whose writes were acknowledged, even if the rest of their round failed.
+    acknowledged: Arc<Mutex<Vec<String>>>,
+}
+
+impl WritingClient for PatternClient {
+    async fn write(&mut self, attempt: WriteAttempt) -> Result<(), WriteFailure> {
+        let (at, members) = (self.at, self.endpoints.len());
+        let round = PatternRound {
+            writer: channel(&self.endpoints[at], CALL_LIMIT).await?,
+            reader: channel(&self.endpoints[(at + 1) % members], CALL_LIMIT).await?,
+            key: format!("{PATTERN_PREFIX}{}", attempt.number * members as u64 + at as u64),
         };
-        match tokio::time::timeout(ROUND_LIMIT, requests).await {
-            Ok(Ok(())) => progress.send_modify(|progress| progress.began[at] = began),
-            Ok(Err(error)) if !is_transient(&error) => return Err(error.context(format!("{} on m{at}", round.key))),
-            failed => progress.send_modify(|progress| progress.last_error = format!("{failed:?}")),
+        let requests = async {
+            round.run(|| self.acknowledged.lock().expect("the lock is not poisoned").push(round.key.clone())).await?;
+            if self.from >= EarlierRelease::V0_3 { round.run_additions(NAMES[0]).await } else { Ok(()) }
+        };
+        match tokio::time::timeout(ROUND_LIMIT, requests).await? {
+            Err(error) if !is_transient(&error) => {
+                Err(WriteFailure::Fatal(error.context(format!("{} on m{at}", round.key))))
+            }
+            result => Ok(result?),
         }
     }
-    Ok(())
 }

@@ -9,6 +9,7 @@ mod member;
 mod ports;
 pub mod postgres;
 mod process;
+mod proxy;
 pub mod s3;
 
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ pub use cluster::Testbed;
 pub use member::{TestbedMember, initial_cluster};
 pub use ports::{MemberPorts, free_port};
 pub use process::OwnedProcess;
+pub use proxy::{Breakpoint, PausedConnection, TcpProxy};
 
 pub const LOOPBACK: &str = "127.0.0.1";
 

@@ -1,14 +1,14 @@
 //! Kills each process at each step of the protocol.
 
 use quorate_proto::quorate::v1 as pb;
-use quorate_testbed::{free_port, wait_for};
+use quorate_testbed::Breakpoint::{self, After, Before};
+use quorate_testbed::{PausedConnection, free_port, wait_for};
 
-use crate::relay::Step::{self, After, Before};
 use crate::shop::{Shop, assert_contains, sale};
 
 /// The protocol steps at which a process is killed. Each is paired with the transaction's outcome (true for commit), or with `None` if
 /// the outcome is not decided yet.
-const STEPS: [(Step, Option<bool>); 8] = [
+const STEPS: [(Breakpoint, Option<bool>); 8] = [
     (Before("BEGIN ISOLATION"), None),
     (Before("PREPARE TRANSACTION"), None),
     (After("PREPARE TRANSACTION"), None),
@@ -19,9 +19,9 @@ const STEPS: [(Step, Option<bool>); 8] = [
     (After("ROLLBACK PREPARED"), Some(false)),
 ];
 
-fn abort_after_prepare(shop: &Shop, id: &str, step: Step) -> crate::relay::Pause {
-    let vote = shop.relay.pause_at(After("PREPARE TRANSACTION"), || shop.begin(sale(id)));
-    shop.relay.pause_at(step, || {
+fn abort_after_prepare(shop: &Shop, id: &str, step: Breakpoint) -> PausedConnection {
+    let vote = shop.pause_at(After("PREPARE TRANSACTION"), || shop.begin(sale(id)));
+    shop.pause_at(step, || {
         let abort = pb::ResolveRequest { id: shop.open_transactions().remove(0).id, ..Default::default() };
         shop.call(shop.coordinator().resolve(abort)).unwrap();
         drop(vote);
@@ -35,7 +35,7 @@ fn crash_at_every_step(crash: impl Fn(&mut Shop)) {
         let id = format!("sale-{index}");
         let pause = match outcome {
             Some(false) => abort_after_prepare(&shop, &id, step),
-            _ => shop.relay.pause_at(step, || shop.begin(sale(&id))),
+            _ => shop.pause_at(step, || shop.begin(sale(&id))),
         };
         crash(&mut shop);
         drop(pause);
@@ -70,7 +70,7 @@ fn transactions_stay_atomic_when_the_database_is_killed_at_any_step() {
 fn recovery_fetches_a_decision_that_the_coordinator_could_not_deliver() {
     let mut shop = Shop::open();
     shop.postgres.sql("BEGIN; PREPARE TRANSACTION 'another manager'");
-    let _lost = shop.relay.pause_at(Before("COMMIT PREPARED"), || shop.begin(sale("apple")));
+    let _lost = shop.pause_at(Before("COMMIT PREPARED"), || shop.begin(sale("apple")));
     shop.kill_adapter();
     let id = shop.open_transactions().remove(0).id;
     let refusal = shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err();
@@ -99,7 +99,7 @@ fn a_restored_coordinator_leaves_the_decision_to_the_administrator() {
     let mut save = std::process::Command::new(quorate_testbed::program("quorate-backup"));
     quorate_testbed::postgres::output(save.args(["--endpoints", &shop.cluster.endpoints()[0], "save"]).arg(&backup))
         .unwrap();
-    let _lost = shop.relay.pause_at(After("PREPARE TRANSACTION"), || shop.begin(sale("apple")));
+    let _lost = shop.pause_at(After("PREPARE TRANSACTION"), || shop.begin(sale("apple")));
     shop.cluster.members[0].kill();
     let listed = shop.run(&["list"]).unwrap();
     let id = listed.split('\t').next().unwrap();

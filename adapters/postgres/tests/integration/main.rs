@@ -4,7 +4,6 @@
 mod connections;
 mod crashes;
 mod protocol;
-mod relay;
 mod security;
 mod shop;
 mod statements;

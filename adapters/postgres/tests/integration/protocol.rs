@@ -5,7 +5,6 @@ use quorate_proto::quorate::v1::inspect_response::ShareState;
 use quorate_testbed::{Testbed, wait_for};
 use tonic::Status;
 
-use crate::relay::Step;
 use crate::shop::{Shop, assert_contains, sale, share};
 
 pub fn request(shop: &Shop, number: u64) -> pb::PrepareRequest {
@@ -93,7 +92,7 @@ fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
 
     // Case 2: the abort arrives after the adapter has died, while its `PREPARE TRANSACTION` is still on the way to the server.
     let (mut participant, delayed) = (shop.participant(), request(&shop, 2));
-    let pause = shop.relay.pause_at(Step::Before("PREPARE TRANSACTION"), || {
+    let pause = shop.pause_at(quorate_testbed::Breakpoint::Before("PREPARE TRANSACTION"), || {
         shop.runtime.spawn(async move { participant.prepare(delayed).await });
     });
     shop.restart_adapter();

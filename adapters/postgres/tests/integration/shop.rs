@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::net::TcpStream;
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use quorate_client::{ClientConfig, Connection};
 use quorate_proto::admin::v1::ConfigureRequest;
@@ -14,13 +15,11 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_client::ParticipantClient;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
 use quorate_testbed::postgres::{Postgres, output};
-use quorate_testbed::{Testbed, free_port, wait_for};
+use quorate_testbed::{Breakpoint, PausedConnection, TcpProxy, Testbed, free_port, wait_for};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
-
-use crate::relay::Relay;
 
 const SCHEMA: &str = "
     CREATE ROLE shop LOGIN PASSWORD 'pass word';
@@ -47,7 +46,8 @@ pub fn sale(id: &str) -> pb::ExecuteRequest {
 pub struct Shop {
     pub cluster: Testbed,
     pub postgres: Postgres,
-    pub relay: Relay,
+    /// The proxy between the adapter and PostgreSQL.
+    proxy: TcpProxy,
     /// The adapter's configuration at its next start.
     pub config: Value,
     pub client: ClientConfig,
@@ -66,11 +66,11 @@ impl Shop {
     pub fn without_adapter(cluster: Testbed) -> Shop {
         let (postgres, runtime) = (Postgres::create(), Runtime::new().unwrap());
         postgres.sql(SCHEMA);
-        let relay = runtime.block_on(Relay::start(postgres.port));
+        let proxy = runtime.block_on(TcpProxy::start(postgres.port)).unwrap();
         let address = format!("127.0.0.1:{}", free_port());
         let config = json!({
             "listen": address,
-            "database": {"url": format!("postgres://shop@127.0.0.1:{}/postgres", relay.port)},
+            "database": {"url": format!("postgres://shop@{}/postgres", proxy.address)},
             "clusters": [{"endpoints": cluster.endpoints()}],
             "statements": {
                 "charge": {"sql": "UPDATE accounts SET balance = balance - $2 WHERE name = $1 RETURNING balance;", "rows": 1},
@@ -78,7 +78,7 @@ impl Shop {
             },
         });
         let client = ClientConfig::new(cluster.endpoints());
-        let shop = Shop { cluster, postgres, relay, config, client, address, runtime, adapter: None };
+        let shop = Shop { cluster, postgres, proxy, config, client, address, runtime, adapter: None };
         shop.set("participant/stock", &shop.cluster.endpoints().join(","));
         shop.set("participant/billing", &format!("http://{}", shop.address));
         shop
@@ -86,6 +86,15 @@ impl Shop {
 
     pub fn call<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
         self.runtime.block_on(call).map(Response::into_inner)
+    }
+
+    /// Calls `trigger`, and waits until a connection to the database reaches `step`.
+    pub fn pause_at(&self, step: Breakpoint, trigger: impl FnOnce()) -> PausedConnection {
+        let mut paused = self.proxy.pause_at(step);
+        trigger();
+        let reached =
+            self.runtime.block_on(async { tokio::time::timeout(Duration::from_secs(60), paused.recv()).await });
+        reached.ok().flatten().unwrap_or_else(|| panic!("{step:?} was not reached"))
     }
 
     pub fn set(&self, name: &str, value: &str) {

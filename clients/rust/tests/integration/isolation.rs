@@ -3,40 +3,29 @@
 use std::time::Duration;
 
 use quorate_client::Keys;
-use quorate_testbed::{Testbed, initial_cluster};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{JoinHandle, JoinSet};
+use quorate_testbed::{TcpProxy, Testbed, initial_cluster};
 
 use crate::{connect, until, version};
 
 /// The time limit for a failover. It is shorter than the time that the first member needs to detect its own isolation.
 const LIMIT: Duration = Duration::from_secs(25);
 
-/// Starts a cluster in which the first member receives its peer traffic through a relay task. After the task is aborted, that member
+/// Starts a cluster in which the first member receives its peer traffic through a proxy. After the proxy stops, that member
 /// receives nothing from its peers, but the peers still execute the writes that it forwards.
-async fn cluster_with_relay() -> (Testbed, JoinHandle<()>) {
+async fn cluster_with_proxy() -> (Testbed, TcpProxy) {
     let mut cluster = Testbed::configure(3, "http", &[]);
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let target = ("127.0.0.1", cluster.members[0].ports.peer);
-    cluster.members[0].peer_url = format!("http://{}", listener.local_addr().unwrap());
+    let proxy = TcpProxy::start(cluster.members[0].ports.peer).await.unwrap();
+    cluster.members[0].peer_url = proxy.url();
     let initial = initial_cluster(&cluster.members);
     for (member, election_ms) in cluster.members.iter_mut().zip([50_000, 1_000, 1_000]) {
         member.set_flags(&initial, [format!("--election-timeout={election_ms}"), "--heartbeat-interval=100".into()]);
     }
-    let relay = tokio::spawn(async move {
-        let mut connections = JoinSet::new();
-        while let Ok((mut near, _)) = listener.accept().await {
-            connections
-                .spawn(async move { copy_bidirectional(&mut near, &mut TcpStream::connect(target).await?).await });
-        }
-    });
-    (tokio::task::spawn_blocking(|| cluster.launch()).await.unwrap(), relay)
+    (tokio::task::spawn_blocking(|| cluster.launch()).await.unwrap(), proxy)
 }
 
 #[tokio::test]
 async fn all_call_types_fail_over_from_an_isolated_member_without_duplicate_writes() {
-    let (cluster, relay) = cluster_with_relay().await;
+    let (cluster, proxy) = cluster_with_proxy().await;
     let healthy = connect(&cluster.endpoints()[1..]).await;
     let client = async || connect(cluster.endpoints()).await.with_timeout(LIMIT);
     let (writer, reader, renewer) = (client().await, client().await, client().await);
@@ -46,8 +35,7 @@ async fn all_call_types_fail_over_from_an_isolated_member_without_duplicate_writ
     let waiting = tokio::spawn(async move { waiter.lock("lock", 10 * LIMIT).await });
     until(async || healthy.range(Keys::prefix("lock/")).await.unwrap().count == 2).await;
 
-    relay.abort();
-    relay.await.unwrap_err();
+    proxy.stop().await;
     held.release().await.unwrap();
     let calls = async {
         tokio::try_join!(writer.put("k", ""), reader.get("k"), renewer.renew_lease(lease.id()), watcher.next(), async {

@@ -7,7 +7,6 @@ mod connecting;
 mod fixture;
 mod isolation;
 mod locks;
-mod proxy;
 mod reads;
 mod scenarios;
 mod transactions;
@@ -19,7 +18,7 @@ use std::time::Duration;
 use quorate_client::proto::admin::v1::ConfigureRequest;
 use quorate_client::proto::admin::v1::admin_client::AdminClient;
 use quorate_client::{Client, ClientConfig, Outcome, Reason};
-use quorate_testbed::Testbed;
+use quorate_testbed::{TcpProxy, Testbed};
 
 /// A timeout that is reached only if a test hangs.
 const LONG: Duration = Duration::from_secs(90);
@@ -64,4 +63,13 @@ async fn version(client: &Client, key: &str) -> i64 {
 fn assert_fails<T: std::fmt::Debug>(result: quorate_client::Result<T>, reason: Reason, outcome: Outcome) {
     let error = result.unwrap_err();
     assert_eq!((error.reason(), error.outcome()), (reason, outcome), "{error}");
+}
+
+/// Starts a proxy for the first member. Also returns a client that connects through it and already has a lease for request IDs.
+async fn connect_through_proxy(cluster: &Testbed) -> (TcpProxy, Client) {
+    let proxy = TcpProxy::start(cluster.members[0].ports.client).await.unwrap();
+    let config = ClientConfig { keepalive_timeout: LONG, ..ClientConfig::new([proxy.address.to_string()]) };
+    let client = Client::connect(config).await.unwrap();
+    client.put("warm-up", "").await.unwrap();
+    (proxy, client.with_timeout(LONG))
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 use quorate_client::{Consistency, Keys, Outcome, Reason};
 use quorate_testbed::program;
 
-use crate::proxy::LossyProxy;
-use crate::{LONG, assert_fails, single, soon, version};
+use crate::{LONG, assert_fails, connect_through_proxy, single, soon, version};
 
 #[tokio::test]
 async fn an_eventual_read_waits_for_the_revision_in_the_session_token() {
@@ -21,7 +20,7 @@ async fn an_eventual_read_waits_for_the_revision_in_the_session_token() {
 #[tokio::test]
 async fn a_watch_without_events_resumes_from_its_start_revision() {
     let (cluster, direct) = single().await;
-    let (proxy, client) = LossyProxy::start(&cluster).await;
+    let (proxy, client) = connect_through_proxy(&cluster).await;
     let mut watcher = client.watch("k").await.unwrap();
     let event = proxy.lose_response(soon(watcher.next()), async { drop(direct.put("k", "missed").await.unwrap()) });
     assert_eq!(event.await.unwrap().kv.unwrap().value, "missed");

@@ -7,14 +7,13 @@ use quorate_client::proto::etcdserverpb::LeaseTimeToLiveRequest;
 use quorate_client::proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_client::{Error, IdempotencyKey, Keys, Outcome, Reason, Transaction, Txn};
 
-use crate::proxy::LossyProxy;
 use crate::writes::revoke_all_leases;
-use crate::{assert_fails, configure, single, until, version};
+use crate::{assert_fails, configure, connect_through_proxy, single, until, version};
 
 #[tokio::test]
 async fn an_update_runs_again_only_if_it_certainly_did_not_commit() {
     let (cluster, direct) = single().await;
-    let (proxy, client) = LossyProxy::start(&cluster).await;
+    let (proxy, client) = connect_through_proxy(&cluster).await;
 
     // The response to 100 puts is too large to store with the request ID, so the retry learns only that the commit succeeded.
     let runs = AtomicU32::new(0);

@@ -10,8 +10,7 @@ use quorate_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_client::{Client, Keys, OnTimeout, Outcome, Reason, Replication, Transaction, Txn};
 use quorate_testbed::Testbed;
 
-use crate::proxy::LossyProxy;
-use crate::{assert_fails, configure, connect, single, soon, until, version};
+use crate::{assert_fails, configure, connect, connect_through_proxy, single, soon, until, version};
 
 pub async fn revoke_all_leases(client: &Client) -> usize {
     let mut stub = LeaseClient::new(client.connection());
@@ -25,7 +24,7 @@ pub async fn revoke_all_leases(client: &Client) -> usize {
 #[tokio::test]
 async fn a_hundred_writes_with_lost_responses_are_each_applied_once() {
     let (cluster, direct) = single().await;
-    let (proxy, client) = LossyProxy::start(&cluster).await;
+    let (proxy, client) = connect_through_proxy(&cluster).await;
     let puts = try_join_all((0..100).map(|n| client.put("k", n.to_string())));
     proxy.lose_response(puts, until(async || version(&direct, "k").await >= 32)).await.unwrap();
     assert_eq!(version(&direct, "k").await, 100);
@@ -42,7 +41,7 @@ async fn a_hundred_writes_with_lost_responses_are_each_applied_once() {
 #[tokio::test]
 async fn a_write_that_cannot_be_deduplicated_has_an_unknown_outcome_and_is_not_repeated() {
     let (cluster, direct) = single().await;
-    let (proxy, client) = LossyProxy::start(&cluster).await;
+    let (proxy, client) = connect_through_proxy(&cluster).await;
     let expire = async {
         until(async || version(&direct, "k").await > 0).await;
         revoke_all_leases(&direct).await;
@@ -173,7 +172,7 @@ async fn a_transaction_commits_once_and_an_abort_is_an_error() {
         configure(cluster, "participant/a", &a.endpoints()[0]).await;
         configure(cluster, "participant/b", &b.endpoints()[0]).await;
     }
-    let (proxy, client) = LossyProxy::start(&a).await;
+    let (proxy, client) = connect_through_proxy(&a).await;
     let create = Transaction::new().on("a", Txn::new().put("k", "")).on("b", Txn::new().if_absent("k").put("k", ""));
     proxy.lose_response(client.execute(create.clone()), until(async || version(&in_b, "k").await > 0)).await.unwrap();
     assert_fails(client.execute(create).await, Reason::Aborted, Outcome::NotApplied);

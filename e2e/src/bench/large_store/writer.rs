@@ -1,87 +1,55 @@
 //! The clients whose puts are timed. Each client writes consecutively numbered keys, so counting its keys shows whether all of its
 //! acknowledged puts exist.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
-use tokio::task::JoinSet;
-use tonic::transport::Channel;
 
 use crate::chaos::members::channel;
+use crate::write_loop::{WriteAttempt, WriteLoop};
 
 const PAUSE: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const TIMEOUT: Duration = Duration::from_secs(30);
 static VALUE: [u8; 256] = [b'x'; 256];
 
-#[derive(Debug)]
-struct PutHistory {
-    /// The number of acknowledged puts of each client.
-    acknowledged: Vec<u64>,
-    /// The latency of each put, including its retries.
-    latencies: Vec<Duration>,
-}
-
 /// Clients that keep writing until this struct is dropped.
 #[derive(Debug)]
-pub struct TimedWriters {
-    history: Arc<Mutex<PutHistory>>,
-    tasks: JoinSet<()>,
-}
+pub struct TimedWriters(WriteLoop);
 
 impl TimedWriters {
     pub async fn start(url: &str, clients: usize) -> Result<TimedWriters> {
-        let history = Arc::new(Mutex::new(PutHistory { acknowledged: vec![0; clients], latencies: Vec::new() }));
-        let (connection, mut tasks) = (channel(url, TIMEOUT).await?, JoinSet::new());
-        for client in 0..clients {
-            tasks.spawn(write(KvClient::new(connection.clone()), client, history.clone()));
-        }
-        Ok(TimedWriters { history, tasks })
+        let kv = KvClient::new(channel(url, TIMEOUT).await?);
+        let clients = (0..clients).map(|client| {
+            let kv = kv.clone();
+            move |attempt: WriteAttempt| {
+                let (mut kv, key) = (kv.clone(), key(client, attempt.write).into());
+                let put = PutRequest { key, value: Bytes::from_static(&VALUE), ..PutRequest::default() };
+                async move { Ok(kv.put(put).await.map(drop)?) }
+            }
+        });
+        Ok(TimedWriters(WriteLoop::start(clients, PAUSE, RETRY_PAUSE)))
     }
 
     pub fn stop(&mut self) {
-        self.tasks.abort_all();
+        self.0.abort();
     }
 
+    /// The number of acknowledged puts of each client.
     pub fn acknowledged(&self) -> Vec<u64> {
-        lock(&self.history).acknowledged.clone()
+        self.0.clients().iter().map(|client| client.acknowledged).collect()
     }
 
-    /// The sorted latencies of the puts that completed since the previous call.
     pub fn take_latencies(&self) -> Vec<Duration> {
-        let mut latencies = std::mem::take(&mut lock(&self.history).latencies);
-        latencies.sort_unstable();
-        latencies
+        self.0.take_latencies()
     }
-}
-
-fn lock(history: &Mutex<PutHistory>) -> MutexGuard<'_, PutHistory> {
-    history.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn key(client: usize, number: u64) -> String {
     format!("writer/{client}/{number:012}")
-}
-
-async fn write(mut kv: KvClient<Channel>, client: usize, history: Arc<Mutex<PutHistory>>) {
-    for number in 0..u64::MAX {
-        let put =
-            PutRequest { key: key(client, number).into(), value: Bytes::from_static(&VALUE), ..PutRequest::default() };
-        let began = Instant::now();
-        while kv.put(put.clone()).await.is_err() {
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        {
-            let mut history = lock(&history);
-            history.acknowledged[client] = number + 1;
-            history.latencies.push(began.elapsed());
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
 }
 
 /// Counts the keys from `from` up to, but excluding, `to` with a linearizable read.

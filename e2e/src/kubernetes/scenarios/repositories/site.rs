@@ -4,12 +4,11 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use quorate_testbed::TempCa;
 use quorate_testbed::s3::{ACCESS_KEY, BUCKET, S3Server, SECRET_KEY};
+use quorate_testbed::{TcpProxy, TempCa};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::net::TcpStream;
 
 use super::restore_watch::RestoreWatch;
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
@@ -23,10 +22,9 @@ pub struct BackupSite {
     pub cluster: Cluster,
     pub s3: S3Server,
     test_ca: TempCa,
-    /// The address at which pods reach the S3 server.
-    address: SocketAddr,
+    /// The proxy through which pods reach the S3 server.
+    proxy: TcpProxy,
     restores: RestoreWatch,
-    _relay: JoinSet<()>,
 }
 
 pub fn secret(name: &str, data: Value) -> Value {
@@ -43,12 +41,10 @@ impl BackupSite {
         cluster.args.namespace = format!("{}-{name}", suite.args.namespace);
         let test_ca = TempCa::generate();
         let s3 = S3Server::start_tls(&test_ca);
-        let listener = TcpListener::bind((host_address(suite).await?, 0)).await?;
-        let address = listener.local_addr()?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(relay(listener, s3.endpoint().trim_start_matches("https://").parse()?));
+        let port = s3.endpoint().trim_start_matches("https://").parse::<SocketAddr>()?.port();
+        let proxy = TcpProxy::start_routed(host_address(suite).await?, move || vec![port]).await?;
         let restores = RestoreWatch::start(suite.api.clone(), &cluster.args.namespace, s3.env(), ENCRYPTION_KEY)?;
-        let site = BackupSite { cluster, s3, test_ca, address, restores, _relay: tasks };
+        let site = BackupSite { cluster, s3, test_ca, proxy, restores };
         site.delete_namespace().await?;
         Ok(site)
     }
@@ -79,8 +75,8 @@ impl BackupSite {
             json!({
                 "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
                 "metadata": {"name": "s3", "labels": {"kubernetes.io/service-name": "s3"}},
-                "addressType": if self.address.is_ipv4() { "IPv4" } else { "IPv6" },
-                "ports": [{"port": self.address.port()}], "endpoints": [{"addresses": [self.address.ip()]}],
+                "addressType": if self.proxy.address.is_ipv4() { "IPv4" } else { "IPv6" },
+                "ports": [{"port": self.proxy.address.port()}], "endpoints": [{"addresses": [self.proxy.address.ip()]}],
             }),
             secret("s3-ca", json!({"ca.crt": std::fs::read_to_string(self.test_ca.ca())?})),
             secret("backup-key", json!({"encryption.key": ENCRYPTION_KEY})),
@@ -94,7 +90,7 @@ impl BackupSite {
     pub async fn await_storage(&self) -> Result<()> {
         poll::until("the S3 server", LIMIT, POLL, async || {
             self.cluster.mine(&["get", "service/s3", "endpointslice/s3"]).await?;
-            TcpStream::connect(self.address).await?;
+            TcpStream::connect(self.proxy.address).await?;
             self.s3.request("GET", BUCKET, "").map(drop).map_err(|why| anyhow!("GET {BUCKET}: {why}"))
         })
         .await
@@ -203,13 +199,4 @@ async fn host_address(cluster: &Cluster) -> Result<IpAddr> {
     let socket = std::net::UdpSocket::bind(if node.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
     socket.connect((node, 1))?;
     Ok(socket.local_addr()?.ip())
-}
-
-async fn relay(listener: TcpListener, server: SocketAddr) {
-    let mut connections = JoinSet::new();
-    while let Ok((mut client, _)) = listener.accept().await {
-        connections.spawn(async move {
-            tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
-        });
-    }
 }
