@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, http, until};
+use crate::common::{Cluster, http, put_request, until, with_headers};
 use quorate_proto::admin::v1 as admin;
 use quorate_proto::admin::v1::admin_client::AdminClient;
 use quorate_proto::etcdserverpb as pb;
@@ -70,10 +70,6 @@ impl Member {
     async fn admin(&self) -> AdminClient<Channel> {
         AdminClient::connect(format!("http://{}", self.admin)).await.expect("connects")
     }
-}
-
-fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
 }
 
 fn prefix(key: &str, end: &str) -> pb::RangeRequest {
@@ -156,7 +152,7 @@ async fn keys_can_be_read_and_written() {
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0);
 
     for (nth, key) in ["a", "b", "c"].into_iter().enumerate() {
-        let answer = kv.put(put(key, "1")).await.expect("writes").into_inner();
+        let answer = kv.put(put_request(key, "1")).await.expect("writes").into_inner();
         assert_eq!(answer.header.expect("a header").revision, 2 + i64::try_from(nth).expect("small"));
     }
     let previous = kv.put(pb::PutRequest { prev_kv: true, ..put("a", "2") }).await.expect("writes").into_inner();
@@ -181,19 +177,19 @@ async fn errors_have_the_same_codes_and_messages_as_in_etcd() {
     let mut kv = KvClient::new(channel.clone());
     let invalid = |text: &str| (Code::InvalidArgument, format!("etcdserver: {text}"));
 
-    assert_eq!(refused(kv.put(put("", "x")).await), invalid("key is not provided"));
+    assert_eq!(refused(kv.put(put_request("", "x")).await), invalid("key is not provided"));
     assert_eq!(refused(kv.range(prefix("", "z")).await), invalid("key is not provided"));
     let ignore = pb::PutRequest { ignore_value: true, ..put("k", "x") };
     assert_eq!(refused(kv.put(ignore).await), invalid("value is provided"));
     let ignore = pb::PutRequest { ignore_value: true, ..put("k", "") };
     assert_eq!(refused(kv.put(ignore).await), invalid("key not found"));
-    assert_eq!(refused(kv.put(put("k", &"x".repeat(1_600_000))).await), invalid("request is too large"));
+    assert_eq!(refused(kv.put(put_request("k", &"x".repeat(1_600_000))).await), invalid("request is too large"));
     let unsorted = pb::RangeRequest { sort_target: 9, ..prefix("a", "z") };
     assert_eq!(refused(kv.range(unsorted).await), invalid("invalid sort option"));
     let many = vec![op(Op::RequestRange(prefix("a", ""))); 129];
     let many = pb::TxnRequest { success: many, ..Default::default() };
     assert_eq!(refused(kv.txn(many).await), invalid("too many operations in txn request"));
-    let twice = vec![op(Op::RequestPut(put("k", "1"))), op(Op::RequestPut(put("k", "2")))];
+    let twice = vec![op(Op::RequestPut(put_request("k", "1"))), op(Op::RequestPut(put_request("k", "2")))];
     let twice = pb::TxnRequest { failure: twice, ..Default::default() };
     assert_eq!(refused(kv.txn(twice).await), invalid("duplicate key given in txn request"));
     let future = pb::RangeRequest { revision: 99, ..prefix("a", "") };
@@ -229,7 +225,7 @@ async fn transactions_run_in_one_revision_and_can_be_nested() {
     };
     let create = |value: &str| pb::TxnRequest {
         compare: vec![if_mod("k", 0)],
-        success: vec![op(Op::RequestPut(put("k", value)))],
+        success: vec![op(Op::RequestPut(put_request("k", value)))],
         failure: vec![op(Op::RequestRange(prefix("k", "")))],
     };
     let first = kv.txn(create("1")).await.expect("runs").into_inner();
@@ -245,12 +241,12 @@ async fn transactions_run_in_one_revision_and_can_be_nested() {
     // transaction.
     let inner = pb::TxnRequest {
         compare: vec![if_mod("new", 0)],
-        success: vec![op(Op::RequestPut(put("inner", "x")))],
+        success: vec![op(Op::RequestPut(put_request("inner", "x")))],
         failure: vec![],
     };
     let outer = pb::TxnRequest {
         success: vec![
-            op(Op::RequestPut(put("new", "n"))),
+            op(Op::RequestPut(put_request("new", "n"))),
             op(Op::RequestRange(prefix("new", ""))),
             op(Op::RequestTxn(inner)),
         ],
@@ -274,14 +270,14 @@ async fn a_watch_from_an_old_revision_catches_up_without_a_gap() {
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
     for n in 0..5 {
-        kv.put(put(&format!("k{n}"), "1")).await.expect("writes");
+        kv.put(put_request(&format!("k{n}"), "1")).await.expect("writes");
     }
     let mut watching = Watching::open(channel).await;
     let created = watching.create(watch("k", "l", 3)).await;
     assert_eq!((created.watch_id, created.header.expect("a header").revision), (0, 6));
     let writing = tokio::spawn(async move {
         for n in 5..200 {
-            kv.put(put(&format!("k{n}"), "1")).await.expect("writes");
+            kv.put(put_request(&format!("k{n}"), "1")).await.expect("writes");
         }
         kv.delete_range(pb::DeleteRangeRequest { key: "k7".into(), ..Default::default() }).await.expect("deletes");
     });
@@ -297,7 +293,7 @@ async fn several_watchers_can_share_one_stream() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
-    kv.put(put("a", "old")).await.expect("writes");
+    kv.put(put_request("a", "old")).await.expect("writes");
     let mut watching = Watching::open(channel).await;
 
     let with_previous = pb::WatchCreateRequest { prev_kv: true, ..watch("a", "", 0) };
@@ -314,7 +310,7 @@ async fn several_watchers_can_share_one_stream() {
     let before_time = watching.create(watch("b", "", -1)).await;
     assert_eq!(before_time.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
 
-    kv.put(put("a", "new")).await.expect("writes");
+    kv.put(put_request("a", "new")).await.expect("writes");
     let response = watching.next().await;
     assert_eq!((response.watch_id, response.events.len()), (0, 1), "puts are filtered out for 7");
     assert_eq!(response.events[0].prev_kv.as_ref().expect("there was one").value, "old");
@@ -339,7 +335,8 @@ async fn a_progress_notification_never_precedes_the_events_up_to_its_revision() 
 
     watching.create(watch("a", "z", 0)).await;
     for n in 0..50 {
-        let written = kv.put(put("k", "v")).await.expect("writes").into_inner().header.expect("a header").revision;
+        let written =
+            kv.put(put_request("k", "v")).await.expect("writes").into_inner().header.expect("a header").revision;
         watching.ask(progress()).await;
         assert_eq!(watching.events(1).await[0].2, written, "round {n}");
         let answer = watching.next().await;
@@ -357,7 +354,7 @@ async fn compacted_revisions_are_rejected_for_reads_and_watches() {
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
     for value in ["1", "2", "3", "4"] {
-        kv.put(put("k", value)).await.expect("writes");
+        kv.put(put_request("k", value)).await.expect("writes");
     }
     kv.compact(pb::CompactionRequest { revision: 4, physical: true }).await.expect("compacts");
     let gone = "etcdserver: mvcc: required revision has been compacted".to_owned();
@@ -387,7 +384,7 @@ async fn a_slow_watcher_loses_no_events() {
     watching.create(watch("k", "l", 0)).await;
     let value = "x".repeat(20_000);
     for n in 0..1_500 {
-        kv.put(put(&format!("k{}", n % 7), &value)).await.expect("writes");
+        kv.put(put_request(&format!("k{}", n % 7), &value)).await.expect("writes");
     }
     let events = watching.events(1_500).await;
     assert_eq!(events.iter().map(|event| event.2).collect::<Vec<_>>(), (2..1_502).collect::<Vec<_>>());
@@ -400,7 +397,7 @@ async fn large_values_are_split_into_messages_within_the_client_limit() {
     let mut kv = KvClient::new(member.channel().await);
     let value = "x".repeat(1_000_000);
     for n in 0..9 {
-        kv.put(put(&format!("k{n}"), &value)).await.expect("writes");
+        kv.put(put_request(&format!("k{n}"), &value)).await.expect("writes");
     }
     let mut stream = kv.range_stream(prefix("k", "l")).await.expect("reads").into_inner();
     let mut found = 0;
@@ -421,7 +418,7 @@ async fn a_streamed_range_equals_the_unary_range() {
     let member = Member::ready();
     let mut kv = KvClient::new(member.channel().await);
     for n in 0..45 {
-        kv.put(put(&format!("k{n:02}"), "v")).await.expect("writes");
+        kv.put(put_request(&format!("k{n:02}"), "v")).await.expect("writes");
     }
     let whole = kv.range(prefix("k", "l")).await.expect("reads").into_inner();
     let mut stream = kv.range_stream(prefix("k", "l")).await.expect("reads").into_inner();
@@ -513,7 +510,7 @@ async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() 
 async fn a_seed_member_rejects_clients_until_it_is_activated() {
     let member = Member::start(&["--await-activation"]);
     let mut kv = KvClient::new(member.channel().await);
-    let (code, text) = refused(kv.put(put("k", "v")).await);
+    let (code, text) = refused(kv.put(put_request("k", "v")).await);
     assert_eq!(code, Code::Unavailable);
     assert!(text.contains("activate"), "{text}");
     assert_eq!(http(member.client, "/livez").expect("answers").0, 200);
@@ -527,15 +524,14 @@ async fn a_seed_member_rejects_clients_until_it_is_activated() {
     let other = admin::ActivateRequest { cluster_id: status.cluster_id ^ 1 };
     assert_eq!(refused(operator.activate(other).await).0, Code::FailedPrecondition);
     operator.activate(admin::ActivateRequest { cluster_id: status.cluster_id }).await.expect("activates");
-    kv.put(put("k", "v")).await.expect("serves");
+    kv.put(put_request("k", "v")).await.expect("serves");
 }
 
 #[tokio::test]
 async fn require_leader_requests_succeed_while_there_is_a_leader() {
     let member = Member::ready();
     let mut kv = KvClient::new(member.channel().await);
-    let mut request = Request::new(put("k", "v"));
-    request.metadata_mut().insert("hasleader", "true".parse().expect("ascii"));
+    let request = with_headers(put_request("k", "v"), &[("hasleader", "true")]);
     kv.put(request).await.expect("there is a leader");
 }
 
@@ -547,7 +543,7 @@ async fn a_full_store_rejects_puts_but_allows_deletes_and_compaction() {
     let value = "x".repeat(10_000);
     let mut written = 0;
     let (code, text) = loop {
-        match kv.put(put(&format!("k{written}"), &value)).await {
+        match kv.put(put_request(&format!("k{written}"), &value)).await {
             Ok(_) => written += 1,
             Err(status) => break (status.code(), status.message().to_owned()),
         }
@@ -555,8 +551,8 @@ async fn a_full_store_rejects_puts_but_allows_deletes_and_compaction() {
     };
     assert_eq!((code, text.as_str()), (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
     assert_eq!(written, 4, "one more would not fit");
-    assert_eq!(refused(kv.put(put("k", "v")).await).0, Code::ResourceExhausted, "as under an alarm");
-    let nested = pb::TxnRequest { failure: vec![op(Op::RequestPut(put("k", "v")))], ..Default::default() };
+    assert_eq!(refused(kv.put(put_request("k", "v")).await).0, Code::ResourceExhausted, "as under an alarm");
+    let nested = pb::TxnRequest { failure: vec![op(Op::RequestPut(put_request("k", "v")))], ..Default::default() };
     let nested = pb::TxnRequest { success: vec![op(Op::RequestTxn(nested))], ..Default::default() };
     assert_eq!(refused(kv.txn(nested).await).0, Code::ResourceExhausted);
     let list = pb::AlarmRequest::default();
@@ -570,6 +566,6 @@ async fn a_full_store_rejects_puts_but_allows_deletes_and_compaction() {
     assert_eq!(deleted.deleted, 4);
     let revision = deleted.header.expect("a header").revision;
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("compacts");
-    kv.put(put("k", "v")).await.expect("there is room again");
+    kv.put(put_request("k", "v")).await.expect("there is room again");
     assert!(maintenance.alarm(list).await.expect("answers").into_inner().alarms.is_empty());
 }

@@ -41,7 +41,7 @@ pub fn content(said: &str) -> (String, String) {
 
 pub async fn fill(cluster: &Cluster) {
     let member = &cluster.members[cluster.leader().await];
-    let channel = Endpoint::from_shared(format!("http://{}", member.client_address())).unwrap().connect_lazy();
+    let channel = member.client_channel();
     LeaseClient::new(channel).lease_grant(LeaseGrantRequest { id: LEASE, ttl: 900 }).await.unwrap();
     for transaction in 0..TRANSACTIONS {
         let put = |key: usize| {

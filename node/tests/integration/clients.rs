@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::common::{Cluster, until};
+use crate::common::{Cluster, channel, until};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -25,10 +25,6 @@ fn start(dir: &Path, name: &str, flags: &[String], variables: &[(String, String)
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-node"));
     command.args(flags).envs(variables.iter().cloned()).current_dir(dir);
     OwnedProcess::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log)).expect("the member starts")
-}
-
-fn channel(port: u16) -> Channel {
-    Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a valid address").connect_lazy()
 }
 
 async fn voters(port: u16) -> Option<Vec<String>> {

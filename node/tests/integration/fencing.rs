@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Member, test_size, until};
+use crate::common::{Cluster, Member, put_request, test_size, until, with_headers};
 use futures::future::join_all;
 use quorate_proto::admin::v1::ConfigureRequest;
 use quorate_proto::etcdserverpb as pb;
@@ -18,19 +18,6 @@ const REQUEST_ID: &str = "quorate-request-id";
 const SESSION: &str = "quorate-session";
 const CONSISTENCY: &str = "quorate-consistency";
 
-fn channel(member: &Member) -> Channel {
-    Endpoint::from_shared(format!("http://{}", member.client_address())).expect("a valid address").connect_lazy()
-}
-
-/// Builds a request with these headers.
-fn with<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
-    let mut request = Request::new(message);
-    for (name, value) in headers {
-        request.metadata_mut().insert(*name, value.parse().expect("a header's value"));
-    }
-    request
-}
-
 fn trailer(metadata: &MetadataMap, name: &str) -> String {
     metadata.get(name).expect("the answer carries it").to_str().expect("text").to_owned()
 }
@@ -38,16 +25,14 @@ fn trailer(metadata: &MetadataMap, name: &str) -> String {
 async fn grant(member: &Member, ttl: i64) -> i64 {
     let granted = || async {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
-        Some(LeaseClient::new(channel(member)).lease_grant(request).await.ok()?.into_inner().id)
+        Some(LeaseClient::new(member.client_channel()).lease_grant(request).await.ok()?.into_inner().id)
     };
     until("a lease is granted", granted).await
 }
 
 /// Puts a key, and returns the revision and the client's new session token.
 async fn put(member: &Member, pair: (&str, &str), headers: &[(&'static str, &str)]) -> Result<(i64, String), Status> {
-    let request =
-        pb::PutRequest { key: pair.0.to_owned().into(), value: pair.1.to_owned().into(), ..Default::default() };
-    let answer = member.kv().put(with(request, headers)).await?;
+    let answer = member.kv().put(with_headers(put_request(pair.0, pair.1), headers)).await?;
     let seen = trailer(answer.metadata(), SESSION);
     Ok((answer.into_inner().header.expect("a header").revision, seen))
 }
@@ -58,7 +43,7 @@ async fn get(
     headers: &[(&'static str, &str)],
 ) -> Result<Option<pb::RangeResponse>, Status> {
     let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
-    Ok(Some(member.kv().range(with(request, headers)).await?.into_inner()).filter(|found| found.count > 0))
+    Ok(Some(member.kv().range(with_headers(request, headers)).await?.into_inner()).filter(|found| found.count > 0))
 }
 
 /// Acquires a lock through a member, and returns the value to send in the fence header of a fenced write.
@@ -68,7 +53,7 @@ async fn lock(member: &Member, name: &str, lease: i64) -> String {
 
 async fn try_lock(member: &Member, name: &str, lease: i64) -> Result<String, Status> {
     let request = LockRequest { name: name.to_owned().into(), lease };
-    Ok(trailer(LockClient::new(channel(member)).lock(request).await?.metadata(), FENCE))
+    Ok(trailer(LockClient::new(member.client_channel()).lock(request).await?.metadata(), FENCE))
 }
 
 #[tokio::test]
@@ -131,7 +116,7 @@ async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts(
                 let mut outcomes = Vec::new();
                 for _ in 0..20 {
                     let request = pb::PutRequest { key: key.clone().into(), ..Default::default() };
-                    outcomes.push(kv.put(with(request, &[(REQUEST_ID, &id)])).await);
+                    outcomes.push(kv.put(with_headers(request, &[(REQUEST_ID, &id)])).await);
                 }
                 outcomes
             })
@@ -241,10 +226,7 @@ async fn the_default_consistency_level_applies_only_to_serializable_reads() {
     let leader = cluster.leader().await;
     let alone = &cluster.members[(leader + 1) % 3];
     put(alone, ("k", "1"), &[]).await.expect("written");
-    let configure = async |name: &str, value: &str| {
-        let settings = [(name.to_owned(), value.to_owned())].into();
-        alone.admin().configure(ConfigureRequest { settings }).await.map(drop)
-    };
+    let configure = async |name: &str, value: &str| alone.configure(&[(name, value)]).await;
     until("all members know settings", || async { configure("consistency", "eventual").await.ok() }).await;
     let refused = configure("consistency", "fast").await.expect_err("there is no such level");
     assert!(refused.message().contains("use linearizable"), "{refused:?}");

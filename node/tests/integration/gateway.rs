@@ -14,7 +14,7 @@ use tower::ServiceExt;
 use crate::common::{Cluster, Member, until};
 
 pub async fn post(member: &Member, route: &str, headers: &[(&str, &str)], json: &str) -> http::Response<Value> {
-    let channel = Endpoint::from_shared(format!("http://{}", member.client_address())).unwrap().connect_lazy();
+    let channel = member.client_channel();
     let request = http::Request::post(format!("/v3/{route}"));
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let (parts, body) = channel.oneshot(request.body(Body::new(json.to_owned())).unwrap()).await.unwrap().into_parts();
@@ -141,8 +141,7 @@ async fn registers_and_transactions_are_available_through_the_gateway() {
     write!(socket, "POST /v3/transactions/watch HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK");
-    let settings = [("participant/a".to_owned(), format!("http://{}", member.client_address()))].into();
-    member.admin().configure(ConfigureRequest { settings }).await.unwrap();
+    member.configure(&[("participant/a", &format!("http://{}", member.client_address()))]).await.unwrap();
     let shares = json!({"shares": [{"participant": "a", "operations": [{"request_put": {"key": "Yg=="}}]}]});
     let id = call("transactions/execute", shares.clone()).await["id"].take();
     assert_eq!(call("transactions/get", json!({"id": id})).await["state"], "COMMITTED");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Member, test_size, until};
+use crate::common::{Cluster, Member, test_size, until, with_headers};
 use futures::StreamExt;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -15,17 +15,13 @@ use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
-fn channel(member: &Member) -> Channel {
-    Endpoint::from_shared(format!("http://{}", member.client_address())).expect("a valid address").connect_lazy()
-}
-
 async fn grant(member: &Member, id: i64, ttl: i64) -> Result<i64, Status> {
     let request = pb::LeaseGrantRequest { ttl, id };
-    Ok(LeaseClient::new(channel(member)).lease_grant(request).await?.into_inner().id)
+    Ok(LeaseClient::new(member.client_channel()).lease_grant(request).await?.into_inner().id)
 }
 
 async fn revoke(member: &Member, id: i64) -> Result<(), Status> {
-    LeaseClient::new(channel(member)).lease_revoke(pb::LeaseRevokeRequest { id }).await.map(drop)
+    LeaseClient::new(member.client_channel()).lease_revoke(pb::LeaseRevokeRequest { id }).await.map(drop)
 }
 
 /// Renews the leases. Returns the TTL of each lease, or 0 for a lease that no longer exists.
@@ -33,7 +29,7 @@ async fn keep_alive(member: &Member, ids: impl IntoIterator<Item = i64>) -> Resu
     let requests: Vec<_> = ids.into_iter().map(|id| pb::LeaseKeepAliveRequest { id }).collect();
     let wanted = requests.len();
     let mut answers =
-        LeaseClient::new(channel(member)).lease_keep_alive(futures::stream::iter(requests)).await?.into_inner();
+        LeaseClient::new(member.client_channel()).lease_keep_alive(futures::stream::iter(requests)).await?.into_inner();
     let mut ttls = Vec::new();
     while ttls.len() < wanted {
         ttls.push(answers.message().await?.ok_or_else(|| Status::unavailable("it ended early"))?.ttl);
@@ -43,7 +39,7 @@ async fn keep_alive(member: &Member, ids: impl IntoIterator<Item = i64>) -> Resu
 
 async fn time_to_live(member: &Member, id: i64) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-    Ok(LeaseClient::new(channel(member)).lease_time_to_live(request).await?.into_inner())
+    Ok(LeaseClient::new(member.client_channel()).lease_time_to_live(request).await?.into_inner())
 }
 
 async fn put(member: &Member, key: &str, lease: i64) -> Result<(), Status> {
@@ -79,7 +75,7 @@ async fn every_member_serves_every_lease_call() {
 }
 
 async fn list(member: &Member) -> Option<usize> {
-    let listed = LeaseClient::new(channel(member)).lease_leases(pb::LeaseLeasesRequest {}).await.ok()?;
+    let listed = LeaseClient::new(member.client_channel()).lease_leases(pb::LeaseLeasesRequest {}).await.ok()?;
     Some(listed.into_inner().leases.len())
 }
 
@@ -154,9 +150,7 @@ async fn abandoned_leases_expire_despite_frequent_leader_changes() {
 }
 
 fn requiring_leader<T>(message: T) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a valid header"));
-    request
+    with_headers(message, &[("hasleader", "true")])
 }
 
 /// A deposed leader that renewed a lease would promise time that its successor does not grant.
@@ -182,20 +176,19 @@ async fn streams_and_lock_calls_and_retryable_writes_all_end_when_the_leader_is_
     let survivor = &cluster.members[leader];
     lock(survivor, 1).await.expect("the task ends").expect("the lock is free");
     let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]).chain(futures::stream::pending());
-    let renewed = LeaseClient::new(channel(survivor)).lease_keep_alive(requiring_leader(renewals)).await;
+    let renewed = LeaseClient::new(survivor.client_channel()).lease_keep_alive(requiring_leader(renewals)).await;
     let mut renewed = renewed.expect("the stream opens").into_inner();
     renewed.message().await.expect("the lease is renewed");
     let election = requiring_leader(LeaderRequest { name: "election".into() });
-    let observed = ElectionClient::new(channel(survivor)).observe(election).await;
+    let observed = ElectionClient::new(survivor.client_channel()).observe(election).await;
     let mut observed = observed.expect("the stream opens").into_inner();
-    let mut locks = LockClient::new(channel(survivor));
+    let mut locks = LockClient::new(survivor.client_channel());
     let request = requiring_leader(LockRequest { name: "l".into(), lease: 2 });
     let waiting = tokio::spawn(async move { locks.lock(request).await });
     in_line(survivor, 2).await;
 
     (1..3).for_each(|offset| cluster.members[(leader + offset) % 3].kill());
-    let mut put = tonic::Request::new(pb::PutRequest { key: "k".into(), ..Default::default() });
-    put.metadata_mut().insert("quorate-request-id", "1.1".parse().expect("a valid header"));
+    let put = with_headers(pb::PutRequest { key: "k".into(), ..Default::default() }, &[("quorate-request-id", "1.1")]);
     let failed = cluster.members[leader].kv().put(put).await.expect_err("there is no quorum");
     assert_ne!(failed.message(), "etcdserver: request timed out", "the put does not wait for the request timeout");
     assert_eq!(failed.code(), Code::Unavailable, "{failed:?}");
@@ -206,7 +199,7 @@ async fn streams_and_lock_calls_and_retryable_writes_all_end_when_the_leader_is_
 }
 
 fn lock(member: &Member, lease: i64) -> JoinHandle<Result<Response<LockResponse>, Status>> {
-    let mut client = LockClient::new(channel(member));
+    let mut client = LockClient::new(member.client_channel());
     tokio::spawn(async move { client.lock(LockRequest { name: "l".into(), lease }).await })
 }
 
@@ -246,7 +239,7 @@ async fn a_lock_goes_to_the_oldest_waiter_and_never_to_a_waiter_with_an_expired_
     let refused = second.await.expect("no panic").expect_err("its lease has ended");
     assert_eq!(refused.message(), "mutex: session is expired");
     assert!(!third.is_finished());
-    LockClient::new(channel(&members[2])).unlock(UnlockRequest { key: first.key }).await.expect("unlocked");
+    LockClient::new(members[2].client_channel()).unlock(UnlockRequest { key: first.key }).await.expect("unlocked");
     assert_eq!(third.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
     let none = lock(0, 99).await.expect("no panic").expect_err("there is no such lease");
     assert_eq!(none.code(), Code::NotFound);
@@ -278,7 +271,7 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
     early.abort();
     let late = lock(&members[second], 2);
     taken_over(&members[leader], 3, "l/2").await;
-    LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: held.key }).await.expect("unlocked");
+    LockClient::new(members[leader].client_channel()).unlock(UnlockRequest { key: held.key }).await.expect("unlocked");
     assert_eq!(late.await.expect("no panic").expect("its turn").into_inner().key, "l/2");
 
     members[first].resume();
@@ -292,12 +285,18 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
 
     // Second case: the key of the original call reaches the head of the queue while its member is paused, so the original call does not
     // learn that it has the lock.
-    LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/2".into() }).await.expect("unlocked");
+    LockClient::new(members[leader].client_channel())
+        .unlock(UnlockRequest { key: "l/2".into() })
+        .await
+        .expect("unlocked");
     assert_eq!(behind.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
     let early = lock(&members[first], 2);
     in_line(&members[leader], 2).await;
     members[first].freeze();
-    LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/3".into() }).await.expect("unlocked");
+    LockClient::new(members[leader].client_channel())
+        .unlock(UnlockRequest { key: "l/3".into() })
+        .await
+        .expect("unlocked");
     assert_eq!(lock(&members[second], 2).await.expect("no panic").expect("its turn").into_inner().key, "l/2");
     early.abort();
     members[first].resume();
@@ -329,7 +328,7 @@ async fn candidates_are_elected_in_order_and_observers_see_each_leader() {
     for id in 1..=2 {
         until("a lease is granted", || async { grant(&members[0], id, 600).await.ok() }).await;
     }
-    let election = |at: usize| ElectionClient::new(channel(&members[at]));
+    let election = |at: usize| ElectionClient::new(members[at].client_channel());
     let name = || LeaderRequest { name: "e".into() };
     let campaign = |at: usize, lease: i64| {
         let (mut client, value) = (election(at), format!("v{lease}"));

@@ -12,13 +12,6 @@ use rustix::process::Signal;
 use crate::common::{Cluster, until};
 use quorate_proto::etcdserverpb::PutRequest;
 
-/// Configures one member without starting it.
-fn alone(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::start(0, flags);
-    cluster.add();
-    cluster
-}
-
 async fn stops_well(cluster: &mut Cluster, what: &str) {
     cluster.members[0].send_sigterm();
     loop {
@@ -39,7 +32,7 @@ async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
         [("a full disk", file("/dev/full").into()), ("nobody reads", pipe.into()), ("the reader goes", of_gone.into())];
     for (what, log) in cases {
         // The `trace` level produces enough log output to fill a pipe.
-        let mut cluster = alone(&["--log-level", "trace"]);
+        let mut cluster = Cluster::unstarted(1, &["--log-level", "trace"]);
         cluster.run_under(0, "new", ":", log);
         cluster.members[0].put_surely("k", "before").await;
         if what == "the reader goes" {
@@ -80,7 +73,7 @@ fn everything_in(dir: &Path) -> Vec<PathBuf> {
 #[tokio::test]
 async fn data_files_are_not_readable_by_other_users() {
     for umask in ["0", "0777"] {
-        let mut cluster = alone(&["--snapshot-count", "5"]);
+        let mut cluster = Cluster::unstarted(1, &["--snapshot-count", "5"]);
         for is_older in [false, true] {
             let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
             cluster.run_under(0, "new", &format!("umask {umask}"), log.into());
@@ -107,7 +100,7 @@ const IDLE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 #[tokio::test]
 async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_continues() {
-    let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
+    let mut cluster = Cluster::unstarted(1, &["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
     let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
     cluster.run_under(0, "new", "ulimit -n 128", log.into());
     cluster.members[0].put_surely("k", "v").await;
@@ -147,7 +140,7 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
 
 #[tokio::test]
 async fn a_file_size_limit_fails_checkpoints_but_not_the_member() {
-    let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
+    let mut cluster = Cluster::unstarted(1, &["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
     let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
     // `ulimit -f` counts in units of 512 bytes, so this limit equals the size of two log segments.
     cluster.run_under(0, "new", "ulimit -f 4096", log.into());

@@ -18,22 +18,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use crate::backups::{backup, content, fill, in_directory, succeeds};
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, put_request, until, with_headers};
 
 const SMALL: &str = "--log-segment-bytes=1048576";
 const FORCE: &str = "--force-new-cluster";
 const LEASE: i64 = 9;
 
-fn channel(member: &Member) -> Channel {
-    Endpoint::from_shared(format!("http://{}", member.client_address())).unwrap().connect_lazy()
-}
-
 /// Puts a key with these headers, and returns the session token.
 async fn put_with(member: &Member, key: &str, headers: &[(&'static str, &str)]) -> Result<String, Status> {
-    let mut request = Request::new(pb::PutRequest { key: key.to_owned().into(), ..Default::default() });
-    for (name, value) in headers {
-        request.metadata_mut().insert(*name, value.parse().unwrap());
-    }
+    let request = with_headers(put_request(key, ""), headers);
     Ok(member.kv().put(request).await?.metadata().get("quorate-session").unwrap().to_str().unwrap().to_owned())
 }
 
@@ -43,8 +36,9 @@ async fn all_keys(member: &Member) -> Vec<KeyValue> {
 }
 
 async fn register(member: &Member) -> bytes::Bytes {
-    let read =
-        || async { RegisterClient::new(channel(member)).read(ReadRegisterRequest { key: "r".into() }).await.ok() };
+    let read = || async {
+        RegisterClient::new(member.client_channel()).read(ReadRegisterRequest { key: "r".into() }).await.ok()
+    };
     until("the register is read", read).await.into_inner().value
 }
 
@@ -58,15 +52,20 @@ struct OldHistory {
 impl OldHistory {
     async fn write(member: &Member) -> OldHistory {
         member.put_surely("k1", "first").await;
-        let settings = [("synchronous".to_owned(), "ALL".to_owned())].into();
-        member.admin().configure(ConfigureRequest { settings }).await.unwrap();
+        member.configure(&[("synchronous", "ALL")]).await.unwrap();
         let write = WriteRegisterRequest { key: "r".into(), value: "kept".into() };
         until("a register is written", || async {
-            RegisterClient::new(channel(member)).write(write.clone()).await.ok()
+            RegisterClient::new(member.client_channel()).write(write.clone()).await.ok()
         })
         .await;
-        LeaseClient::new(channel(member)).lease_grant(pb::LeaseGrantRequest { id: LEASE, ttl: 900 }).await.unwrap();
-        let lock = LockClient::new(channel(member)).lock(LockRequest { name: "l".into(), lease: LEASE }).await.unwrap();
+        LeaseClient::new(member.client_channel())
+            .lease_grant(pb::LeaseGrantRequest { id: LEASE, ttl: 900 })
+            .await
+            .unwrap();
+        let lock = LockClient::new(member.client_channel())
+            .lock(LockRequest { name: "l".into(), lease: LEASE })
+            .await
+            .unwrap();
         let fence = lock.metadata().get("quorate-fence").unwrap().to_str().unwrap().to_owned();
         let token = put_with(member, "k1", &[("quorate-fence", &fence), ("quorate-on-timeout", "rollback")]).await;
         OldHistory { keys: all_keys(member).await, token: token.unwrap(), fence }
@@ -81,10 +80,12 @@ impl OldHistory {
             let refused = put_with(member, "stale", &[header]).await.unwrap_err();
             assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{header:?}: {refused}");
         }
-        let relock = LockClient::new(channel(member)).lock(LockRequest { name: "l".into(), lease: LEASE }).await;
+        let relock =
+            LockClient::new(member.client_channel()).lock(LockRequest { name: "l".into(), lease: LEASE }).await;
         assert!(relock.unwrap_err().message().contains("session is expired"));
         let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id: LEASE });
-        let mut renewed = LeaseClient::new(channel(member)).lease_keep_alive(renewal).await.unwrap().into_inner();
+        let mut renewed =
+            LeaseClient::new(member.client_channel()).lease_keep_alive(renewal).await.unwrap().into_inner();
         assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 0);
         let status = member.status().await.unwrap();
         assert_eq!(status.settings["synchronous"], "ALL");
@@ -145,7 +146,8 @@ async fn an_overwriting_restore_cancels_watches_and_also_applies_to_a_member_tha
     let create = pb::WatchCreateRequest { key: "k1".into(), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-    let mut watch = WatchClient::new(channel(&cluster.members[leader])).watch(requests).await.unwrap().into_inner();
+    let mut watch =
+        WatchClient::new(cluster.members[leader].client_channel()).watch(requests).await.unwrap().into_inner();
     assert!(watch.message().await.unwrap().unwrap().created);
     let down = (leader + 1) % 3;
     cluster.members[down].kill();

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, until, with_headers};
 use quorate_checker::registers::{RegisterCall, RegisterEnd, check};
 use quorate_checker::strict::Covered;
 use quorate_proto::admin::v1::{ConfigureRequest, RegisterStatus};
@@ -18,8 +18,7 @@ use tonic::{Code, Request, Status};
 const KEYS: u64 = 3;
 
 fn client(member: &Member) -> RegisterClient<Channel> {
-    let address = format!("http://{}", member.client_address());
-    RegisterClient::new(Endpoint::from_shared(address).expect("a valid address").connect_lazy())
+    RegisterClient::new(member.client_channel())
 }
 
 async fn write(member: &Member, key: &str, value: &str) -> Result<WriteRegisterResponse, Status> {
@@ -205,11 +204,9 @@ async fn registers_survive_membership_changes_under_load() {
 async fn a_member_without_its_register_file_stops_serving_registers() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
-    let settings = [("register-quorum/all/".to_owned(), "N=3 W=3 R=2".to_owned())].into();
-    cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect("a valid quorum");
-    let settings = [("register-quorum/all/".to_owned(), "N=3 W=1 R=2".to_owned())].into();
+    cluster.members[0].configure(&[("register-quorum/all/", "N=3 W=3 R=2")]).await.expect("a valid quorum");
     let refused =
-        cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect_err("an invalid quorum");
+        cluster.members[0].configure(&[("register-quorum/all/", "N=3 W=1 R=2")]).await.expect_err("an invalid quorum");
     assert!(refused.message().contains("W + R must be greater than N (W=1, R=2, N=3)"), "{refused:?}");
     let settings = (0..16).map(|number| (format!("register-quorum/{number}/"), "N=3 W=3 R=2".to_owned())).collect();
     let refused = cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect_err("one too many");
@@ -242,8 +239,10 @@ async fn a_member_without_its_register_file_stops_serving_registers() {
     assert!(missing.message().starts_with("read quorum not reached: 1/2"), "{missing:?}");
     assert_eq!(missing.code(), Code::Unavailable);
 
-    let mut fenced = Request::new(WriteRegisterRequest { key: "b".into(), value: "4".into() });
-    fenced.metadata_mut().insert("quorate-consistency", "linearizable".parse().expect("text"));
+    let fenced = with_headers(
+        WriteRegisterRequest { key: "b".into(), value: "4".into() },
+        &[("quorate-consistency", "linearizable")],
+    );
     let refused =
         client(&cluster.members[0]).write(fenced).await.expect_err("register calls accept no quorate- headers");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");

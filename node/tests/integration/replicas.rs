@@ -19,7 +19,7 @@ use quorate_proto::v3lockpb::lock_client::LockClient;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::common::{Cluster, Member, http, until};
+use crate::common::{Cluster, Member, http, until, with_headers};
 
 fn service(member: &Member) -> ReplicaClient<Channel> {
     ReplicaClient::new(member.client_channel())
@@ -79,8 +79,8 @@ async fn push(from: &Member, to: &Member) {
 async fn watch(member: &Member, needs_leader: bool) -> Streaming<etcd::WatchResponse> {
     let create = etcd::WatchCreateRequest { key: "key".into(), ..Default::default() };
     let create = etcd::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
-    request.metadata_mut().insert("hasleader", needs_leader.to_string().parse().unwrap());
+    let request =
+        with_headers(stream::iter([create]).chain(stream::pending()), &[("hasleader", &needs_leader.to_string())]);
     let mut responses = WatchClient::new(member.client_channel()).watch(request).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().created);
     responses
@@ -93,8 +93,10 @@ async fn keep_alive(member: &Member, id: i64) -> Result<i64, Status> {
 }
 
 async fn read_after(member: &Member, token: &str) -> Result<i64, Status> {
-    let mut request = Request::new(etcd::RangeRequest { key: "key".into(), serializable: true, ..Default::default() });
-    request.metadata_mut().insert("quorate-session", token.parse().unwrap());
+    let request = with_headers(
+        etcd::RangeRequest { key: "key".into(), serializable: true, ..Default::default() },
+        &[("quorate-session", token)],
+    );
     Ok(member.kv().range(request).await?.into_inner().kvs[0].version)
 }
 

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, put_request, until, with_headers};
 use quorate_proto::admin::v1::{ConfigureRequest, Replication};
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
@@ -14,17 +14,8 @@ use tonic::{Code, Request, Response, Status};
 /// log entry that stores a pending write and the entry that executes or discards it.
 const KILLS: (&str, usize) = ("TEST_KILLS", 4);
 
-fn asking<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
-    let mut request = Request::new(message);
-    for (name, value) in headers {
-        request.metadata_mut().insert(*name, value.parse().expect("plain text"));
-    }
-    request
-}
-
 async fn put(member: &Member, key: &str, headers: &[(&'static str, &str)]) -> Result<Response<PutResponse>, Status> {
-    let message = PutRequest { key: key.to_owned().into(), value: "v".into(), ..PutRequest::default() };
-    member.kv().put(asking(message, headers)).await
+    member.kv().put(with_headers(put_request(key, "v"), headers)).await
 }
 
 fn trailer(response: &Response<PutResponse>, name: &str) -> Option<String> {
@@ -32,9 +23,7 @@ fn trailer(response: &Response<PutResponse>, name: &str) -> Option<String> {
 }
 
 async fn configure(member: &Member, settings: &[(&str, &str)]) {
-    let settings = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let request = ConfigureRequest { settings };
-    until("settings are changed", || async { member.admin().configure(request.clone()).await.ok() }).await;
+    until("settings are changed", || async { member.configure(settings).await.ok() }).await;
 }
 
 /// Waits until the leader's replication status satisfies `is_so`.
@@ -85,7 +74,7 @@ async fn a_write_reports_acknowledging_and_missing_replicas() {
     }
     // If the request has no `quorate-ack-timeout` header, the response must still arrive before the client's gRPC deadline.
     let message = PutRequest { key: "a".into(), ..PutRequest::default() };
-    let mut with_deadline = asking(message, &[("quorate-ack", "ALL")]);
+    let mut with_deadline = with_headers(message, &[("quorate-ack", "ALL")]);
     with_deadline.set_timeout(Duration::from_secs(2));
     let refused = cluster.members[leader].kv().put(with_deadline).await.expect_err("one member is down");
     assert!(refused.message().starts_with("replication: 2/3 replicas acknowledged"), "{refused:?}");
@@ -113,10 +102,10 @@ async fn invalid_replication_headers_are_rejected_before_the_write() {
         assert!(refused.code() == Code::InvalidArgument && refused.message().contains(part), "{refused:?}");
     }
     assert_eq!(member.get("a").await.expect("reads"), None);
-    let reads_only = member.kv().txn(asking(TxnRequest::default(), &[("quorate-ack", "ALL")])).await;
+    let reads_only = member.kv().txn(with_headers(TxnRequest::default(), &[("quorate-ack", "ALL")])).await;
     assert!(reads_only.expect_err("nothing is written").message().contains("only reads"));
     let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    let refused = member.kv().range(asking(range, &[("quorate-ack", "ALL")])).await.expect_err("a read");
+    let refused = member.kv().range(with_headers(range, &[("quorate-ack", "ALL")])).await.expect_err("a read");
     assert!(refused.message().contains("KV.Range does not honour it"), "{refused:?}");
 }
 
@@ -183,7 +172,7 @@ async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_c
         let kv = cluster.members[taker].kv();
         let message = PutRequest { key: key.clone().into(), value: "v".into(), ..PutRequest::default() };
         let writing = tokio::spawn({
-            let (mut kv, request) = (kv, asking(message, &headers));
+            let (mut kv, request) = (kv, with_headers(message, &headers));
             async move { kv.put(request).await }
         });
         until("the write is kept", || async {

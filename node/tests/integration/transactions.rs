@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, put_request, until};
 use futures::StreamExt;
 use quorate_proto::admin::v1::ConfigureRequest;
 use quorate_proto::etcdserverpb as etcd;
@@ -33,17 +33,12 @@ const START: i64 = 100;
 const CLIENTS: u64 = 4;
 const NAMES: [&str; 2] = ["a", "b"];
 
-fn channel(member: &Member) -> Channel {
-    Endpoint::from_shared(format!("http://{}", member.client_address())).expect("a valid address").connect_lazy()
-}
-
 fn transactions(member: &Member) -> TransactionsClient<Channel> {
-    TransactionsClient::new(channel(member))
+    TransactionsClient::new(member.client_channel())
 }
 
 fn put(key: &str, value: &str) -> etcd::RequestOp {
-    let put = etcd::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-    etcd::RequestOp { request: Some(Request::RequestPut(put)) }
+    etcd::RequestOp { request: Some(Request::RequestPut(put_request(key, value))) }
 }
 
 fn get(key: &str) -> etcd::RequestOp {
@@ -184,8 +179,7 @@ async fn a_learner_in_the_url_list_of_a_participant_is_skipped() {
     cluster.members[0].put_surely("k", "").await;
     cluster.await_count(learner, 1).await;
     let urls = [learner, 0].map(|at| format!("http://{}", cluster.members[at].client_address())).join(",");
-    let settings = [("participant/b".to_owned(), urls)].into();
-    cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect("it leads");
+    cluster.members[0].configure(&[("participant/b", &urls)]).await.expect("it leads");
     assert_eq!(reads_from_b(&cluster.members[0]).await, Some(()));
 }
 
@@ -216,7 +210,7 @@ async fn every_member_detects_that_a_participant_cluster_was_recreated() {
 async fn only_the_leader_reports_the_age_of_a_transaction_in_doubt() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
-    let mut participant = ParticipantClient::new(channel(&cluster.members[leader]));
+    let mut participant = ParticipantClient::new(cluster.members[leader].client_channel());
     let own = participant.identify(pb::IdentifyRequest {}).await.expect("it answers").into_inner();
     let share = Some(share("a", vec![], vec![put("x", "1")]));
     let request = pb::PrepareRequest { id: "1.1.1".to_owned(), to: Some(own), share, ..Default::default() };
@@ -296,7 +290,7 @@ async fn after_a_restore_an_in_doubt_transaction_accepts_only_a_safe_manual_deci
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
     let member = &clusters[0].members[0];
-    let mut participant = ParticipantClient::new(channel(member));
+    let mut participant = ParticipantClient::new(member.client_channel());
     let own = participant.identify(pb::IdentifyRequest {}).await.expect("it answers").into_inner();
     let restored = pb::ClusterHistory { incarnation: own.incarnation + 1, ..own };
     let id = |history: pb::ClusterHistory| format!("{:x}.{}.1", history.cluster_id, history.incarnation);
@@ -339,7 +333,7 @@ async fn in_doubt_transactions_of_a_lost_coordinator_do_not_delay_other_transact
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
     let member = &clusters[0].members[0];
-    let participant = ParticipantClient::new(channel(member));
+    let participant = ParticipantClient::new(member.client_channel());
     let own = participant.clone().identify(pb::IdentifyRequest {}).await.expect("it answers").into_inner();
     let prepare = |id: String, key: String| {
         let share = Some(share("a", vec![], vec![put(&key, "1")]));
@@ -699,7 +693,7 @@ async fn three_phase_participants_finish_without_the_coordinator() {
     let refused = transactions(&clusters[3].members[0]).execute(refused).await.expect_err("the participants vote no");
     assert!(refused.message().contains("needs at least 3 participants"), "{refused:?}");
     // Runs transactions until the coordinator is killed while a participant is in doubt.
-    let (channel, committed) = (channel(&clusters[3].members[0]), Arc::new(AtomicU64::new(0)));
+    let (channel, committed) = (clusters[3].members[0].client_channel(), Arc::new(AtomicU64::new(0)));
     let counter = committed.clone();
     let client = tokio::spawn(async move {
         for count in 0.. {

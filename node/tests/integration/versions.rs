@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::common::{Cluster, until};
+use crate::common::{Cluster, until, with_headers};
 use quorate_log::{Log, Options, RealDisk};
 use quorate_member::cluster_version::FIRST_RELEASE;
 use quorate_proto::admin::v1::{ConfigureRequest, TransferLeaderRequest};
@@ -74,24 +74,16 @@ async fn await_version(cluster: &Cluster, version: ClusterVersion) {
     }
 }
 
-fn unstarted(count: usize) -> Cluster {
-    let mut cluster = Cluster::start(0, &[]);
-    for _ in 0..count {
-        cluster.add();
-    }
-    cluster
-}
-
 #[tokio::test]
 async fn a_new_cluster_serves_every_feature_from_its_first_request() {
     for (started, count) in [(1, 1), (3, 3), (2, 3)] {
-        let mut cluster = unstarted(count);
+        let mut cluster = Cluster::unstarted(count, &[]);
         (0..started).for_each(|at| cluster.run(at, "new"));
         let member = &cluster.members[0];
         until("a leader is known", || async { member.status().await.filter(|status| status.leader_id != 0) }).await;
 
-        let mut put = tonic::Request::new(pb::PutRequest { key: "k".into(), ..Default::default() });
-        put.metadata_mut().insert("quorate-ack", "MAJORITY".parse().expect("ASCII"));
+        let put =
+            with_headers(pb::PutRequest { key: "k".into(), ..Default::default() }, &[("quorate-ack", "MAJORITY")]);
         let settings = [("consistency".to_owned(), "linearizable".to_owned())].into();
         let (mut kv, mut admin, mut members) = (member.kv(), member.admin(), member.cluster());
         let mut leases = pb::lease_client::LeaseClient::new(member.client_channel());
@@ -115,7 +107,7 @@ async fn a_new_cluster_serves_every_feature_from_its_first_request() {
 
 #[tokio::test]
 async fn max_cluster_version_on_one_member_caps_the_cluster_version_without_lowering_it() {
-    let mut cluster = unstarted(3);
+    let mut cluster = Cluster::unstarted(3, &[]);
     let run_held = |cluster: &mut Cluster| {
         cluster.flags = vec!["--max-cluster-version=0.1".to_owned()];
         cluster.run(0, "new");

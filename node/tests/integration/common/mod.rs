@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use quorate_proto::admin::v1::admin_client::AdminClient;
-use quorate_proto::admin::v1::{StatusRequest, StatusResponse};
+use quorate_proto::admin::v1::{ConfigureRequest, StatusRequest, StatusResponse};
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -17,8 +17,8 @@ use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
 
 /// A timeout that is reached only if a test hangs.
 const LIMIT: Duration = Duration::from_secs(90);
@@ -40,6 +40,23 @@ pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl F
         }
     };
     tokio::time::timeout(LIMIT, asked).await.unwrap_or_else(|_| panic!("never happened: {what}"))
+}
+
+/// A channel to a loopback port that connects on first use.
+pub fn channel(port: u16) -> Channel {
+    Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a valid address").connect_lazy()
+}
+
+pub fn with_headers<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
+    let mut request = Request::new(message);
+    for (name, value) in headers {
+        request.metadata_mut().insert(*name, value.parse().expect("a valid header"));
+    }
+    request
+}
+
+pub fn put_request(key: &str, value: &str) -> PutRequest {
+    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
 }
 
 pub struct Member(TestbedMember);
@@ -76,28 +93,24 @@ impl Member {
         self.ended().is_none() && self.is_started()
     }
 
-    fn channel(port: u16) -> Channel {
-        Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a valid address").connect_lazy()
-    }
-
     pub fn client_channel(&self) -> Channel {
-        Member::channel(self.ports.client)
+        channel(self.ports.client)
     }
 
     pub fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(Member::channel(self.ports.client))
+        KvClient::new(channel(self.ports.client))
     }
 
     pub fn cluster(&self) -> ClusterClient<Channel> {
-        ClusterClient::new(Member::channel(self.ports.client))
+        ClusterClient::new(channel(self.ports.client))
     }
 
     pub fn maintenance(&self) -> MaintenanceClient<Channel> {
-        MaintenanceClient::new(Member::channel(self.ports.client))
+        MaintenanceClient::new(channel(self.ports.client))
     }
 
     pub fn admin(&self) -> AdminClient<Channel> {
-        AdminClient::new(Member::channel(self.ports.admin))
+        AdminClient::new(channel(self.ports.admin))
     }
 
     pub async fn status(&self) -> Option<StatusResponse> {
@@ -105,8 +118,12 @@ impl Member {
     }
 
     pub async fn put(&self, key: &str, value: &str) -> Result<i64, Status> {
-        let request = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
-        Ok(self.kv().put(request).await?.into_inner().header.map_or(0, |h| h.revision))
+        Ok(self.kv().put(put_request(key, value)).await?.into_inner().header.map_or(0, |h| h.revision))
+    }
+
+    pub async fn configure(&self, settings: &[(&str, &str)]) -> Result<(), Status> {
+        let settings = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        self.admin().configure(ConfigureRequest { settings }).await.map(drop)
     }
 
     /// Retries a put until it is acknowledged. The put may be applied twice, which does not matter to the tests.
@@ -166,6 +183,14 @@ pub struct Cluster {
 impl Cluster {
     /// Bootstraps a cluster, with extra flags for each member.
     pub fn start(count: usize, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::unstarted(count, flags);
+        for at in 0..count {
+            cluster.run(at, "new");
+        }
+        cluster
+    }
+
+    pub fn unstarted(count: usize, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster {
             dir: tempfile::tempdir().expect("a temporary directory"),
             flags: flags.iter().map(|f| (*f).to_owned()).collect(),
@@ -175,9 +200,6 @@ impl Cluster {
         };
         for _ in 0..count {
             cluster.add();
-        }
-        for at in 0..count {
-            cluster.run(at, "new");
         }
         cluster
     }

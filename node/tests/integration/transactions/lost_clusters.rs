@@ -52,7 +52,7 @@ impl StalledTransaction {
     }
 
     async fn participant(&self) -> (ParticipantClient<Channel>, Option<pb::ClusterHistory>) {
-        let mut a = ParticipantClient::new(channel(self.member(A)));
+        let mut a = ParticipantClient::new(self.member(A).client_channel());
         let history = a.identify(pb::IdentifyRequest {}).await.expect("it answers").into_inner();
         (a, Some(history))
     }

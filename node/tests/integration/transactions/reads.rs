@@ -10,7 +10,7 @@ use quorate_proto::v3electionpb::election_client::ElectionClient;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Status};
 
-use super::{channel, introduce, put, share};
+use super::{introduce, put, share};
 use crate::common::{Cluster, Member, until};
 
 const BRIEF: Duration = Duration::from_millis(300);
@@ -20,7 +20,8 @@ fn id(number: u64) -> String {
 }
 
 async fn history(member: &Member) -> pb::ClusterHistory {
-    let identify = || async { ParticipantClient::new(channel(member)).identify(pb::IdentifyRequest {}).await.ok() };
+    let identify =
+        || async { ParticipantClient::new(member.client_channel()).identify(pb::IdentifyRequest {}).await.ok() };
     until("the member serves", identify).await.into_inner()
 }
 
@@ -28,7 +29,7 @@ async fn prepare(member: &Member, number: u64, key: &str, acceptors: &[pb::Clust
     let (to, share) = (Some(history(member).await), Some(share("", vec![], vec![put(key, "new")])));
     let request = pb::PrepareRequest { id: id(number), to, share, acceptors: acceptors.to_vec(), ..Default::default() };
     until("it votes yes", || async {
-        let voted = ParticipantClient::new(channel(member)).prepare(request.clone()).await.ok()?;
+        let voted = ParticipantClient::new(member.client_channel()).prepare(request.clone()).await.ok()?;
         voted.get_ref().yes.then_some(())
     })
     .await;
@@ -36,7 +37,10 @@ async fn prepare(member: &Member, number: u64, key: &str, acceptors: &[pb::Clust
 
 async fn commit(member: &Member, number: u64) {
     let request = pb::DecideRequest { id: id(number), to: Some(history(member).await), commit: true };
-    until("it commits", || async { ParticipantClient::new(channel(member)).decide(request.clone()).await.ok() }).await;
+    until("it commits", || async {
+        ParticipantClient::new(member.client_channel()).decide(request.clone()).await.ok()
+    })
+    .await;
 }
 
 fn within<T>(limit: Duration, message: T) -> Request<T> {
@@ -71,7 +75,7 @@ async fn a_read_skips_a_prepared_three_phase_write_only_while_a_vote_is_missing(
     // All participants have voted, so the coordinator may already have checked the transaction's fence, and the read must wait. The
     // wait can end only if the participants take over from the coordinator and abort the transaction.
     let result = count(a, BRIEF).await;
-    let inspected = ParticipantClient::new(channel(a)).inspect(pb::InspectRequest { id: id(1) }).await;
+    let inspected = ParticipantClient::new(a.client_channel()).inspect(pb::InspectRequest { id: id(1) }).await;
     assert!(result.is_err() || inspected.expect("it serves").get_ref().commit == Some(false), "{result:?}");
 }
 
@@ -81,7 +85,7 @@ async fn reading_an_election_leader_waits_for_a_prepared_write_to_a_candidate() 
     let member = &cluster.members[0];
     prepare(member, 1, "k/1", &[]).await;
     let leader = async |limit| {
-        ElectionClient::new(channel(member)).leader(within(limit, LeaderRequest { name: "k".into() })).await
+        ElectionClient::new(member.client_channel()).leader(within(limit, LeaderRequest { name: "k".into() })).await
     };
     assert!(until("it reports the transaction", || async { is_blocked(leader(BRIEF).await) }).await);
     let (elected, ()) = tokio::join!(leader(Duration::from_secs(30)), commit(member, 1));
