@@ -7,6 +7,7 @@
 //! next member, as client libraries do. A write with an unknown outcome counts as failed.
 
 use std::error::Error as _;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,6 +22,8 @@ use rustix::process::Signal;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::bench::rounds::{PairedRounds, percentiles_ms};
+use crate::bench::table::ResultTable;
 use crate::chaos::members::{Kind, Members, Program};
 
 /// The interval between writes, which is the resolution of the measurement.
@@ -38,6 +41,8 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(15);
 /// The maximum number of attempts to measure one event. An attempt is discarded if the leader changes before the event.
 const DISTURBED_MAX: usize = 20;
+/// The number of clients that write in the background.
+const LOAD_CLIENTS: usize = 4;
 /// Pause of a background client between two writes.
 const LOAD_PAUSE: Duration = Duration::from_millis(2);
 /// Port offset of the etcd members.
@@ -52,16 +57,10 @@ pub struct ProbeArgs {
     #[arg(long)]
     etcd: Option<PathBuf>,
     /// Number of times that each kind of leader change is measured, per system
-    #[arg(long, default_value_t = 20)]
-    events: usize,
+    #[arg(long, default_value = "20")]
+    events: NonZeroUsize,
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Incident::Kill, Incident::Move, Incident::Term])]
     kinds: Vec<Incident>,
-    /// Number of clients that write in the background
-    #[arg(long, default_value_t = 4)]
-    load: usize,
-    /// Also write the table to this file
-    #[arg(long)]
-    out: Option<PathBuf>,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,10 +92,10 @@ impl Incident {
     }
 
     /// Returns the target p50 and p99 of the write gap in milliseconds, and whether all requests must succeed.
-    fn goal(self) -> (u64, u64, bool) {
+    fn goal(self) -> (f64, f64, bool) {
         match self {
-            Incident::Kill => (200, 400, false),
-            Incident::Move | Incident::Term => (10, 25, true),
+            Incident::Kill => (200.0, 400.0, false),
+            Incident::Move | Incident::Term => (10.0, 25.0, true),
         }
     }
 }
@@ -116,14 +115,12 @@ struct Sample {
 struct Side {
     name: &'static str,
     members: Members,
-    samples: Vec<Sample>,
-    disturbed: usize,
 }
 
 pub async fn run(args: ProbeArgs) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("quorate-probe-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
-    let mut sides = vec![side("quorate", Kind::Quorate, &args.node, &dir, 0, &[])?];
+    let mut sides = vec![side("Quorate", Kind::Quorate, &args.node, &dir, 0, &[])?];
     if let Some(etcd) = &args.etcd {
         let flags = ["--heartbeat-interval", "50", "--election-timeout", "250"];
         sides.push(side("etcd", Kind::Etcd, etcd, &dir, ETCD_PORTS, &flags)?);
@@ -136,115 +133,60 @@ pub async fn run(args: ProbeArgs) -> Result<()> {
     for side in &mut sides {
         side.members.end().await;
     }
-    match result {
-        Ok(table) => {
-            if let Some(out) = &args.out {
-                std::fs::write(out, table).with_context(|| format!("cannot write {}", out.display()))?;
-            }
-            Ok(std::fs::remove_dir_all(&dir)?)
-        }
-        Err(error) => Err(error.context(format!("logs are kept in {}", dir.display()))),
-    }
+    result.with_context(|| format!("logs are kept in {}", dir.display()))?;
+    Ok(std::fs::remove_dir_all(&dir)?)
 }
 
 fn side(name: &'static str, kind: Kind, path: &Path, dir: &Path, ports: u16, flags: &[&str]) -> Result<Side> {
     let flags = flags.iter().map(|f| (*f).to_owned()).collect();
     let program = Program { kind, path: path.to_owned(), prefix: Vec::new(), flags };
-    Ok(Side {
-        name,
-        members: Members::on_loopback(program, &dir.join(name), ports)?,
-        samples: Vec::new(),
-        disturbed: 0,
-    })
+    Ok(Side { name, members: Members::on_loopback(program, &dir.join(name), ports)? })
 }
 
-async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<String> {
-    let mut table = format!(
-        "{:<15} {:<8} {:>5}  {:>7} {:>7} {:>7}  {:>9} {:>9}  {:>12} {:>11}  goal\n",
-        "event", "of", "n", "p50 ms", "p99 ms", "max ms", "quiet p50", "quiet p99", "probe failed", "load failed"
+async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<()> {
+    let mut table = ResultTable::new(
+        "Event | Server | Target | p50 ms | p99 ms | Max ms | Quiet p50 | Quiet p99 | Probes written | Probes failed | Others failed",
     );
-    print!("{table}");
-    let mut rng = Rng::with_seed(1);
+    let (mut rng, positions) = (Rng::with_seed(1), Vec::from_iter(0..sides.len()));
     for &kind in &args.kinds {
-        for n in 0..args.events {
-            for k in 0..sides.len() {
-                // Alternate which system goes first.
-                let at = (n + k) % sides.len();
-                let phase = WARM + kind.watched() + Duration::from_millis(rng.u64(..PHASE_MS));
-                let side = &mut sides[at];
-                let sample = undisturbed(side, kind, phase, args.load).await;
-                side.samples.push(sample.with_context(|| format!("{} of {}", kind.name(), side.name))?);
-            }
-        }
-        for side in sides.iter_mut() {
-            if side.disturbed > 0 {
-                let times = std::mem::take(&mut side.disturbed);
-                eprintln!(
-                    "    {}: {times} measurements discarded, because the leader changed before the planned disruption",
-                    side.name
-                );
-            }
-            let row = row(kind, side.name, &std::mem::take(&mut side.samples));
-            print!("{row}");
-            table += &row;
+        let rounds = PairedRounds::run(args.events, &positions, async |&at| {
+            let (side, phase) = (&mut sides[at], WARM + kind.watched() + Duration::from_millis(rng.u64(..PHASE_MS)));
+            undisturbed(side, kind, phase).await.with_context(|| format!("{} of {}", kind.name(), side.name))
+        })
+        .await?;
+        for (at, side) in sides.iter().enumerate() {
+            let gaps = percentiles_ms(rounds.samples(at).map(|one| one.gap), [50, 99, 100]);
+            let quiet = percentiles_ms(rounds.samples(at).map(|one| one.quiet), [50, 99]);
+            let total = |count: fn(&Sample) -> u64| rounds.samples(at).map(count).sum::<u64>() as f64;
+            let counts = [total(|one| one.written), total(|one| one.probe_failed), total(|one| one.load_failed)];
+            let (p50, p99, none_fails) = kind.goal();
+            let is_met = gaps[0] <= p50 && gaps[1] <= p99 && (!none_fails || counts[1..] == [0.0; 2]);
+            let (verdict, failures) =
+                (if is_met { "met" } else { "**missed**" }, if none_fails { ", 0 failed" } else { "" });
+            let target = format!("{verdict}: p50 ≤ {p50}, p99 ≤ {p99}{failures}");
+            table.row(&[kind.name(), side.name, &target], &[&gaps[..], &quiet, &counts].concat());
         }
     }
-    Ok(table)
-}
-
-fn row(kind: Incident, name: &str, samples: &[Sample]) -> String {
-    let sorted = |gap: fn(&Sample) -> Duration| {
-        let mut gaps: Vec<f64> = samples.iter().map(|s| gap(s).as_secs_f64() * 1e3).collect();
-        gaps.sort_by(f64::total_cmp);
-        gaps
-    };
-    let (gaps, quiet) = (sorted(|s| s.gap), sorted(|s| s.quiet));
-    let rank = |percent: usize| (samples.len() - 1) * percent / 100;
-    let at = |percent: usize| gaps[rank(percent)];
-    let (probe_failed, load_failed) = samples.iter().fold((0, 0), |(p, l), s| (p + s.probe_failed, l + s.load_failed));
-    let written: u64 = samples.iter().map(|s| s.written).sum();
-    let (p50, p99, none_fails) = kind.goal();
-    let is_met = at(50) <= p50 as f64 && at(99) <= p99 as f64 && (!none_fails || probe_failed + load_failed == 0);
-    let failures = if none_fails { ", 0 failed" } else { "" };
-    format!(
-        "{:<15} {:<8} {:>5}  {:>7.1} {:>7.1} {:>7.1}  {:>9.1} {:>9.1}  {:>12} {:>11}  {} (p50 <= {p50}, p99 <= {p99}{failures}; {written} written)\n",
-        kind.name(),
-        name,
-        gaps.len(),
-        at(50),
-        at(99),
-        at(100),
-        quiet[rank(50)],
-        quiet[rank(99)],
-        probe_failed,
-        load_failed,
-        if is_met { "met" } else { "missed" },
-    )
+    Ok(())
 }
 
 /// Measures an event, and repeats the measurement if the leader changed before the event. Elections caused by an overloaded machine
 /// must not be counted.
-async fn undisturbed(side: &mut Side, kind: Incident, before: Duration, load: usize) -> Result<Sample> {
+async fn undisturbed(side: &mut Side, kind: Incident, before: Duration) -> Result<Sample> {
     for _ in 0..DISTURBED_MAX {
-        match event(side.name, &mut side.members, kind, before, load).await? {
+        match event(side.name, &mut side.members, kind, before).await? {
             Some(sample) => return Ok(sample),
-            None => side.disturbed += 1,
+            None => eprintln!("    {}: measurement discarded, because the leader changed before the event", side.name),
         }
     }
     bail!("the leader changed unexpectedly {DISTURBED_MAX} times: this machine is too busy for a measurement")
 }
 
 /// Measures one event, then restores the cluster. Returns `None` if the leader changed before the event.
-async fn event(
-    name: &str,
-    members: &mut Members,
-    kind: Incident,
-    before: Duration,
-    load: usize,
-) -> Result<Option<Sample>> {
+async fn event(name: &str, members: &mut Members, kind: Incident, before: Duration) -> Result<Option<Sample>> {
     let leader = members.settled(SETTLE_LIMIT).await?;
     let target = (leader + 1) % members.list.len();
-    let prober = Prober::start(&members.endpoints(), load)?;
+    let prober = Prober::start(&members.endpoints())?;
     tokio::time::sleep(before).await;
     if members.leader().await.ok() != Some(leader) {
         prober.stop().await?;
@@ -288,7 +230,7 @@ struct Prober {
 }
 
 impl Prober {
-    fn start(endpoints: &[String], load: usize) -> Result<Prober> {
+    fn start(endpoints: &[String]) -> Result<Prober> {
         let channels = endpoints.iter().map(|url| {
             let endpoint = Endpoint::from_shared(url.clone())?;
             Ok(endpoint.connect_timeout(CONNECT_LIMIT).tcp_nodelay(true).connect_lazy())
@@ -304,7 +246,7 @@ impl Prober {
             reasons: Mutex::default(),
         });
         let mut tasks = vec![tokio::spawn(tick(shared.clone()))];
-        tasks.extend((0..load).map(|n| tokio::spawn(background(shared.clone(), n))));
+        tasks.extend((0..LOAD_CLIENTS).map(|n| tokio::spawn(background(shared.clone(), n))));
         Ok(Prober { shared, tasks })
     }
 

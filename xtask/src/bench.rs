@@ -19,7 +19,7 @@ Benchmarks:
   go-client        Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
   --policies       The cost of writes by replication policy; updates docs/costs.md
   --levels         The cost of reads by consistency level; updates docs/costs.md
-  --redraw         Regenerates docs/costs.md from the stored figures
+  --redraw         Draws the charts of docs/costs.md from its tables
   control-plane    Large lists, sorted scans, many watchers and memory per key, compared with etcd
   large-store      Put latency, elections and memory during the maintenance of a store of many gigabytes
   request-records  The cost of load accounting, limits and the audit log
@@ -108,8 +108,7 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
             0 => vec![("--etcd", given_or(words, "--etcd", tools::etcd)?)],
             _ => Vec::new(),
         },
-        Some("auth") => vec![("--etcdctl", given_or(words, "--etcdctl", tools::etcdctl)?)],
-        Some("clients") if wants_go(words.clone())? => vec![("--go-load", given_or(words, "--go-load", go_load)?)],
+        Some("clients") => vec![("--go-load", given_or(words, "--go-load", go_load)?)],
         Some(_) => Vec::new(),
     })
 }
@@ -128,14 +127,6 @@ fn other_member(name: &str) -> Result<PathBuf> {
         "--against {name}: specify a release, such as 0.4, or the path of a quorate-node binary"
     );
     Ok(std::path::absolute(program)?)
-}
-
-fn wants_go(mut words: Vec<String>) -> Result<bool> {
-    let mut lists = Vec::new();
-    while let Some(list) = take_value(&mut words, "--languages")? {
-        lists.push(list);
-    }
-    Ok(lists.is_empty() || lists.join(",").split(',').any(|language| language == "go"))
 }
 
 /// Builds the load generator that uses the Go clients.
@@ -178,13 +169,5 @@ mod tests {
         for line in ["--against", "--against --rounds 3"] {
             assert!(take_value(&mut words(line), "--against").is_err(), "{line}");
         }
-    }
-
-    #[test]
-    fn go_programs_are_built_only_for_benchmarks_that_use_them() {
-        for line in ["", "--languages=rust,go", "--languages rust --languages go"] {
-            assert!(wants_go(words(line)).unwrap(), "{line}");
-        }
-        assert!(!wants_go(words("--languages rust")).unwrap());
     }
 }

@@ -1,149 +1,82 @@
 //! `cargo xtask bench archive`: the overhead of log archiving, its lag, and the replay speed.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::num::NonZeroUsize;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
-use clap::Args;
-use quorate_testbed::{LOOPBACK, OwnedProcess, free_port};
+use anyhow::{Result, ensure};
+use quorate_testbed::OwnedProcess;
 use rustix::process::Signal;
-use serde_json::Value;
 
 use super::cluster::BenchCluster;
-use super::measure::{median, wait_for};
-use super::programs::{BenchPrograms, output};
+use super::lag::LagReporter;
+use super::load::LoadSample;
+use super::rounds::PairedRounds;
+use super::setup::{BenchSetup, number, output};
+use super::table::ResultTable;
 
+const CLIENTS: usize = 64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a member is frozen. This is longer than an election takes, and longer than the archiver's timeout for an unresponsive
 /// member.
 const FREEZE: Duration = Duration::from_secs(4);
-const FIGURES: [&str; 6] = [
-    "put rate, relative to no archiver",
-    "put p99, relative to no archiver",
-    "member RSS above no archiver, MiB",
-    "largest lag, seconds",
-    "largest lag with one member frozen",
-    "revisions replayed per second",
-];
 
-#[derive(Args, Debug)]
-pub struct ArchiveBenchOptions {
-    /// Length of each period of load
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(5..))]
-    seconds: u64,
-    /// Concurrent clients that write without pause
-    #[arg(long, default_value = "64")]
-    clients: NonZeroUsize,
-    /// Number of paired rounds; the output shows medians
-    #[arg(long, default_value = "3")]
-    rounds: NonZeroUsize,
+#[derive(Default)]
+struct ArchiveSample {
+    load: LoadSample,
+    lag: f64,
+    frozen_lag: f64,
+    replay_rate: f64,
 }
 
-struct BenchArchiver {
-    _process: OwnedProcess,
-    address: String,
-}
-
-impl BenchArchiver {
-    fn start(mut command: Command) -> Result<BenchArchiver> {
-        let address = format!("{LOOPBACK}:{}", free_port());
-        let process = OwnedProcess::spawn(command.args(["--listen-status", &address]))?;
-        let (archiver, started) = (BenchArchiver { _process: process, address }, Instant::now());
-        while !archiver.status().is_ok_and(|status| status["window"].is_object()) {
-            ensure!(started.elapsed() < START_TIMEOUT, "the archiver did not store a base backup in time");
-            std::thread::sleep(SAMPLE_INTERVAL);
-        }
-        Ok(archiver)
-    }
-
-    fn status(&self) -> Result<Value> {
-        fetch_status(&self.address)
-    }
-}
-
-/// Reads the status that an archiver or a follower serves at its `--listen-status` address.
-pub fn fetch_status(address: &str) -> Result<Value> {
-    let (mut socket, mut response) = (TcpStream::connect(address)?, String::new());
-    socket.write_all(b"GET /status HTTP/1.0\r\n\r\n")?;
-    socket.read_to_string(&mut response)?;
-    Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("no status")?.1)?)
-}
-
-pub fn number(json: &Value, name: &str) -> Result<f64> {
-    json[name].as_f64().with_context(|| format!("no {name} in {json}"))
-}
-
-pub fn run(options: &ArchiveBenchOptions, programs: &BenchPrograms) -> Result<()> {
-    let mut rounds = Vec::new();
-    for _ in 0..options.rounds.get() {
-        let [base_rate, base_p99, base_rss, ..] = measure(options, programs, false)?;
-        let [rate, p99, rss, lag, failover_lag, replay] = measure(options, programs, true)?;
-        rounds.push([rate / base_rate, p99 / base_p99, rss - base_rss, lag, failover_lag, replay]);
-    }
-    println!("3 members, {} clients, median of {} rounds", options.clients, options.rounds);
-    for (column, name) in FIGURES.iter().enumerate() {
-        println!("{name:<40}{:>12.2}", median(rounds.iter().map(|round| round[column]).collect()));
-    }
+pub async fn run(setup: &BenchSetup) -> Result<()> {
+    ensure!(setup.duration.as_secs() >= 5, "--seconds {:?}: give at least 5", setup.duration);
+    let rounds =
+        PairedRounds::run(setup.rounds, &[true, false], async |&archives| measure(setup, archives).await).await?;
+    let figures = [
+        rounds.ratio(|one| one.load.rate),
+        rounds.ratio(|one| one.load.p99_us),
+        rounds.median(|pair| (pair[0].load.rss_mib - pair[1].load.rss_mib) / 3.0),
+        rounds.subject(|one| one.lag),
+        rounds.subject(|one| one.frozen_lag),
+        rounds.subject(|one| one.replay_rate),
+    ];
+    ResultTable::new(
+        "Rate ratio | p99 ratio | Added MiB per member | Largest lag s | With a frozen member | Revisions replayed/s",
+    )
+    .row(&[], &figures);
     Ok(())
 }
 
-/// Starts a new cluster and returns one measurement for each entry of [`FIGURES`]. The values are absolute, not ratios.
-fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bool) -> Result<[f64; 6]> {
-    let dir = tempfile::tempdir()?;
-    let cluster =
-        BenchCluster::start(&programs.node(), &dir.path().join("members"), 3, &["--auto-compaction-retention=2s"])?;
-    let endpoints = [format!("--endpoints={}", cluster.endpoints.join(","))];
-    wait_for(&programs.e2e(), &cluster, &endpoints, "the cluster")?;
+/// Measures a new cluster with or without an archiver.
+async fn measure(setup: &BenchSetup, archives: bool) -> Result<ArchiveSample> {
+    let cluster = BenchCluster::start(setup, 3, &["--auto-compaction-retention=2s"]).await?;
+    if !archives {
+        return Ok(ArchiveSample { load: cluster.load(CLIENTS, setup.duration, &[])?, ..Default::default() });
+    }
+    let (dir, endpoints) = (tempfile::tempdir_in(&setup.dir)?, cluster.endpoints());
     let backup = |subcommand: &str| {
-        let mut command = Command::new(programs.backup());
-        command
-            .env_clear()
-            .args([subcommand, "--prefix=repository", "--json", "--repository"])
-            .arg(dir.path())
-            .args(&endpoints);
+        let mut command = setup.command("quorate-backup");
+        command.args([subcommand, "--prefix=repository", "--json", "--endpoints", &endpoints]);
+        command.arg("--repository").arg(dir.path());
         command
     };
-    let archiver = archives.then(|| BenchArchiver::start(backup("archive"))).transpose()?;
-    let mut load = Command::new(programs.e2e());
-    load.args(["load", "--until-eof", &format!("--clients={}", options.clients)]).args(&endpoints);
-    let writers = load.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let (mut failover_lag, mut replay_rate) = (0.0, 0.0);
-    let lag = largest_lag(archiver.as_ref(), Duration::from_secs(options.seconds))?;
-    let rss = cluster.rss_mib()? / 3.0;
-    let result: Value = serde_json::from_slice(&writers.wait_with_output()?.stdout)?;
-    ensure!(result["failed"] == 0, "writes failed: {result}");
-    if archives {
-        let _writers = OwnedProcess::spawn(&mut load)?;
-        // Freeze every member in turn, so that the leader is frozen at least once.
-        for member in &cluster.members {
-            member.signal(Signal::STOP)?;
-            failover_lag = largest_lag(archiver.as_ref(), FREEZE)?.max(failover_lag);
-            member.signal(Signal::CONT)?;
-            failover_lag = largest_lag(archiver.as_ref(), FREEZE)?.max(failover_lag);
-        }
-    }
-    drop((archiver, cluster));
-    if archives {
-        let started = Instant::now();
-        let fetched = serde_json::from_str(&output(backup("fetch").arg(dir.path().join("fetched.db")))?)?;
-        replay_rate = number(&fetched, "revision")? / started.elapsed().as_secs_f64();
-    }
-    Ok([number(&result, "ratePerSecond")?, number(&result, "p99Us")?, rss, lag, failover_lag, replay_rate])
-}
+    // The archiver reports a window once it has stored a base backup.
+    let archiver =
+        LagReporter::start(&mut backup("archive"), |status| status["window"].is_object(), |status| status["gaps"] == 0)
+            .await?;
+    let (load, lag) = cluster.load_during(CLIENTS, &[], archiver.largest_lag(setup.duration, SAMPLE_INTERVAL)).await?;
 
-/// Returns the archiver's largest lag during `period`, or 0 without an archiver.
-fn largest_lag(archiver: Option<&BenchArchiver>, period: Duration) -> Result<f64> {
-    let (started, mut lag) = (Instant::now(), 0.0);
-    while started.elapsed() < period {
-        std::thread::sleep(SAMPLE_INTERVAL);
-        if let Some(status) = archiver.map(BenchArchiver::status).transpose()? {
-            ensure!(status["gaps"] == 0, "the archiver reported a gap in the log archive: {status}");
-            lag = number(&status, "lagSeconds")?.max(lag);
+    let (writers, mut frozen_lag) = (OwnedProcess::spawn(&mut cluster.background_generator(CLIENTS, &[]))?, 0.0);
+    // Freeze every member in turn, so that the leader is frozen at least once.
+    for member in &cluster.members {
+        for signal in [Signal::STOP, Signal::CONT] {
+            member.signal(signal)?;
+            frozen_lag = archiver.largest_lag(FREEZE, SAMPLE_INTERVAL).await?.max(frozen_lag);
         }
     }
-    Ok(lag)
+    drop((writers, archiver, cluster));
+
+    let started = Instant::now();
+    let fetched = serde_json::from_str(&output(backup("fetch").arg(dir.path().join("fetched.db")))?)?;
+    let replay_rate = number(&fetched, "revision")? / started.elapsed().as_secs_f64();
+    Ok(ArchiveSample { load, lag, frozen_lag, replay_rate })
 }

@@ -1,46 +1,53 @@
-//! The cluster of a benchmark, and the CPU time and memory that it uses.
+//! The cluster of a benchmark, and the CPU time and memory that it uses under load.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TempCa, TestbedMember, free_port, initial_cluster};
+use tonic::transport::{Channel, Endpoint};
 
-use super::programs::BenchPrograms;
+use super::load::LoadSample;
+use super::setup::{BenchSetup, output, wait_for};
 
 const FLAGS: [&str; 3] = ["--initial-cluster-state=new", "--heartbeat-interval=100", "--election-timeout=1000"];
 
+/// Members named `zone-a`, `zone-b` and so on. Dropping the cluster kills them and deletes their data, but keeps their logs.
 #[derive(Debug)]
 pub struct BenchCluster {
     pub members: Vec<TestbedMember>,
-    /// The members' client URLs.
-    pub endpoints: Vec<String>,
+    e2e: PathBuf,
     _relay: Option<OwnedProcess>,
 }
 
 impl BenchCluster {
-    /// Starts quorate-node or etcd, with the same flags. Data and logs go to `dir`.
-    pub fn start(program: &Path, dir: &Path, size: u8, flags: &[&str]) -> Result<BenchCluster> {
-        let member = |n| {
-            let mut member = TestbedMember::new(program, dir, &format!("m{n}"), LOOPBACK, MemberPorts::free());
-            member.serves_admin = false;
-            member
-        };
-        BenchCluster::launch((0..size).map(member).collect(), None, dir, flags)
+    /// Starts the current build and waits until it accepts puts.
+    pub async fn start(setup: &BenchSetup, size: u8, flags: &[&str]) -> Result<BenchCluster> {
+        BenchCluster::start_program(setup, &setup.node(), size, flags).await
+    }
+
+    /// Like [`BenchCluster::start`], for any build of quorate-node or etcd.
+    pub async fn start_program(setup: &BenchSetup, program: &Path, size: u8, flags: &[&str]) -> Result<BenchCluster> {
+        BenchCluster::define(setup, program, size)?.launch(flags)?.ready(&[]).await
+    }
+
+    /// Starts the current build without waiting, and therefore without writing any key.
+    pub fn start_empty(setup: &BenchSetup, size: u8, flags: &[&str]) -> Result<BenchCluster> {
+        BenchCluster::define(setup, &setup.node(), size)?.launch(flags)
     }
 
     /// Starts three members of quorate-node or etcd. Their clients and peers must present a certificate signed by `ca`. If `wrapper` is
     /// not empty, each member runs under that command.
-    pub fn with_mutual_tls(program: &Path, dir: &Path, ca: &TempCa, wrapper: &[&str]) -> Result<BenchCluster> {
-        let member = |n| {
-            let mut member = TestbedMember::new(program, dir, &format!("m{n}"), LOOPBACK, MemberPorts::free());
+    pub fn with_mutual_tls(setup: &BenchSetup, program: &Path, ca: &TempCa, wrapper: &str) -> Result<BenchCluster> {
+        let mut cluster = BenchCluster::define(setup, program, 3)?;
+        for member in &mut cluster.members {
             member.serves_admin = false;
             member.set_scheme("https");
             member.peer_url = format!("https://{LOOPBACK}:{}", member.ports.peer);
-            member.wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
-            member
-        };
-        let identity = ca.issue(&dir.file_name().unwrap_or_default().to_string_lossy());
+            member.wrapper = wrapper.split_whitespace().map(str::to_owned).collect();
+        }
+        let identity = ca.issue(&format!("server-{}", cluster.members[0].ports.client));
         let flags = ["", "peer-"].map(|listener| {
             [
                 format!("--{listener}cert-file={}", identity.cert.display()),
@@ -49,45 +56,109 @@ impl BenchCluster {
                 format!("--{listener}client-cert-auth"),
             ]
         });
-        let flags: Vec<&str> = flags.iter().flatten().map(String::as_str).collect();
-        BenchCluster::launch((0..3).map(member).collect(), None, dir, &flags)
+        cluster.launch(&flags.iter().flatten().map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Starts quorate-node with an admin port.
-    pub fn with_admin(program: &Path, dir: &Path, size: u8) -> Result<BenchCluster> {
-        let member = |n| TestbedMember::new(program, dir, &format!("m{n}"), LOOPBACK, MemberPorts::free());
-        BenchCluster::launch((0..size).map(member).collect(), None, dir, &[])
-    }
-
-    /// Starts the members `zone-a`, `zone-b` and so on, behind a relay that adds each member's one-way delay from `delays_us`.
-    pub fn in_zones(programs: &BenchPrograms, dir: &Path, delays_us: &[u64], flags: &[&str]) -> Result<BenchCluster> {
-        let (mut members, mut routes) = (Vec::new(), Vec::new());
-        for (letter, delay_us) in ('a'..).zip(delays_us) {
-            let (ports, relayed) = (MemberPorts::free(), format!("{LOOPBACK}:{}", free_port()));
-            let mut member = TestbedMember::new(&programs.node(), dir, &format!("zone-{letter}"), LOOPBACK, ports);
+    /// Starts the members behind a relay that adds each member's one-way delay from `delays_us`.
+    pub async fn in_zones(setup: &BenchSetup, delays_us: &[u64], flags: &[&str]) -> Result<BenchCluster> {
+        let (mut cluster, mut routes) =
+            (BenchCluster::define(setup, &setup.node(), delays_us.len().try_into()?)?, Vec::new());
+        for (member, delay_us) in cluster.members.iter_mut().zip(delays_us) {
+            let relayed = format!("{LOOPBACK}:{}", free_port());
             member.peer_url = format!("http://{relayed}");
-            members.push(member);
-            routes.push(format!("{relayed}={LOOPBACK}:{}={delay_us}", ports.peer));
+            routes.push(format!("{relayed}={LOOPBACK}:{}={delay_us}", member.ports.peer));
         }
-        let mut relay = Command::new(programs.e2e());
-        relay.args(["relay", "--routes", &routes.join(",")]).stdin(Stdio::null());
-        BenchCluster::launch(members, Some(OwnedProcess::spawn(&mut relay)?), dir, flags)
+        let mut relay = setup.command("quorate-e2e");
+        cluster._relay = Some(OwnedProcess::spawn(relay.args(["relay", "--routes", &routes.join(",")]))?);
+        // Registers are the last feature to become available, because the leader must first choose their replicas.
+        cluster.launch(flags)?.ready(&["--operation=register-write"]).await
     }
 
-    fn launch(
-        mut members: Vec<TestbedMember>,
-        relay: Option<OwnedProcess>,
-        dir: &Path,
-        flags: &[&str],
-    ) -> Result<BenchCluster> {
-        std::fs::create_dir_all(dir)?;
-        let initial = initial_cluster(&members);
-        for member in &mut members {
+    fn define(setup: &BenchSetup, program: &Path, size: u8) -> Result<BenchCluster> {
+        let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(&setup.dir)?.keep();
+        let member = |letter| {
+            let mut member =
+                TestbedMember::new(program, &dir, &format!("zone-{letter}"), LOOPBACK, MemberPorts::free());
+            member.serves_admin = program == setup.node();
+            member
+        };
+        let members = ('a'..).take(size.into()).map(member).collect();
+        Ok(BenchCluster { members, e2e: setup.programs.join("quorate-e2e"), _relay: None })
+    }
+
+    fn launch(mut self, flags: &[&str]) -> Result<BenchCluster> {
+        let initial = initial_cluster(&self.members);
+        for member in &mut self.members {
             member.set_flags(&initial, FLAGS.iter().chain(flags));
             member.spawn(|command| command)?;
         }
-        let endpoints = members.iter().map(|member| member.client_url.clone()).collect();
-        Ok(BenchCluster { members, endpoints, _relay: relay })
+        Ok(self)
+    }
+
+    async fn ready(self, flags: &[&str]) -> Result<BenchCluster> {
+        wait_for("the cluster to start", async || self.load(1, Duration::from_millis(200), flags)).await?;
+        Ok(self)
+    }
+
+    /// Returns the client URL of one member.
+    pub fn url(&self, member: usize) -> &str {
+        &self.members[member].client_url
+    }
+
+    /// Returns the client URLs of all members, separated by commas.
+    pub fn endpoints(&self) -> String {
+        self.members.iter().map(|member| member.client_url.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns a connection to each member.
+    pub fn channels(&self) -> Result<Vec<Channel>> {
+        self.members.iter().map(|member| Ok(Endpoint::from_shared(member.client_url.clone())?.connect_lazy())).collect()
+    }
+
+    /// Returns the command of a load generator, which sends puts unless further flags select another operation.
+    pub fn generator(&self, endpoints: &str, clients: usize) -> Command {
+        let mut command = Command::new(&self.e2e);
+        command.args(["load", "--endpoints", endpoints, &format!("--clients={clients}")]);
+        command
+    }
+
+    /// Returns the command of a load generator that runs until its standard input is closed.
+    pub fn background_generator(&self, clients: usize, flags: &[&str]) -> Command {
+        let mut command = self.generator(&self.endpoints(), clients);
+        command.arg("--until-eof").args(flags).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+    }
+
+    /// Measures a load on all members. `flags` are those of `quorate-e2e load`.
+    pub fn load(&self, clients: usize, duration: Duration, flags: &[&str]) -> Result<LoadSample> {
+        self.measure(self.generator(&self.endpoints(), clients).args(flags), duration)
+    }
+
+    /// Runs any load generator that has a `--duration` flag and prints a [`LoadSample`].
+    pub fn measure(&self, generator: &mut Command, duration: Duration) -> Result<LoadSample> {
+        let cpu_before = self.cpu_us()?;
+        self.sample(&output(generator.arg(format!("--duration={}ms", duration.as_millis())))?, cpu_before)
+    }
+
+    /// Measures a load on all members for as long as `work` takes.
+    pub async fn load_during<T>(
+        &self,
+        clients: usize,
+        flags: &[&str],
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<(LoadSample, T)> {
+        let (cpu_before, generator) = (self.cpu_us()?, self.background_generator(clients, flags).spawn()?);
+        let result = work.await;
+        // `wait_with_output` closes the load generator's standard input, which makes it exit.
+        let (printed, result) = (generator.wait_with_output()?, result?);
+        ensure!(printed.status.success(), "the load generator exited with {}", printed.status);
+        Ok((self.sample(str::from_utf8(&printed.stdout)?, cpu_before)?, result))
+    }
+
+    fn sample(&self, printed: &str, cpu_before: f64) -> Result<LoadSample> {
+        let sample: LoadSample = serde_json::from_str(printed)?;
+        let server_cpu_us = (self.cpu_us()? - cpu_before) / sample.operations as f64;
+        Ok(LoadSample { server_cpu_us, rss_mib: self.rss_mib()?, ..sample })
     }
 
     /// User and system time of all members so far, in microseconds.
@@ -108,8 +179,23 @@ impl BenchCluster {
     }
 
     pub fn member_rss_mib(&self, member: usize) -> Result<f64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.members[member].pid()?))?;
-        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
-        Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? / 1024.0)
+        Ok(proc_bytes(&format!("/proc/{}/status", self.members[member].pid()?), "VmRSS:")? as f64 / f64::from(1 << 20))
     }
+}
+
+impl Drop for BenchCluster {
+    fn drop(&mut self) {
+        for member in &mut self.members {
+            member.kill();
+            // The directory does not exist if the member failed to start.
+            let _ = std::fs::remove_dir_all(&member.data_dir);
+        }
+    }
+}
+
+/// Reads the line of a file under `/proc` that starts with `name` and gives a size in KiB.
+pub fn proc_bytes(path: &str, name: &str) -> Result<u64> {
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("no {name} in {path}"))?;
+    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
 }

@@ -1,5 +1,6 @@
 //! The benchmarks of `cargo xtask bench`, and the load generators and the relay that they start.
 
+mod admin;
 mod archive;
 mod auth;
 mod backup;
@@ -10,69 +11,72 @@ mod contention;
 mod control_plane;
 mod costs;
 mod du;
+mod fill;
 mod go_client;
+mod lag;
 mod large_store;
 pub mod load;
-mod measure;
 pub mod prepare;
-mod programs;
 pub mod put_load;
 mod quota;
 pub mod relay;
 mod replica;
 mod request_records;
+pub mod rounds;
+mod setup;
+pub mod table;
 mod transactions;
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
+use tokio::runtime::Handle;
 
-use costs::{CostArgs, levels, policies};
-use programs::BenchPrograms;
+use setup::BenchSetup;
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BenchmarkArgs {
     #[command(subcommand)]
     what: Option<Subject>,
-    /// Rounds for each row; the table shows medians
-    #[arg(long, default_value_t = 5)]
-    rounds: usize,
-    /// Length of one round in seconds [default: 3, or 1 with --policies or --levels]
-    #[arg(long)]
-    seconds: Option<f64>,
-    /// Numbers of concurrent clients; each number gives one table row
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
-    clients: Vec<usize>,
-    /// Operations to measure
-    #[arg(long, value_delimiter = ',', default_values = beside::OPERATIONS, value_parser = beside::OPERATIONS)]
-    operations: Vec<String>,
-    #[command(flatten)]
-    other: OtherServerArgs,
+    /// Number of paired rounds; tables show medians. large-store and transactions run once [default: depends on the benchmark]
+    #[arg(long, global = true)]
+    rounds: Option<NonZeroUsize>,
+    /// Length of one measurement, in benchmarks that run for a fixed time [default: depends on the benchmark]
+    #[arg(long, global = true, visible_alias = "duration", value_parser = seconds)]
+    seconds: Option<Duration>,
     /// Directory that contains the programs to measure [default: the directory of this program]
     #[arg(long, value_name = "DIR", global = true)]
     programs: Option<PathBuf>,
-    /// Also write the table to this file
-    #[arg(long)]
-    out: Option<PathBuf>,
     #[command(flatten)]
-    costs: CostArgs,
+    operations: beside::OperationBenchOptions,
+    #[command(flatten)]
+    other: OtherServerArgs,
+    #[command(flatten)]
+    costs: costs::CostArgs,
+}
+
+fn seconds(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text.strip_suffix('s').unwrap_or(text).parse().ok().filter(|seconds| (0.1..=600.0).contains(seconds));
+    seconds.map(Duration::from_secs_f64).ok_or("give from 0.1 to 600 seconds, such as 1.5 or 2s")
 }
 
 #[derive(Subcommand, Debug)]
 enum Subject {
     /// The cost and lag of log archiving under load, and the speed of replay
-    Archive(archive::ArchiveBenchOptions),
+    Archive,
     /// Put latency and member memory during a backup, compared with the same load alone
     Backup(backup::BackupBenchOptions),
     /// Put throughput with and without authentication, and put latency during concurrent logins
-    Auth(auth::AuthBenchOptions),
+    Auth,
     /// The put rate of the Rust and Go clients, compared with a plain stub and with etcd's client
     Clients(clients::ClientBenchOptions),
     /// The commit rate of transactions that compete for one key and one PostgreSQL row, compared with the same workload on two Quorate
     /// clusters
-    Contention(contention::ContentionOptions),
+    Contention,
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
     /// The duration of `quoratectl du` on stores with a million keys
@@ -83,13 +87,13 @@ enum Subject {
     LargeStore(large_store::LargeStoreOptions),
     /// The put rate with load accounting and limits, and with every write in the audit log, each compared with the rate without that
     /// feature
-    RequestRecords(request_records::RecordBenchOptions),
+    RequestRecords,
     /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold
     Quota(quota::QuotaBenchOptions),
     /// The lag of a replica behind a slow link, the replica's cost to the primary, and the write pause during a switchover
-    Replica(replica::ReplicaBenchOptions),
+    Replica,
     /// The latency of range reads while transactions across clusters write to their keys
-    Transactions(transactions::TransactionBenchOptions),
+    Transactions,
 }
 
 /// The flags that select the server to compare against.
@@ -112,31 +116,40 @@ impl OtherServerArgs {
 }
 
 pub fn run(args: &BenchmarkArgs) -> Result<()> {
-    let programs = &BenchPrograms::new(args.programs.clone())?;
+    let programs = args.programs.clone().unwrap_or(std::env::current_exe()?.with_file_name(""));
+    let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
+    // A benchmark may block this thread, because the tasks that it spawns run on the runtime's other threads.
+    let result = tokio::task::block_in_place(|| Handle::current().block_on(dispatch(args, &programs, dir.path())));
+    let has_logs = dir.path().read_dir()?.next().is_some();
+    if result.is_err() && has_logs {
+        eprintln!("the logs are in {}", dir.keep().display());
+    }
+    result
+}
+
+async fn dispatch(args: &BenchmarkArgs, programs: &Path, dir: &Path) -> Result<()> {
+    // The arguments are the benchmark's defaults for --rounds and --seconds.
+    let setup = |rounds: usize, seconds: f64| BenchSetup {
+        programs: programs.to_owned(),
+        dir: dir.to_owned(),
+        rounds: args.rounds.or(NonZeroUsize::new(rounds)).unwrap_or(NonZeroUsize::MIN),
+        duration: args.seconds.unwrap_or(Duration::from_secs_f64(seconds)),
+    };
     match &args.what {
-        Some(Subject::Archive(options)) => archive::run(options, programs),
-        Some(Subject::Backup(options)) => backup::run(options, programs),
-        Some(Subject::Auth(options)) => auth::run(options, programs),
-        Some(Subject::Clients(options)) => clients::run(options, programs),
-        Some(Subject::Contention(options)) => contention::run(options, programs),
-        Some(Subject::ControlPlane(options)) => control_plane::run(options, programs),
-        Some(Subject::Du(options)) => du::run(options, programs),
-        Some(Subject::GoClient(options)) => go_client::run(options, programs),
-        Some(Subject::LargeStore(options)) => large_store::run(options, programs),
-        Some(Subject::RequestRecords(options)) => request_records::run(options, programs),
-        Some(Subject::Quota(options)) => quota::run(options, programs),
-        Some(Subject::Replica(options)) => replica::run(options, programs),
-        Some(Subject::Transactions(options)) => transactions::run(options, programs),
-        None if args.costs.redraw => costs::redraw(&args.costs),
-        None if args.costs.policies || args.costs.levels => {
-            if args.costs.policies {
-                policies::run(args, programs)?;
-            }
-            if args.costs.levels {
-                levels::run(args, programs)?;
-            }
-            Ok(())
-        }
-        None => beside::run(args, programs),
+        Some(Subject::Archive) => archive::run(&setup(3, 10.0)).await,
+        Some(Subject::Backup(options)) => backup::run(options, &setup(3, 0.0)).await,
+        Some(Subject::Auth) => auth::run(&setup(5, 2.0)).await,
+        Some(Subject::Clients(options)) => clients::run(options, &setup(7, 2.0)).await,
+        Some(Subject::Contention) => contention::run(&setup(5, 3.0)).await,
+        Some(Subject::ControlPlane(options)) => control_plane::run(options, &setup(3, 0.0)).await,
+        Some(Subject::Du(options)) => du::run(options, &setup(9, 0.0)).await,
+        Some(Subject::GoClient(options)) => go_client::run(options, &setup(5, 3.0)).await,
+        Some(Subject::LargeStore(options)) => large_store::run(options, &setup(1, 0.0)).await,
+        Some(Subject::RequestRecords) => request_records::run(&setup(9, 1.5)).await,
+        Some(Subject::Quota(options)) => quota::run(options, &setup(7, 2.0)).await,
+        Some(Subject::Replica) => replica::run(&setup(3, 10.0)).await,
+        Some(Subject::Transactions) => transactions::run(&setup(1, 10.0)).await,
+        None if args.costs.is_selected() => costs::run(&args.costs, &setup(5, 1.0)).await,
+        None => beside::run(&args.operations, args.other.program()?, &setup(5, 3.0)).await,
     }
 }

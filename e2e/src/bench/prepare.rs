@@ -1,6 +1,5 @@
-//! Prepares a cluster for a measurement by choosing its leader and applying settings.
+//! Prepares a cluster for a measurement by choosing its leader and setting `synchronous-commit`.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -10,10 +9,9 @@ use quorate_proto::admin::v1::admin_client::AdminClient;
 use quorate_proto::etcdserverpb::MoveLeaderRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
+use super::setup::wait_for;
 use crate::chaos::members::{channel, status};
-use crate::poll;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug, Clone)]
@@ -24,27 +22,15 @@ pub struct PrepareArgs {
     /// Admin URL of the first member
     #[arg(long)]
     admin: String,
-    /// A cluster setting as NAME=VALUE; an empty value restores the default
-    #[arg(long = "setting", value_parser = setting)]
-    settings: Vec<(String, String)>,
-}
-
-fn setting(text: &str) -> Result<(String, String), String> {
-    let (name, value) =
-        text.split_once('=').ok_or_else(|| format!("{text:?} is not a valid setting; use NAME=VALUE"))?;
-    Ok((name.to_owned(), value.to_owned()))
+    /// The value of the cluster setting; an empty value restores the default
+    #[arg(long)]
+    synchronous_commit: String,
 }
 
 pub async fn run(args: PrepareArgs) -> Result<()> {
-    poll::until("the first member to become leader", LIMIT, Duration::from_millis(50), async || {
-        lead(&args.endpoints).await
-    })
-    .await?;
-    if !args.settings.is_empty() {
-        let settings: HashMap<String, String> = args.settings.into_iter().collect();
-        let mut admin = AdminClient::new(channel(&args.admin, CALL_LIMIT).await?);
-        admin.configure(ConfigureRequest { settings }).await?;
-    }
+    wait_for("the first member to become leader", async || lead(&args.endpoints).await).await?;
+    let settings = [("synchronous-commit".to_owned(), args.synchronous_commit)].into();
+    AdminClient::new(channel(&args.admin, CALL_LIMIT).await?).configure(ConfigureRequest { settings }).await?;
     Ok(())
 }
 

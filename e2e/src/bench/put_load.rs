@@ -22,8 +22,6 @@ pub struct PutLoadArgs {
     /// Duration of the measurement. A warm-up of one tenth of this duration precedes it
     #[arg(long, value_parser = quorate_duration::parse)]
     duration: Duration,
-    #[arg(long, default_value_t = 256)]
-    value_bytes: usize,
 }
 
 #[derive(Clone)]
@@ -53,7 +51,7 @@ pub async fn run(args: PutLoadArgs) -> Result<()> {
     };
     let load = async |until| -> Result<u64> {
         let writers = (0..args.clients).map(|writer| {
-            let (key, value) = (format!("load/{writer}").into(), vec![b'x'; args.value_bytes].into());
+            let (key, value) = (format!("load/{writer}").into(), vec![b'x'; 256].into());
             tokio::spawn(sender.clone().repeat(PutRequest { key, value, ..PutRequest::default() }, until))
         });
         futures::future::try_join_all(writers).await?.into_iter().sum()

@@ -52,15 +52,14 @@ fn sections(page: &str) -> Result<Vec<MeasuredSection<'_>>> {
     Ok(sections)
 }
 
-/// Returns the page with new results in the section `name`. Output that is not a Markdown table becomes a code block.
+/// Returns the page with new results in the section `name`.
 fn with_results(page: &str, name: &str, commit: &str, output: &str) -> Result<String> {
     let section = sections(page)?.into_iter().find(|section| section.name == name);
     let results =
         section.and_then(|section| section.results).with_context(|| format!("{PAGE} has no section {name}"))?;
     // Omit the "Target" lines that benchmarks print, because they are meant for developers.
-    let lines: Vec<&str> = output.lines().map(str::trim_end).filter(|line| !line.starts_with("Target")).collect();
-    let text = lines.join("\n");
-    let text = if text.starts_with('|') { text } else { format!("```text\n{text}\n```") };
+    let lines: Vec<&str> = output.lines().filter(|line| !line.starts_with("Target")).collect();
+    let text = lines.join("\n").trim_end().to_owned();
     Ok(format!("{}, at commit {commit}:\n\n{text}\n\n{}", &page[..results.start], &page[results.end..]))
 }
 
@@ -106,8 +105,8 @@ mod tests {
         let first = section("a", ", at commit c1:\n\n| new |\n\n");
         let page = with_results(&page, "a", "c1", "| new |\n").unwrap();
         assert_eq!(page, first.clone() + &section("b", ": old\n"));
-        let page = with_results(&page, "b", "c2", "rate 7 \nTarget: 5.\n").unwrap();
-        assert_eq!(page, first + &section("b", ", at commit c2:\n\n```text\nrate 7\n```\n\n"));
+        let page = with_results(&page, "b", "c2", "| 7 |\n\nTarget: 5.\n").unwrap();
+        assert_eq!(page, first + &section("b", ", at commit c2:\n\n| 7 |\n\n"));
         assert_eq!(sections(&page).unwrap()[1].args, "b --rounds 3");
     }
 
@@ -121,7 +120,7 @@ mod tests {
     fn every_table_of_the_performance_page_is_in_a_measured_section() {
         let page = std::fs::read_to_string(cmd::root().join(PAGE)).unwrap();
         let measured: Vec<_> = sections(&page).unwrap().into_iter().filter_map(|section| section.results).collect();
-        for (at, _) in page.match_indices("\n|").chain(page.match_indices("```text")) {
+        for (at, _) in page.match_indices("\n|") {
             assert!(measured.iter().any(|results| results.contains(&at)), "line {}", page[..at].lines().count() + 1);
         }
     }

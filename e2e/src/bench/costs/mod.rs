@@ -1,276 +1,172 @@
 //! Measures the cost of each replication policy and consistency level, on the same members and in the same run.
 //!
-//! The members share one machine, and a relay adds latency between them. Each round measures every request option once, and every other
-//! round reverses the order. The results are stored in `docs/costs`, from which the tables and charts are generated.
+//! The members share one machine, and a relay adds latency between them. The results are written to docs/costs.md.
 
-pub mod levels;
+mod levels;
 mod page;
 pub mod picture;
-pub mod policies;
+mod policies;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use serde::{Deserialize, Serialize};
 
-use super::BenchmarkArgs;
 use super::cluster::BenchCluster;
-use super::measure::{Measurement, measure, median, wait_for};
-use super::programs::{BenchPrograms, output};
-use page::PriceList;
+use super::load::LoadSample;
+use super::rounds::PairedRounds;
+use super::setup::{BenchSetup, output};
+use super::table::ResultTable;
+use page::CostSection;
 
-const SECONDS_DEFAULT: f64 = 1.0;
+/// The number of clients in the concurrent measurement. A single client is always measured too.
+const CROWD: usize = 32;
 /// Attempts per measurement, because an unrelated election can make one fail.
 const TRIES: usize = 3;
 
 #[derive(Args, Debug)]
 pub struct CostArgs {
-    /// Measure writes by replication policy, and quorum registers; updates docs/costs and its tables
+    /// Measure writes by replication policy, and quorum registers; updates docs/costs.md
     #[arg(long)]
-    pub policies: bool,
-    /// Measure reads by consistency level, through the leader and a follower; updates docs/costs and its tables
+    policies: bool,
+    /// Measure reads by consistency level, through the leader and a follower; updates docs/costs.md
     #[arg(long)]
-    pub levels: bool,
-    /// Regenerate the tables and charts from the results in docs/costs, without measuring
+    levels: bool,
+    /// Draw the charts of docs/costs.md from its tables, without measuring
     #[arg(long)]
-    pub redraw: bool,
+    redraw: bool,
     /// With --policies and --levels: cluster sizes
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 3, 5])]
-    members: Vec<usize>,
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 3, 5], value_parser = clap::value_parser!(u8).range(1..=9))]
+    members: Vec<u8>,
     /// With --policies and --levels: one-way delay between any two members
     #[arg(long, default_value_t = 1.0, value_name = "MS")]
     zone_delay: f64,
     /// With --policies: one-way delay between the slow member and the others
     #[arg(long, default_value_t = 20.0, value_name = "MS")]
     slow_delay: f64,
-    /// With --policies and --levels: number of clients in the concurrent measurement; a single client is always measured too
-    #[arg(long, default_value_t = 32)]
-    crowd: usize,
+    /// With --policies and --levels: write the tables to this file, and leave docs/costs.md unchanged
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
     /// The checkout whose docs/costs.md is updated
     #[arg(long, default_value = ".", value_name = "DIR")]
     checkout: PathBuf,
 }
 
 impl CostArgs {
-    fn check(&self, writes_pages: bool) -> Result<()> {
-        const MEMBERS_MAX: usize = 9;
-        const DELAY_MAX_MS: f64 = 200.0;
-        for members in &self.members {
-            ensure!((1..=MEMBERS_MAX).contains(members), "--members {members}: give sizes from 1 to {MEMBERS_MAX}");
+    pub fn is_selected(&self) -> bool {
+        self.policies || self.levels || self.redraw
+    }
+}
+
+pub async fn run(args: &CostArgs, setup: &BenchSetup) -> Result<()> {
+    const DELAY_MAX_MS: f64 = 200.0;
+    if args.redraw {
+        return [page::WRITES, page::READS].iter().try_for_each(|section| section.redraw(&args.checkout));
+    }
+    ensure!(
+        args.out.is_some() || args.members.contains(&page::MEMBERS_SHOWN),
+        "the charts need --members to include {}; add it, or pass --out FILE to leave the documentation unchanged",
+        page::MEMBERS_SHOWN
+    );
+    for (flag, delay) in [("--zone-delay", args.zone_delay), ("--slow-delay", args.slow_delay)] {
+        ensure!((0.0..=DELAY_MAX_MS).contains(&delay), "{flag} {delay}: give from 0 to {DELAY_MAX_MS} ms");
+    }
+    let runner = |section| CostRunner { setup, args, section, cores_busy: Vec::new(), tables: String::new() };
+    if args.policies {
+        policies::run(runner(page::WRITES)).await?;
+    }
+    if args.levels {
+        levels::run(runner(page::READS)).await?;
+    }
+    Ok(())
+}
+
+/// A request option to measure.
+struct Choice<'a> {
+    /// The row label in the tables.
+    name: &'a str,
+    cluster: &'a BenchCluster,
+    /// Flags of `quorate-e2e load`.
+    flags: Vec<&'a str>,
+    /// The value of the cluster setting `synchronous-commit`. An empty value selects the default.
+    synchronous_commit: &'a str,
+}
+
+/// Measures one section of the page.
+struct CostRunner<'a> {
+    setup: &'a BenchSetup,
+    args: &'a CostArgs,
+    section: CostSection,
+    /// The number of cores that other processes used, sampled before each cluster starts.
+    cores_busy: Vec<f64>,
+    tables: String,
+}
+
+impl CostRunner<'_> {
+    /// Starts a cluster. If `has_slow` is set, the second member has a slow link.
+    async fn cluster(&mut self, members: u8, has_slow: bool, flags: &[&str]) -> Result<BenchCluster> {
+        self.cores_busy.push(cores_busy()?);
+        let delay_ms = |member| if has_slow && member == 1 { self.args.slow_delay } else { self.args.zone_delay };
+        let delays_us: Vec<u64> = (0..members).map(|member| (delay_ms(member) * 1e3) as u64).collect();
+        BenchCluster::in_zones(self.setup, &delays_us, flags).await
+    }
+
+    /// Measures the table for one of the section's two circumstances. Requests go to `member`, and member 0 is the leader. The first
+    /// choice is the baseline.
+    async fn measure(&mut self, circumstance: usize, member: usize, choices: &[Choice<'_>]) -> Result<()> {
+        let heading = self.section.heading(choices[0].cluster.members.len(), circumstance);
+        println!("\n{heading}");
+        let rounds = PairedRounds::run(self.setup.rounds, choices, async |choice| {
+            Ok([self.sample(choice, member, 1)?, self.sample(choice, member, CROWD)?])
+        })
+        .await?;
+        let mut table = ResultTable::new(&format!(
+            "{} | p50 ms | p99 ms | p50 ratio | {CROWD} clients: per second | p50 ms | p99 ms | p50 ratio",
+            self.section.call
+        ));
+        for (at, choice) in choices.iter().enumerate() {
+            let [lone, crowd] = [0, 1].map(|load| {
+                [
+                    rounds.median(|round| round[at][load].rate),
+                    rounds.median(|round| round[at][load].p50_us / 1e3),
+                    rounds.median(|round| round[at][load].p99_us / 1e3),
+                    rounds.median(|round| round[at][load].p50_us / round[0][load].p50_us),
+                ]
+            });
+            table.row(&[choice.name], &[&lone[1..], &crowd].concat());
         }
-        ensure!(
-            !writes_pages || self.members.contains(&page::MEMBERS_SHOWN),
-            "the charts need --members to include {}; add it, or pass --out FILE to leave the documentation unchanged",
-            page::MEMBERS_SHOWN
-        );
-        for (flag, delay) in [("--zone-delay", self.zone_delay), ("--slow-delay", self.slow_delay)] {
-            ensure!((0.0..=DELAY_MAX_MS).contains(&delay), "{flag} {delay}: give from 0 to {DELAY_MAX_MS} ms");
-        }
-        ensure!(self.crowd > 1, "--crowd {}: give at least 2 clients", self.crowd);
+        self.tables += &format!("\n{heading}\n{}", table.text);
         Ok(())
     }
-}
 
-/// The parameters and results of one run.
-#[derive(Serialize, Deserialize, Debug)]
-#[serde(rename_all = "camelCase")]
-struct Costs {
-    zone_delay_ms: f64,
-    slow_delay_ms: f64,
-    crowd: usize,
-    rounds: usize,
-    seconds: f64,
-    cores: usize,
-    /// The average number of cores that other processes used, sampled between measurements.
-    cores_busy: f64,
-    figures: Vec<Figure>,
-}
-
-/// The results of one request option on one cluster, for a single client and for concurrent clients.
-#[derive(Serialize, Deserialize, Debug)]
-#[serde(rename_all = "camelCase")]
-struct Figure {
-    members: usize,
-    circumstance: Circumstance,
-    choice: String,
-    lone: Price,
-    crowd: Price,
-}
-
-/// Throughput and latency, as medians over the rounds.
-#[derive(Serialize, Deserialize, Clone, Copy, Debug)]
-#[serde(rename_all = "camelCase")]
-struct Price {
-    per_second: f64,
-    p50_us: f64,
-    p99_us: f64,
-    /// The median, over the rounds, of the ratio of this option's p50 latency to the baseline's.
-    factor: f64,
-}
-
-/// The network layout of a measurement, or the member that receives the requests.
-#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-#[serde(rename_all = "camelCase")]
-enum Circumstance {
-    AllNear,
-    OneSlow,
-    AtLeader,
-    AtFollower,
-}
-
-/// A request option to measure. Within each `Circumstance`, the first option is the baseline.
-struct Choice {
-    /// The row label in the tables.
-    name: String,
-    circumstance: Circumstance,
-    /// Flags of `quorate-e2e load`.
-    call: Vec<String>,
-    /// Cluster settings, as NAME=VALUE.
-    settings: Vec<String>,
-    /// The index of the cluster on which this option is measured.
-    cluster: usize,
-}
-
-/// Starts the clusters and runs the measurements.
-struct CostRunner<'a> {
-    programs: &'a BenchPrograms,
-    args: &'a BenchmarkArgs,
-    cores_busy: Vec<f64>,
-}
-
-impl<'a> CostRunner<'a> {
-    fn open(args: &'a BenchmarkArgs, programs: &'a BenchPrograms) -> Result<CostRunner<'a>> {
-        args.costs.check(args.out.is_none())?;
-        Ok(CostRunner { programs, args, cores_busy: Vec::new() })
-    }
-
-    /// Starts a cluster with members named `zone-a`, `zone-b` and so on. The first member becomes the leader. If `has_slow` is set, the
-    /// second member has a slow link.
-    fn cluster(
-        &mut self,
-        dir: &Path,
-        number: u16,
-        members: usize,
-        has_slow: bool,
-        flags: &[&str],
-    ) -> Result<BenchCluster> {
-        self.cores_busy.push(cores_busy()?);
-        let delay_us = |n: usize| {
-            let is_slow = has_slow && n == 1;
-            let delay_ms = if is_slow { self.args.costs.slow_delay } else { self.args.costs.zone_delay };
-            // `CostArgs::check` limits the result to 200,000, so the cast is safe.
-            (delay_ms * 1e3) as u64
+    fn sample(&self, choice: &Choice, member: usize, clients: usize) -> Result<LoadSample> {
+        let Choice { name, cluster, flags, synchronous_commit } = choice;
+        let attempt = || {
+            let mut prepare = self.setup.command("quorate-e2e");
+            prepare.args(["prepare", "--admin", &cluster.members[0].admin_url, "--endpoints", &cluster.endpoints()]);
+            output(prepare.arg(format!("--synchronous-commit={synchronous_commit}")))?;
+            cluster.measure(cluster.generator(cluster.url(member), clients).args(flags), self.setup.duration)
         };
-        let delays_us: Vec<u64> = (0..members).map(delay_us).collect();
-        let cluster =
-            BenchCluster::in_zones(self.programs, &dir.join(format!("{members}-{number}")), &delays_us, flags)?;
-        // Wait for a register write to succeed. Registers are the last feature to become available, because the leader must first
-        // choose their replicas.
-        wait_for(
-            &self.programs.e2e(),
-            &cluster,
-            &flags_of(&["--operation", "register-write"], &cluster.endpoints[0]),
-            "the cluster",
-        )?;
-        Ok(cluster)
+        let last = (1..TRIES).fold(attempt(), |last, _| last.or_else(|_| attempt()));
+        last.with_context(|| format!("{name} with {clients} clients"))
     }
 
-    /// Writes the keys that the reads will fetch.
-    fn fill(&self, cluster: &BenchCluster) -> Result<()> {
-        const SECONDS: f64 = 2.0;
-        let put = flags_of(&["--operation", "put"], &cluster.endpoints[0]);
-        measure(&self.programs.e2e(), cluster, &put, self.args.costs.crowd, SECONDS).map(drop)
-    }
-
-    fn measure(&self, members: usize, clusters: &[BenchCluster], choices: &[Choice]) -> Result<Vec<Figure>> {
-        let crowds = [1, self.args.costs.crowd];
-        let mut rounds = Vec::new();
-        for round in 0..self.args.rounds {
-            let mut measured = vec![None; choices.len()];
-            let mut order: Vec<usize> = (0..choices.len()).collect();
-            if round % 2 == 1 {
-                order.reverse();
-            }
-            for at in order {
-                let (choice, cluster) = (&choices[at], &clusters[choices[at].cluster]);
-                let [lone, crowd] = crowds.map(|clients| self.try_to_measure(cluster, choice, clients));
-                measured[at] = Some([lone?, crowd?]);
-            }
-            rounds.push(measured.into_iter().flatten().collect::<Vec<_>>());
-            eprint!(".");
-        }
-        eprintln!();
-        let figures = choices.iter().enumerate().map(|(at, choice)| {
-            let first = choices.iter().position(|other| other.circumstance == choice.circumstance).unwrap_or(at);
-            let price = |crowd: usize| {
-                let of = |field: fn(&Measurement) -> f64| median(rounds.iter().map(|r| field(&r[at][crowd])).collect());
-                let factors = rounds.iter().map(|r| r[at][crowd].p50 / r[first][crowd].p50);
-                Price {
-                    per_second: of(|m| m.rate).round(),
-                    p50_us: of(|m| m.p50),
-                    p99_us: of(|m| m.p99),
-                    factor: (median(factors.collect()) * 100.0).round() / 100.0,
-                }
-            };
-            let (circumstance, choice) = (choice.circumstance, choice.name.clone());
-            Figure { members, circumstance, choice, lone: price(0), crowd: price(1) }
-        });
-        Ok(figures.collect())
-    }
-
-    fn try_to_measure(&self, cluster: &BenchCluster, choice: &Choice, clients: usize) -> Result<Measurement> {
-        let seconds = self.args.seconds.unwrap_or(SECONDS_DEFAULT);
-        let measured = || {
-            let mut prepare = std::process::Command::new(self.programs.e2e());
-            prepare.args([
-                "prepare",
-                "--admin",
-                &cluster.members[0].admin_url,
-                "--endpoints",
-                &cluster.endpoints.join(","),
-            ]);
-            prepare.args(choice.settings.iter().flat_map(|setting| ["--setting", setting]));
-            output(&mut prepare)?;
-            measure(&self.programs.e2e(), cluster, &choice.call, clients, seconds)
-        };
-        let mut last = measured();
-        for _ in 1..TRIES {
-            if last.is_ok() {
-                break;
-            }
-            last = measured();
-        }
-        last.with_context(|| format!("{} with {clients} clients", choice.name))
-    }
-
-    /// Writes the results to `--out` if that flag is set. Otherwise writes them to `docs/costs` and regenerates the tables and charts.
-    fn publish(self, list: &PriceList, figures: Vec<Figure>) -> Result<()> {
-        let costs = Costs {
-            zone_delay_ms: self.args.costs.zone_delay,
-            slow_delay_ms: self.args.costs.slow_delay,
-            crowd: self.args.costs.crowd,
-            rounds: self.args.rounds,
-            seconds: self.args.seconds.unwrap_or(SECONDS_DEFAULT),
-            cores: std::thread::available_parallelism()?.get(),
-            cores_busy: (self.cores_busy.iter().sum::<f64>() / self.cores_busy.len() as f64 * 10.0).round() / 10.0,
-            figures,
-        };
-        let text = serde_json::to_string_pretty(&costs)? + "\n";
-        match &self.args.out {
-            Some(out) => std::fs::write(out, text).with_context(|| format!("cannot write {}", out.display())),
-            None => {
-                let file = list.figures_file(&self.args.costs.checkout);
-                std::fs::create_dir_all(file.parent().context("the results file has no parent directory")?)?;
-                std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-                list.write(&costs, &self.args.costs.checkout)
-            }
+    /// Writes the results to `--out` if that flag is set. Otherwise updates the page and its chart.
+    fn publish(self) -> Result<()> {
+        let CostArgs { zone_delay, slow_delay, out, checkout, .. } = self.args;
+        let (rounds, seconds) = (self.setup.rounds, self.setup.duration.as_secs_f64());
+        let busy = self.cores_busy.iter().sum::<f64>() / self.cores_busy.len() as f64;
+        let text = format!(
+            "Measured with {zone_delay} ms between members each way, {slow_delay} ms where one is far away; medians of {rounds} rounds of \
+             {seconds} s.\nThe machine has {} cores, and other work used {busy:.1} of them.\n{}",
+            std::thread::available_parallelism()?,
+            self.tables
+        );
+        match out {
+            Some(out) => page::write(out, &text),
+            None => self.section.update(checkout, &text),
         }
     }
-}
-
-fn flags_of(flags: &[&str], endpoint: &str) -> Vec<String> {
-    ["--endpoints", endpoint].iter().chain(flags).map(|flag| (*flag).to_owned()).collect()
 }
 
 /// Measures the average number of busy cores over one second.
@@ -290,12 +186,4 @@ fn cores_busy() -> Result<f64> {
     let (all_later, rest_later) = read()?;
     let (all, rest) = (all_later - all, rest_later - rest);
     Ok((1.0 - rest / all.max(1.0)) * std::thread::available_parallelism()?.get() as f64)
-}
-
-/// Regenerates the tables and charts from the stored results.
-pub fn redraw(args: &CostArgs) -> Result<()> {
-    for list in page::PRICE_LISTS {
-        list.write(&list.figures(&args.checkout)?, &args.checkout)?;
-    }
-    Ok(())
 }

@@ -1,139 +1,94 @@
-//! Renders the measured costs as the tables and charts of docs/costs.md.
+//! Updates the tables of docs/costs.md, and draws its charts from those tables.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::picture::{Picture, PictureRow, milliseconds};
-use super::{Circumstance, Costs, Figure, Price};
+use super::picture::{Picture, PictureRow};
 
+const PAGE: &str = "docs/costs.md";
 /// The cluster size that the charts show.
-pub const MEMBERS_SHOWN: usize = 3;
+pub const MEMBERS_SHOWN: u8 = 3;
 
-/// The presentation settings for one set of results, which covers either writes or reads.
-pub struct PriceList {
-    /// The name of the result files and of the generated section of the page.
+/// The part of the page that covers either writes or reads.
+pub struct CostSection {
+    /// The name of the chart's file and of the markers around the tables.
     name: &'static str,
     /// The kind of request, as shown in headings.
-    call: &'static str,
+    pub call: &'static str,
     title: &'static str,
-    circumstances: [(Circumstance, &'static str); 2],
+    /// The network layouts, or the members that receive the requests. Each has its own table.
+    circumstances: [&'static str; 2],
 }
 
-pub const WRITES: PriceList = PriceList {
+pub const WRITES: CostSection = CostSection {
     name: "writes",
     call: "Write",
     title: "Write latency by replication policy (milliseconds, 3 members)",
-    circumstances: [(Circumstance::AllNear, "all members near"), (Circumstance::OneSlow, "zone-b far away")],
+    circumstances: ["all members near", "zone-b far away"],
 };
-pub const READS: PriceList = PriceList {
+pub const READS: CostSection = CostSection {
     name: "reads",
     call: "Read",
     title: "Read latency by consistency level (milliseconds, 3 members)",
-    circumstances: [(Circumstance::AtLeader, "through the leader"), (Circumstance::AtFollower, "through a follower")],
+    circumstances: ["through the leader", "through a follower"],
 };
-pub const PRICE_LISTS: [PriceList; 2] = [WRITES, READS];
 
-impl PriceList {
-    pub fn figures_file(&self, root: &Path) -> PathBuf {
-        root.join("docs/costs").join(format!("{}.json", self.name))
-    }
-
-    pub fn figures(&self, root: &Path) -> Result<Costs> {
-        let file = self.figures_file(root);
-        let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-        serde_json::from_str(&text).with_context(|| format!("{} is not a valid results file", file.display()))
-    }
-
-    pub fn write(&self, costs: &Costs, root: &Path) -> Result<()> {
-        for (file, text) in self.shown(costs, root)? {
-            std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-            eprintln!("{}", file.display());
+impl CostSection {
+    pub fn heading(&self, members: usize, circumstance: usize) -> String {
+        match members {
+            1 => format!("### {}s: 1 member\n", self.call),
+            _ => format!("### {}s: {members} members, {}\n", self.call, self.circumstances[circumstance]),
         }
-        Ok(())
     }
 
-    /// Returns the path and expected content of each file that is generated from these results.
-    fn shown(&self, costs: &Costs, root: &Path) -> Result<Vec<(PathBuf, String)>> {
-        let page = root.join("docs/costs.md");
-        let text = std::fs::read_to_string(&page).context("cannot read docs/costs.md")?;
-        let text = with_part(&text, self.name, &self.tables(costs)).context("cannot update docs/costs.md")?;
-        let chart = root.join("docs/costs").join(format!("{}.svg", self.name));
-        Ok(vec![(chart, self.picture(costs).svg()), (page, text)])
+    pub fn update(&self, root: &Path, tables: &str) -> Result<()> {
+        let page = with_part(&read_page(root)?, self.name, tables.trim_end());
+        write(&root.join(PAGE), &page.with_context(|| format!("cannot update {PAGE}"))?)?;
+        self.redraw(root)
     }
 
-    /// Returns the names of the measured options, in the order of measurement. Some options are measured in only one network layout.
-    fn choices<'a>(&self, costs: &'a Costs) -> Vec<&'a str> {
-        let of =
-            |(circumstance, _)| costs.of(MEMBERS_SHOWN, circumstance).map(|figure| figure.choice.as_str()).collect();
-        self.circumstances.map(of).into_iter().max_by_key(Vec::len).unwrap_or_default()
+    pub fn redraw(&self, root: &Path) -> Result<()> {
+        write(&self.chart_file(root), &self.chart(&read_page(root)?)?)
     }
 
-    fn picture(&self, costs: &Costs) -> Picture<'_> {
-        let ms = |choice: &str, circumstance| Some(costs.price(MEMBERS_SHOWN, circumstance, choice)?.lone.p50_us / 1e3);
-        let row = |name: &str| PictureRow {
+    fn chart_file(&self, root: &Path) -> PathBuf {
+        root.join(format!("docs/costs/{}.svg", self.name))
+    }
+
+    fn chart(&self, page: &str) -> Result<String> {
+        let tables = [self.latencies(page, 0)?, self.latencies(page, 1)?];
+        // The second table has every row of the first, and may have more.
+        let rows = tables[1].iter().map(|&(name, _)| PictureRow {
             name: name.to_owned(),
-            values: self.circumstances.map(|(circumstance, _)| ms(name, circumstance)),
-        };
-        let rows = self.choices(costs).into_iter().map(row).collect();
-        Picture { title: self.title, circumstances: self.circumstances.map(|(_, name)| name), unit: " ms", rows }
+            values: tables.each_ref().map(|table| table.iter().find(|row| row.0 == name).map(|row| row.1)),
+        });
+        Ok(Picture { title: self.title, circumstances: self.circumstances, unit: " ms", rows: rows.collect() }.svg())
     }
 
-    /// Renders all results as Markdown tables.
-    fn tables(&self, costs: &Costs) -> String {
-        let mut text = costs.conditions();
-        for members in costs.sizes() {
-            for (circumstance, name) in self.circumstances {
-                let figures: Vec<&Figure> = costs.of(members, circumstance).collect();
-                if figures.is_empty() {
-                    continue;
-                }
-                let title = if members == 1 { "1 member".to_owned() } else { format!("{members} members, {name}") };
-                write!(
-                    text,
-                    "\n\n### {}s: {title}\n\n| {} | p50 ms | p99 ms | p50 ratio | {} clients: per second | p50 ms | p99 ms | p50 ratio |\n\
-                     |---|---|---|---|---|---|---|---|",
-                    self.call, self.call, costs.crowd
-                )
-                .expect("writing to a String cannot fail");
-                for Figure { choice, lone, crowd, .. } in figures {
-                    let times = |price: &Price| {
-                        let [p50, p99] = [price.p50_us, price.p99_us].map(|us| milliseconds(us / 1e3));
-                        format!("{p50} | {p99} | {:.2}", price.factor)
-                    };
-                    write!(text, "\n| {choice} | {} | {:.0} | {} |", times(lone), crowd.per_second, times(crowd))
-                        .expect("writing to a String cannot fail");
-                }
-            }
-        }
-        text
+    /// Reads the label and the single client's p50 latency from each row of a table.
+    fn latencies<'a>(&self, page: &'a str, circumstance: usize) -> Result<Vec<(&'a str, f64)>> {
+        let heading = self.heading(MEMBERS_SHOWN.into(), circumstance);
+        let (_, rest) = page.split_once(&heading).with_context(|| format!("{PAGE} has no line {}", heading.trim()))?;
+        let rows = rest.trim_start().lines().skip(2).map_while(|line| line.strip_prefix("| "));
+        rows.map(|row| {
+            let mut cells = row.split(" | ");
+            cells
+                .next()
+                .zip(cells.next().and_then(|p50| p50.parse().ok()))
+                .with_context(|| format!("{PAGE} has no p50 in {row}"))
+        })
+        .collect()
     }
 }
 
-impl Costs {
-    fn conditions(&self) -> String {
-        let Costs { zone_delay_ms, slow_delay_ms, rounds, seconds, cores, cores_busy, .. } = self;
-        format!(
-            "Measured with {zone_delay_ms} ms between members each way, {slow_delay_ms} ms where one is far away; medians of {rounds} rounds of \
-             {seconds} s.\nThe machine has {cores} cores, and other work used {cores_busy} of them."
-        )
-    }
+fn read_page(root: &Path) -> Result<String> {
+    std::fs::read_to_string(root.join(PAGE)).with_context(|| format!("cannot read {PAGE}"))
+}
 
-    fn sizes(&self) -> Vec<usize> {
-        let mut sizes: Vec<usize> = self.figures.iter().map(|figure| figure.members).collect();
-        sizes.sort_unstable();
-        sizes.dedup();
-        sizes
-    }
-
-    fn of(&self, members: usize, circumstance: Circumstance) -> impl Iterator<Item = &Figure> {
-        self.figures.iter().filter(move |figure| figure.members == members && figure.circumstance == circumstance)
-    }
-
-    fn price(&self, members: usize, circumstance: Circumstance, choice: &str) -> Option<&Figure> {
-        self.of(members, circumstance).find(|figure| figure.choice == choice)
-    }
+pub fn write(file: &Path, text: &str) -> Result<()> {
+    eprintln!("writing {}", file.display());
+    std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// Replaces the text between the page's begin and end markers for `name`.
@@ -150,14 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_tables_and_charts_match_the_stored_results() {
+    fn the_charts_match_the_tables() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        for list in PRICE_LISTS {
-            let costs = list.figures(&root).expect("the stored results are readable");
-            for (file, text) in list.shown(&costs, &root).expect("the page has the markers") {
-                let found = std::fs::read_to_string(&file).unwrap_or_default();
-                assert!(found == text, "{} is out of date; run `cargo xtask bench --redraw`", file.display());
-            }
+        for section in [WRITES, READS] {
+            let (file, expected) = (section.chart_file(&root), section.chart(&read_page(&root).unwrap()).unwrap());
+            let found = std::fs::read_to_string(&file).unwrap_or_default();
+            assert!(found == expected, "{} is out of date; run `cargo xtask bench --redraw`", file.display());
         }
     }
 

@@ -52,7 +52,7 @@ text { fill: #e6edf3 }
 }";
 
 /// Formats a latency with about two significant digits, such as 0.19, 2.6 or 41.
-pub fn milliseconds(ms: f64) -> String {
+fn milliseconds(ms: f64) -> String {
     let digits = if ms < 0.995 { 2 } else { usize::from(ms < 9.95) };
     format!("{ms:.digits$}")
 }

@@ -9,6 +9,7 @@ use quorate_proto::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, Member
 use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
 
 use super::writer::count_keys;
+use crate::bench::cluster::proc_bytes;
 use crate::chaos::members::{channel, status};
 use crate::poll::until;
 
@@ -150,11 +151,4 @@ impl LargeCluster {
 
 fn member_id(status: &StatusResponse) -> u64 {
     status.header.as_ref().map_or(0, |header| header.member_id)
-}
-
-/// Reads the line of a file under `/proc` that starts with `name` and gives a size in KiB.
-pub fn proc_bytes(path: &str, name: &str) -> Result<u64> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("no {name} in {path}"))?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
 }

@@ -1,7 +1,6 @@
 //! `cargo xtask bench large-store`: takes a large store through its maintenance operations while clients write.
 
 mod cluster;
-mod fill;
 mod phases;
 mod writer;
 
@@ -9,12 +8,18 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
-use tokio::runtime::Handle;
-use tokio::task::block_in_place;
 
-use super::programs::BenchPrograms;
+use super::cluster::proc_bytes;
+use super::fill::StoreFill;
+use super::setup::BenchSetup;
 
 const GIB: f64 = (1_u64 << 30) as f64;
+const PREFIX: &str = "fill/";
+const KEY_BYTES: usize = 18;
+/// The overhead per key version that a member includes in the reported size of the store.
+const OVERHEAD_BYTES: usize = 256;
+const BATCH_KEYS_MAX: usize = 1_000;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Args, Debug)]
 pub struct LargeStoreOptions {
@@ -62,20 +67,30 @@ impl LargeStoreOptions {
         u64::from(self.size_mib) << 20
     }
 
+    /// Chooses the size of the values so that the store reaches the requested size.
+    fn fill(&self) -> Result<StoreFill> {
+        let (keys, overhead) = (usize::try_from(self.keys)?, KEY_BYTES + OVERHEAD_BYTES);
+        let value_bytes = (usize::try_from(self.size_bytes())? / keys).checked_sub(overhead);
+        let value_bytes = value_bytes.filter(|bytes| *bytes <= BATCH_BYTES_MAX).with_context(|| {
+            format!("--keys {keys}: --size-mib divided by --keys must be between {overhead} bytes and 1 MiB per key")
+        })?;
+        let batch_keys = (BATCH_BYTES_MAX / (KEY_BYTES + value_bytes)).clamp(1, BATCH_KEYS_MAX);
+        Ok(StoreFill { keys, key: |number| format!("{PREFIX}{number:013}"), value_bytes, batch_keys })
+    }
+
     fn runs(&self, phase: LargeStorePhase) -> bool {
         let needs_followers = matches!(phase, LargeStorePhase::Snapshot | LargeStorePhase::Replace);
         self.phases.contains(&phase) && (self.members >= 3 || !needs_followers)
     }
 }
 
-pub fn run(options: &LargeStoreOptions, programs: &BenchPrograms) -> Result<()> {
-    let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let dir = tempfile::tempdir_in(&parent)
+pub async fn run(options: &LargeStoreOptions, setup: &BenchSetup) -> Result<()> {
+    let parent = options.dir.as_ref().unwrap_or(&setup.dir);
+    let dir = tempfile::tempdir_in(parent)
         .with_context(|| format!("--dir {}: name a writable directory", parent.display()))?;
-    let layout = fill::FillLayout::new(options.size_bytes(), options.keys.into())?;
+    let store = options.fill()?;
     check_resources(options, dir.path())?;
-    // The phases may block this thread, because the writers run on the runtime's other threads.
-    block_in_place(|| Handle::current().block_on(phases::run(options, programs, layout, dir.path())))
+    phases::run(options, setup, store, dir.path()).await
 }
 
 /// Checks that this machine has enough memory and disk space. Each member needs memory for its data and old revisions, and disk space
@@ -84,7 +99,7 @@ fn check_resources(options: &LargeStoreOptions, dir: &Path) -> Result<()> {
     let total_gib = (options.size_bytes() * u64::from(options.members)) as f64 / GIB;
     let volume = rustix::fs::statvfs(dir)?;
     let disk_gib = volume.f_bavail as f64 * volume.f_frsize as f64 / GIB;
-    let memory_gib = cluster::proc_bytes("/proc/meminfo", "MemAvailable:")? as f64 / GIB;
+    let memory_gib = proc_bytes("/proc/meminfo", "MemAvailable:")? as f64 / GIB;
     for (what, needed, free) in [("memory", 1.5 * total_gib, memory_gib), ("disk", 2.4 * total_gib + 1.0, disk_gib)] {
         ensure!(
             needed <= free,

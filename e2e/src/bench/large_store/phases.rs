@@ -1,7 +1,6 @@
 //! The phases of the benchmark. Each phase prints its results as a table row.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -9,23 +8,27 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{CompactionRequest, StatusResponse};
 
 use super::cluster::{LargeCluster, POLL_INTERVAL, STEP_TIMEOUT};
-use super::fill::{self, FillLayout};
 use super::writer::{self, TimedWriters};
-use super::{GIB, LargeStoreOptions, LargeStorePhase};
-use crate::bench::programs::{BenchPrograms, output};
+use super::{BATCH_KEYS_MAX, GIB, LargeStoreOptions, LargeStorePhase, PREFIX};
+use crate::bench::fill::StoreFill;
+use crate::bench::rounds::percentiles_ms;
+use crate::bench::setup::{BenchSetup, output};
+use crate::bench::table::ResultTable;
 use crate::chaos::members::channel;
 
 const BASELINE: Duration = Duration::from_secs(8);
 /// After this percentage of the keys is overwritten and compacted, a member rewrites its checkpoint in full.
-const OVERWRITTEN_PERCENT: u64 = 28;
+const OVERWRITTEN_PERCENT: usize = 28;
 
 struct LargeStoreRun {
     cluster: LargeCluster,
-    layout: FillLayout,
+    store: StoreFill,
     writers: TimedWriters,
     /// The index of the member to which all clients connect. This member was the cluster's first leader.
     serving: usize,
-    normal_p99: Option<Duration>,
+    /// The p99 latency of the `normal` row, or NaN before that row.
+    normal_p99_ms: f64,
+    table: ResultTable,
 }
 
 /// The time and cluster status at the start of the measurement for one table row.
@@ -34,28 +37,24 @@ struct RowStart {
     status: StatusResponse,
 }
 
-pub async fn run(options: &LargeStoreOptions, programs: &BenchPrograms, layout: FillLayout, dir: &Path) -> Result<()> {
+pub async fn run(options: &LargeStoreOptions, setup: &BenchSetup, store: StoreFill, dir: &Path) -> Result<()> {
     let flags = vec![
         format!("--quota-backend-bytes={}", 2 * options.size_bytes()),
-        format!("--max-txn-ops={}", fill::BATCH_KEYS_MAX),
+        format!("--max-txn-ops={BATCH_KEYS_MAX}"),
         format!("--election-timeout={}", options.election_timeout),
     ];
-    let mut cluster = LargeCluster::new(programs.node(), dir, flags);
+    let mut cluster = LargeCluster::new(setup.node(), dir, flags);
     cluster.bootstrap("m", options.members.into(), &[]).await?;
     let (serving, _) = cluster.leader().await?;
     let writers = TimedWriters::start(&cluster.members[serving].client_url, options.clients.into()).await?;
-    let (keys, value_bytes) = (layout.keys(), layout.value_bytes);
-    println!(
-        "{keys} keys with values of {value_bytes} bytes, {} members, {} clients",
-        options.members, options.clients
-    );
-    println!("phase        seconds    p99 ms  x normal    max ms elections  data GiB  peak GiB    x data");
-    let mut run = LargeStoreRun { cluster, layout, writers, serving, normal_p99: None };
+    let table =
+        ResultTable::new("Phase | Seconds | p99 ms | × normal | Max ms | Elections | Data GiB | Peak GiB | × data");
+    let mut run = LargeStoreRun { cluster, store, writers, serving, normal_p99_ms: f64::NAN, table };
 
-    run.write_in_bulk("fill", run.layout.batches).await?;
+    run.write_in_bulk("fill", store.keys).await?;
     let start = run.begin_row().await?;
     tokio::time::sleep(BASELINE).await;
-    run.normal_p99 = run.end_row("normal", start).await?;
+    run.normal_p99_ms = run.end_row("normal", start).await?;
     if options.runs(LargeStorePhase::Restart) {
         run.restart().await?;
     }
@@ -75,7 +74,7 @@ pub async fn run(options: &LargeStoreOptions, programs: &BenchPrograms, layout: 
     let (file, saved_puts) = (dir.join("backup.db"), run.writers.acknowledged());
     if options.runs(LargeStorePhase::Backup) || options.runs(LargeStorePhase::Restore) {
         let start = run.begin_row().await?;
-        output(Command::new(programs.ctl()).args(["--endpoints", run.url(), "backup", "save"]).arg(&file))?;
+        output(setup.command("quoratectl").args(["--endpoints", run.url(), "backup", "save"]).arg(&file))?;
         run.end_row("backup", start).await?;
     }
     run.writers.stop();
@@ -85,13 +84,10 @@ pub async fn run(options: &LargeStoreOptions, programs: &BenchPrograms, layout: 
         run.restore(&file).await?;
         run.verify(&saved_puts).await?;
     }
-    println!("Every member had all {} acknowledged puts.", acknowledged.iter().sum::<u64>());
-    println!(
-        "Targets: p99 latency at most 3 times normal, no election, and peak memory of at most 1.5 times the data size. The bulk writes of"
-    );
-    println!(
-        "`fill` and `overwrite` have no latency target, and the restart of a single member is an outage and an election."
-    );
+    let (value_bytes, puts) = (store.value_bytes, acknowledged.iter().sum::<u64>());
+    println!("\nThe values have {value_bytes} bytes. Every member had all {puts} acknowledged puts.");
+    println!("Targets: a p99 of at most 3 times normal, no election, and peak memory of at most 1.5 times the data.");
+    println!("Targets for latency do not apply to bulk writes, or to the restart of a single member.");
     Ok(())
 }
 
@@ -114,30 +110,23 @@ impl LargeStoreRun {
         Ok(RowStart { time: Instant::now(), status })
     }
 
-    /// Ends the measurement and prints its table row. Returns the p99 put latency, or `None` if no put completed.
-    async fn end_row(&self, name: &str, start: RowStart) -> Result<Option<Duration>> {
+    /// Ends the measurement and prints its table row. Returns the p99 put latency in milliseconds.
+    async fn end_row(&mut self, name: &str, start: RowStart) -> Result<f64> {
         let seconds = start.time.elapsed().as_secs_f64();
         // Wait briefly, so that any puts delayed by an outage can complete and be included in this row.
         tokio::time::sleep(POLL_INTERVAL).await;
         let (latencies, (_, status)) = (self.writers.take_latencies(), self.cluster.leader().await?);
-        let p99 = latencies.get(latencies.len() * 99 / 100).copied();
-        let ms = |latency: Duration| latency.as_secs_f64() * 1e3;
-        let ratio = p99.zip(self.normal_p99).map(|(p99, normal)| ms(p99) / ms(normal));
-        let [p99_ms, ratio, max_ms] = [p99.map(ms), ratio, latencies.last().copied().map(ms)]
-            .map(|figure| figure.map_or_else(|| "-".to_owned(), |figure| format!("{figure:.1}")));
-        let elections = status.raft_term.saturating_sub(start.status.raft_term);
+        let [p99, max] = percentiles_ms(latencies, [99, 100]);
+        let elections = status.raft_term.saturating_sub(start.status.raft_term) as f64;
         let data = status.db_size.max(start.status.db_size) as f64 / GIB;
         let peak = self.cluster.peak_memory_bytes()? as f64 / GIB;
-        println!(
-            "{name:<10}{seconds:>10.1}{p99_ms:>10}{ratio:>10}{max_ms:>10}{elections:>10}{data:>10.2}{peak:>10.2}{:>10.2}",
-            peak / data
-        );
+        self.table.row(&[name], &[seconds, p99, p99 / self.normal_p99_ms, max, elections, data, peak, peak / data]);
         Ok(p99)
     }
 
-    async fn write_in_bulk(&self, name: &str, batches: u64) -> Result<()> {
+    async fn write_in_bulk(&mut self, name: &str, keys: usize) -> Result<()> {
         let start = self.begin_row().await?;
-        self.layout.write(self.url(), batches).await?;
+        StoreFill { keys, ..self.store }.write(self.url()).await?;
         for _ in 0..2 {
             // Writes that accumulate during one checkpoint can trigger the next checkpoint, so wait twice.
             self.cluster.await_checkpoints().await?;
@@ -146,8 +135,8 @@ impl LargeStoreRun {
         self.end_row(name, start).await.map(drop)
     }
 
-    async fn overwrite(&self) -> Result<()> {
-        self.write_in_bulk("overwrite", self.layout.batches * OVERWRITTEN_PERCENT / 100).await
+    async fn overwrite(&mut self) -> Result<()> {
+        self.write_in_bulk("overwrite", self.store.keys * OVERWRITTEN_PERCENT / 100).await
     }
 
     async fn restart(&mut self) -> Result<()> {
@@ -171,7 +160,7 @@ impl LargeStoreRun {
         self.end_row("snapshot", start).await.map(drop)
     }
 
-    async fn compact_and_checkpoint(&self) -> Result<()> {
+    async fn compact_and_checkpoint(&mut self) -> Result<()> {
         let (start, before) = (self.begin_row().await?, self.cluster.full_checkpoints());
         let revision = start.status.header.as_ref().map_or(0, |header| header.revision);
         let mut kv = KvClient::new(channel(self.url(), STEP_TIMEOUT).await?);
@@ -184,7 +173,9 @@ impl LargeStoreRun {
             ensure!(began.elapsed() < STEP_TIMEOUT, "the members did not write a full checkpoint");
             if !self.cluster.has_open_file("whole.tmp") {
                 // Write more keys, because a member starts a checkpoint only after enough writes.
-                self.layout.write(self.url(), 4).await?;
+                StoreFill { keys: self.store.keys.min(4 * self.store.batch_keys), ..self.store }
+                    .write(self.url())
+                    .await?;
             } else if start.is_none() {
                 start = Some(self.begin_row().await?);
             }
@@ -193,7 +184,7 @@ impl LargeStoreRun {
         self.cluster.await_checkpoints().await?;
         match start {
             Some(start) => drop(self.end_row("checkpoint", start).await?),
-            None => println!("checkpoint: finished during the compaction"),
+            None => eprintln!("the checkpoint finished during the compaction"),
         }
         Ok(())
     }
@@ -209,8 +200,8 @@ impl LargeStoreRun {
 
     async fn verify(&self, acknowledged: &[u64]) -> Result<()> {
         for member in &self.cluster.members {
-            let (url, keys) = (&member.client_url, self.layout.keys());
-            let found = writer::count_keys(url, fill::PREFIX.to_owned(), format!("{}~", fill::PREFIX)).await?;
+            let (url, keys) = (&member.client_url, self.store.keys as u64);
+            let found = writer::count_keys(url, PREFIX.to_owned(), format!("{PREFIX}~")).await?;
             ensure!(found == keys, "{url} has {found} of the {keys} keys that were written");
             writer::verify(url, acknowledged).await?;
         }

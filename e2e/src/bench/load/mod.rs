@@ -2,7 +2,6 @@
 
 mod call;
 mod logins;
-mod workloads;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -11,15 +10,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use serde::{Deserialize, Serialize};
 use tokio::time::Interval;
+use tonic::Status;
 
+use super::rounds::percentiles_ms;
 use crate::chaos::members::{channel, status};
 use call::{CallArgs, KEYS, LoadClient};
 use logins::LoginLoadArgs;
-use workloads::ControlPlaneArgs;
 
 /// Number of clients that share one connection, as they would with a pooled client library.
 const CLIENTS_PER_CONNECTION: usize = 8;
+/// A number of clients that spreads evenly over three members.
+pub const EVEN_CLIENTS: usize = 9 * CLIENTS_PER_CONNECTION;
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Args, Debug, Clone)]
@@ -29,36 +32,44 @@ pub struct LoadArgs {
     #[command(flatten)]
     call: CallArgs,
     #[command(flatten)]
-    workload: ControlPlaneArgs,
-    #[command(flatten)]
     login: LoginLoadArgs,
     #[arg(long, default_value_t = 1)]
     clients: usize,
-    #[arg(long, default_value_t = 3.0)]
-    seconds: f64,
+    #[arg(long, default_value = "3s", value_parser = quorate_duration::parse)]
+    duration: Duration,
     /// Limit all clients together to this many requests per second
     #[arg(long)]
     rate: Option<NonZeroU32>,
     /// Run until standard input is closed
-    #[arg(long, conflicts_with = "seconds")]
+    #[arg(long, conflicts_with = "duration")]
     until_eof: bool,
 }
 
-/// The measurements of one load client.
-#[derive(Debug, Default)]
-struct Worked {
-    latencies_us: Vec<u32>,
-    failed: u64,
-    /// The first error that the client received.
-    error: Option<String>,
+/// The result of one period of load, which every load generator prints as JSON. CPU times are per operation.
+#[derive(Serialize, Deserialize, Clone, Copy, Default, Debug)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LoadSample {
+    pub operations: usize,
+    pub rate: f64,
+    pub p50_us: f64,
+    pub p99_us: f64,
+    pub server_cpu_us: f64,
+    /// Only the Go load generator measures its own CPU time.
+    pub generator_cpu_us: f64,
+    /// The resident memory of all members after the load.
+    pub rss_mib: f64,
+}
+
+impl LoadSample {
+    pub fn new(latencies: Vec<Duration>, elapsed: Duration) -> LoadSample {
+        let operations = latencies.len();
+        let [p50_us, p99_us] = percentiles_ms(latencies, [50, 99]).map(|ms| ms * 1e3);
+        LoadSample { operations, rate: operations as f64 / elapsed.as_secs_f64(), p50_us, p99_us, ..Default::default() }
+    }
 }
 
 pub async fn run(mut args: LoadArgs) -> Result<()> {
     let endpoints = leader_first(args.endpoints).await;
-    if let Some(time) = args.workload.run(&endpoints[0]).await? {
-        println!("{}", time.as_secs_f64() * 1e3);
-        return Ok(());
-    }
     let connections = args.clients.div_ceil(CLIENTS_PER_CONNECTION);
     let written = match &args.call.after_write_to {
         Some(url) => Some(channel(url, CONNECT_LIMIT).await?),
@@ -85,36 +96,21 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
     if args.until_eof {
         tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     } else {
-        tokio::time::timeout(Duration::from_secs_f64(args.seconds), args.login.repeat(&channels))
-            .await
-            .unwrap_or(Ok(()))?;
+        tokio::time::timeout(args.duration, args.login.repeat(&channels)).await.unwrap_or(Ok(()))?;
     }
     stop.store(true, Ordering::Relaxed);
-    let (mut latencies_us, mut failed, mut error) = (Vec::new(), 0, None);
+    let mut latencies = Vec::new();
     for worker in workers {
-        let mut worked = worker.await.context("a client panicked")?;
-        latencies_us.append(&mut worked.latencies_us);
-        failed += worked.failed;
-        error = error.or(worked.error);
+        latencies.extend(worker.await.context("a client panicked")?.context("a request failed")?);
     }
-    let elapsed = started.elapsed().as_secs_f64();
-    let error = error.unwrap_or_default();
-    ensure!(!latencies_us.is_empty(), "no request succeeded, {failed} failed: {error}");
-    latencies_us.sort_unstable();
-    let at = |quantile: usize| latencies_us[(latencies_us.len() - 1) * quantile / 1000];
-    println!(
-        "{}",
-        serde_json::json!({
-            "operations": latencies_us.len(), "failed": failed, "ratePerSecond": latencies_us.len() as f64 / elapsed,
-            "p50Us": at(500), "p99Us": at(990), "error": error,
-        })
-    );
+    ensure!(!latencies.is_empty(), "no request was sent");
+    println!("{}", serde_json::to_string(&LoadSample::new(latencies, started.elapsed()))?);
     Ok(())
 }
 
 /// Moves the leader's endpoint to the front of the list. Followers forward requests to the leader, so a single client's results would
 /// otherwise depend on which member won the election.
-async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
+pub async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
     for at in 0..endpoints.len() {
         let leads = status(&endpoints[at]).await.is_ok_and(|s| s.header.is_some_and(|h| h.member_id == s.leader));
         if leads {
@@ -125,22 +121,25 @@ async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
     endpoints
 }
 
-async fn client(mut caller: LoadClient, n: usize, mut pace: Option<Interval>, stop: Arc<AtomicBool>) -> Worked {
+/// Returns the latency of each call, or the first error. The client continues after an error, so that the load outlasts a failover.
+async fn client(
+    mut caller: LoadClient,
+    n: usize,
+    mut pace: Option<Interval>,
+    stop: Arc<AtomicBool>,
+) -> Result<Vec<Duration>, Status> {
     // Each client steps through the keys with a fixed stride, so that both sides of a comparison do equal work without a random source.
     let mut key = n as u64 * 7919;
-    let mut worked = Worked::default();
+    let (mut latencies, mut error) = (Vec::new(), None);
     while !stop.load(Ordering::Relaxed) {
         if let Some(pace) = &mut pace {
             pace.tick().await;
         }
         key = (key + 104_729) % KEYS;
         match caller.call(key).await {
-            Ok(took) => worked.latencies_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX)),
-            Err(status) => {
-                worked.failed += 1;
-                worked.error.get_or_insert_with(|| format!("{:?}: {}", status.code(), status.message()));
-            }
+            Ok(took) => latencies.push(took),
+            Err(status) => error = error.or(Some(status)),
         }
     }
-    worked
+    error.map_or(Ok(latencies), Err)
 }
