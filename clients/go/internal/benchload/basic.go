@@ -8,9 +8,9 @@ import (
 )
 
 // puts lets each worker overwrite its own key.
-func puts(stores []clientv3.KV, workers int, value string) (load workload) {
+func puts(store clientv3.KV, workers int, value string) (load workload) {
 	for n := range workers {
-		store, key := stores[n%len(stores)], fmt.Sprint("load/", n)
+		key := fmt.Sprint("load/", n)
 		load.workers = append(load.workers, func(ctx context.Context) error {
 			_, err := store.Put(ctx, key, value)
 			return err
@@ -20,9 +20,9 @@ func puts(stores []clientv3.KV, workers int, value string) (load workload) {
 }
 
 // gets lets each worker read its own key linearizably.
-func gets(ctx context.Context, stores []clientv3.KV, workers int, value string) (load workload, err error) {
+func gets(ctx context.Context, store clientv3.KV, workers int, value string) (load workload, err error) {
 	for n := range workers {
-		store, key := stores[n%len(stores)], fmt.Sprint("load/", n)
+		key := fmt.Sprint("load/", n)
 		load.workers = append(load.workers, func(ctx context.Context) error {
 			response, err := store.Get(ctx, key)
 			if err == nil && len(response.Kvs) != 1 {
@@ -31,6 +31,6 @@ func gets(ctx context.Context, stores []clientv3.KV, workers int, value string) 
 			return err
 		})
 	}
-	_, err = puts(stores, workers, value).run(ctx, 0)
+	_, err = puts(store, workers, value).run(ctx, 0)
 	return load, err
 }

@@ -25,22 +25,22 @@ const (
 	// hangLimit bounds the preparation of a workload and the wait for its last responses.
 	hangLimit    = 3 * time.Minute
 	pollInterval = 100 * time.Millisecond
+	// valueBytes is the size of the values of put, get and fan-out.
+	valueBytes = 256
 )
 
 var (
-	endpoints   = flag.String("endpoints", "", "comma-separated client URLs, or the URL of kube-apiserver")
-	kind        = flag.String("client", "etcd", "etcd, or quorate, which supports only puts without TLS")
-	name        = flag.String("workload", "put", "put, get, fan-out, kubernetes or apiserver")
-	clients     = flag.Int("clients", 64, "concurrent requests, or the watchers of fan-out")
-	connections = flag.Int("connections", 1, "instances of etcd's client that share the puts or gets")
-	leaderOnly  = flag.Bool("leader", false, "connect only to the leader")
-	duration    = flag.Duration("duration", 3*time.Second, "measured time, after a warm-up of one tenth of it")
-	valueBytes  = flag.Uint("value-bytes", 256, "size of the values of put, get and fan-out")
-	caFile      = flag.String("cacert", "", "CA certificate; enables mutual TLS")
-	certFile    = flag.String("cert", "", "client certificate")
-	keyFile     = flag.String("key", "", "private key of the client certificate")
-	serverPIDs  = flag.String("server-pids", "", "comma-separated processes whose CPU time counts as the servers'")
-	clientPIDs  = flag.String("client-pids", "", "comma-separated processes whose CPU time counts as the generator's")
+	endpoints  = flag.String("endpoints", "", "comma-separated client URLs, or the URL of kube-apiserver")
+	kind       = flag.String("client", "etcd", "etcd, or quorate, which supports only puts without TLS")
+	name       = flag.String("workload", "put", "put, get, fan-out, kubernetes or apiserver")
+	clients    = flag.Int("clients", 64, "concurrent requests, or the watchers of fan-out")
+	leaderOnly = flag.Bool("leader", false, "connect only to the leader")
+	duration   = flag.Duration("duration", 3*time.Second, "measured time, after a warm-up of one tenth of it")
+	caFile     = flag.String("cacert", "", "CA certificate; enables mutual TLS")
+	certFile   = flag.String("cert", "", "client certificate")
+	keyFile    = flag.String("key", "", "private key of the client certificate")
+	serverPIDs = flag.String("server-pids", "", "comma-separated processes whose CPU time counts as the servers'")
+	clientPIDs = flag.String("client-pids", "", "comma-separated processes whose CPU time counts as the generator's")
 )
 
 func tlsConfig() (*tls.Config, error) {
@@ -99,8 +99,8 @@ func findLeader(ctx context.Context, config clientv3.Config) (leader string, err
 	return leader, err
 }
 
-// connect returns clients that stay open until the program exits.
-func connect(ctx context.Context, config clientv3.Config) ([]*clientv3.Client, error) {
+// connect returns a client that stays open until the program exits.
+func connect(ctx context.Context, config clientv3.Config) (*clientv3.Client, error) {
 	leader, err := findLeader(ctx, config)
 	if err != nil {
 		return nil, err
@@ -108,13 +108,7 @@ func connect(ctx context.Context, config clientv3.Config) ([]*clientv3.Client, e
 	if *leaderOnly {
 		config.Endpoints = []string{leader}
 	}
-	pool := make([]*clientv3.Client, *connections)
-	for n := range pool {
-		if pool[n], err = clientv3.New(config); err != nil {
-			return nil, err
-		}
-	}
-	return pool, nil
+	return clientv3.New(config)
 }
 
 func prepare(ctx context.Context) (workload, error) {
@@ -122,41 +116,37 @@ func prepare(ctx context.Context) (workload, error) {
 	if err != nil {
 		return workload{}, err
 	}
-	urls, value := strings.Split(*endpoints, ","), strings.Repeat("x", int(*valueBytes))
+	urls, value := strings.Split(*endpoints, ","), strings.Repeat("x", valueBytes)
 	switch {
 	case *kind == "quorate" && *name == "put" && security == nil:
 		client, err := quorate.Connect(ctx, quorate.Config{Endpoints: urls})
-		return puts([]clientv3.KV{client}, *clients, value), err
+		return puts(client, *clients, value), err
 	case *kind != "etcd":
 		return workload{}, fmt.Errorf("-client is %q: use etcd, or quorate with -workload put and no -cacert", *kind)
 	case *name == "apiserver":
 		return apiServerMix(ctx, urls[0], security, *clients)
 	}
-	pool, err := connect(ctx, clientv3.Config{Endpoints: urls, TLS: security, Logger: zap.NewNop()})
+	client, err := connect(ctx, clientv3.Config{Endpoints: urls, TLS: security, Logger: zap.NewNop()})
 	if err != nil {
 		return workload{}, err
 	}
-	var stores []clientv3.KV
-	for _, client := range pool {
-		stores = append(stores, client)
-	}
 	switch *name {
 	case "put":
-		return puts(stores, *clients, value), nil
+		return puts(client, *clients, value), nil
 	case "get":
-		return gets(ctx, stores, *clients, value)
+		return gets(ctx, client, *clients, value)
 	case "fan-out":
-		return fanOut(ctx, pool[0], *clients, value)
+		return fanOut(ctx, client, *clients, value)
 	case "kubernetes":
-		return kubernetesMix(ctx, pool[0], *clients)
+		return kubernetesMix(ctx, client, *clients)
 	default:
 		return workload{}, fmt.Errorf("-workload is %q: use put, get, fan-out, kubernetes or apiserver", *name)
 	}
 }
 
 func run() error {
-	if *endpoints == "" || *clients < 1 || *connections < 1 || *duration <= 0 {
-		return errors.New("-endpoints is required, and -clients, -connections and -duration must be positive")
+	if *endpoints == "" || *clients < 1 || *duration <= 0 {
+		return errors.New("-endpoints is required, and -clients and -duration must be positive")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2**duration+hangLimit)
 	defer cancel()
