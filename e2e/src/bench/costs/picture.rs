@@ -2,8 +2,6 @@
 //!
 //! The chart has its own background, which follows the reader's light or dark theme, so that it is legible on any page.
 
-use std::fmt::Write as _;
-
 pub struct Picture<'a> {
     pub title: &'a str,
     /// The legend labels for the two points of each row.
@@ -145,30 +143,28 @@ fn text(svg: &mut String, class: &str, anchor: &str, (x, y): (f64, f64), words: 
     let mut spans = String::new();
     for (at, part) in escaped(words).split('`').enumerate() {
         if at % 2 == 1 {
-            write!(spans, "<tspan class=\"code\">{part}</tspan>").expect("writing to a String cannot fail");
+            spans += &format!("<tspan class=\"code\">{part}</tspan>");
         } else {
             spans.push_str(part);
         }
     }
-    writeln!(svg, "<text class=\"{class}\" text-anchor=\"{anchor}\" x=\"{x:.1}\" y=\"{y:.1}\">{spans}</text>")
-        .expect("writing to a String cannot fail");
+    svg.push_str(&format!(
+        "<text class=\"{class}\" text-anchor=\"{anchor}\" x=\"{x:.1}\" y=\"{y:.1}\">{spans}</text>\n"
+    ));
 }
 
 fn line(svg: &mut String, class: &str, from: (f64, f64), to: (f64, f64)) {
     let ((x1, y1), (x2, y2)) = (from, to);
-    writeln!(svg, "<line class=\"{class}\" x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"/>")
-        .expect("writing to a String cannot fail");
+    svg.push_str(&format!("<line class=\"{class}\" x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"/>\n"));
 }
 
 fn point(svg: &mut String, (x, y): (f64, f64)) {
-    writeln!(svg, "<circle class=\"first\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4.5\"/>")
-        .expect("writing to a String cannot fail");
+    svg.push_str(&format!("<circle class=\"first\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4.5\"/>\n"));
 }
 
 /// Draws a ring marker. The ring is larger than the point marker, so that both stay visible if they are at the same position.
 fn ring(svg: &mut String, (x, y): (f64, f64)) {
-    writeln!(svg, "<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>")
-        .expect("writing to a String cannot fail");
+    svg.push_str(&format!("<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>\n"));
 }
 
 #[cfg(test)]

@@ -34,9 +34,6 @@ pub struct LargeStoreOptions {
     /// members
     #[arg(long, value_delimiter = ',', default_value = "restart,snapshot,checkpoint,replace,backup,restore")]
     phases: Vec<LargeStorePhase>,
-    /// Concurrent clients that put small keys, with a pause of 2 ms after each put
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
-    clients: u8,
     /// The members' election timeout in milliseconds
     #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u32).range(150..))]
     election_timeout: u32,

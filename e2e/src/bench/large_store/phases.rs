@@ -16,6 +16,7 @@ use crate::bench::setup::{BenchSetup, output};
 use crate::bench::table::ResultTable;
 use crate::chaos::members::channel;
 
+const CLIENTS: usize = 4;
 const BASELINE: Duration = Duration::from_secs(8);
 /// After this percentage of the keys is overwritten and compacted, a member rewrites its checkpoint in full.
 const OVERWRITTEN_PERCENT: usize = 28;
@@ -46,7 +47,7 @@ pub async fn run(options: &LargeStoreOptions, setup: &BenchSetup, store: StoreFi
     let mut cluster = LargeCluster::new(setup.node(), dir, flags);
     cluster.bootstrap("m", options.members.into(), &[]).await?;
     let (serving, _) = cluster.leader().await?;
-    let writers = TimedWriters::start(&cluster.members[serving].client_url, options.clients.into()).await?;
+    let writers = TimedWriters::start(&cluster.members[serving].client_url, CLIENTS).await?;
     let table =
         ResultTable::new("Phase | Seconds | p99 ms | × normal | Max ms | Elections | Data GiB | Peak GiB | × data");
     let mut run = LargeStoreRun { cluster, store, writers, serving, normal_p99_ms: f64::NAN, table };
