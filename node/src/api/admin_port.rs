@@ -6,11 +6,10 @@
 
 use std::io;
 
-use quorate_proto::admin::v1::admin_server::AdminServer;
 use quorate_state::Caller;
 use tonic::service::Routes;
 
-use super::{Api, client_routes, with_http};
+use super::routes::Wiring;
 use crate::tls::{Listener, ListenerGroup, Mode};
 
 const REMEDY: &str = "require certificates with --admin-trusted-ca-file, or listen on loopback";
@@ -64,20 +63,20 @@ impl DataAccess {
     }
 }
 
-pub(super) fn routes(api: &Api, admin: &[(Listener, Mode)], client: &[(Listener, Mode)]) -> io::Result<Routes> {
-    let (is_admin_exposed, is_client_exposed) =
-        (is_exposed(&api.tls().admin, admin)?, is_exposed(&api.tls().client, client)?);
-    let access = DataAccess::of(is_admin_exposed, is_client_exposed, api.options().has_operator);
+pub(super) fn routes(wiring: &Wiring, admin: &[(Listener, Mode)], client: &[(Listener, Mode)]) -> io::Result<Routes> {
+    let tls = &wiring.monitoring.tls;
+    let (is_admin_exposed, is_client_exposed) = (is_exposed(&tls.admin, admin)?, is_exposed(&tls.client, client)?);
+    let access = DataAccess::of(is_admin_exposed, is_client_exposed, wiring.options.has_operator);
     if let Some(effect) = access.warning() {
         tracing::warn!("other hosts can reach --listen-admin-urls without a certificate and {effect}: {REMEDY}");
     }
-    let service = AdminServer::new(api.clone());
+    let service = wiring.admin_service();
     Ok(match access {
         DataAccess::AsRoot | DataAccess::AsRootUnprotected => {
-            client_routes(&api.acting_as(Caller::System)).add_service(service)
+            wiring.client_routes(&Caller::System).add_service(service)
         }
-        DataAccess::WithLogin => client_routes(api).add_service(service),
-        DataAccess::Omitted => with_http(Routes::new(service), api),
+        DataAccess::WithLogin => wiring.client_routes(&Caller::Anonymous).add_service(service),
+        DataAccess::Omitted => wiring.with_http(Routes::new(service)),
     })
 }
 

@@ -7,32 +7,34 @@ use quorate_raft::types::MemberId;
 use quorate_state::{AlarmOrigin, Command, CorruptAlarm, Feature};
 use tonic::Status;
 
-use crate::api::Api;
+use crate::api::etcd::maintenance::MaintenanceApi;
 use crate::api::middleware::quarantine;
+use crate::api::request::call::Call;
 use crate::api::request::status;
+use crate::engine::handle::Handle;
 
 fn alarm_of(member_id: u64, kind: AlarmType) -> AlarmMember {
     AlarmMember { member_id, alarm: kind.into() }
 }
 
-impl Api {
-    /// The active alarms of one kind, or all of them for [`AlarmType::None`].
-    pub(crate) fn alarms(&self, kind: AlarmType) -> Vec<AlarmMember> {
-        let (handle, overview) = (self.handle(), self.handle().overview());
-        let own = handle.fullness().is_here().then_some(handle.identity().member_id);
-        let leader = handle.status().raft.leader.filter(|_| handle.fullness().is_at_leader());
-        let full = overview.alarms().chain(own.into_iter().chain(leader).map(|member| member.0));
-        let corrupt = overview.catalog().corrupt_alarms().map(|alarm| (alarm.member, AlarmType::Corrupt));
-        let all: BTreeSet<_> = full.map(|member| (member, AlarmType::Nospace)).chain(corrupt).collect();
-        let wanted = all.into_iter().filter(|(_, found)| [AlarmType::None, *found].contains(&kind));
-        wanted.map(|(member, kind)| alarm_of(member, kind)).collect()
-    }
+/// The active alarms of one kind, or all of them for [`AlarmType::None`].
+pub(crate) fn active(handle: &Handle, kind: AlarmType) -> Vec<AlarmMember> {
+    let overview = handle.overview();
+    let own = handle.fullness().is_here().then_some(handle.identity().member_id);
+    let leader = handle.status().raft.leader.filter(|_| handle.fullness().is_at_leader());
+    let full = overview.alarms().chain(own.into_iter().chain(leader).map(|member| member.0));
+    let corrupt = overview.catalog().corrupt_alarms().map(|alarm| (alarm.member, AlarmType::Corrupt));
+    let all: BTreeSet<_> = full.map(|member| (member, AlarmType::Nospace)).chain(corrupt).collect();
+    let wanted = all.into_iter().filter(|(_, found)| [AlarmType::None, *found].contains(&kind));
+    wanted.map(|(member, kind)| alarm_of(member, kind)).collect()
+}
 
-    /// Whether a CORRUPT alarm makes this member refuse requests.
-    pub(crate) fn is_corrupt(&self) -> bool {
-        self.handle().overview().catalog().is_write_protected() || quarantine::applies(&self.handle().shared)
-    }
+/// Whether a CORRUPT alarm makes this member refuse requests.
+pub(crate) fn is_corrupt(handle: &Handle) -> bool {
+    handle.overview().catalog().is_write_protected() || quarantine::applies(&handle.shared)
+}
 
+impl Call<MaintenanceApi> {
     fn member_or_self(&self, member: u64) -> u64 {
         if member == 0 { self.handle().identity().member_id.0 } else { member }
     }
@@ -55,9 +57,7 @@ impl Api {
             return Err(status::member_not_found());
         }
         let state = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        state
-            .require(feature)
-            .map_err(|_| status::not_all_members_can("raising an alarm", feature, state.cluster_version()))?;
+        status::require(&state, "raising an alarm", feature)?;
         self.change_alarm(command).await?;
         Ok(vec![alarm_of(member, kind)])
     }
@@ -68,7 +68,7 @@ impl Api {
         let member = self.member_or_self(member);
         let kind = if kind == AlarmType::None { AlarmType::Nospace } else { kind };
         let state = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        let active = self.alarms(kind).into_iter().filter(|alarm| alarm.member_id == member).collect();
+        let active = active(self.handle(), kind).into_iter().filter(|alarm| alarm.member_id == member).collect();
         if kind == AlarmType::Corrupt {
             let raised: Vec<_> = state.catalog().corrupt_alarms().filter(|alarm| alarm.member == member).collect();
             for alarm in raised {

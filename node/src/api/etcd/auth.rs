@@ -14,12 +14,19 @@ use quorate_state::command::FROM_KEY;
 use quorate_state::{AuthCommand, AuthError, Caller, Command, Feature, KeyAccess, KeyRange, Overview};
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
+use crate::api::request::writes::WritePath;
 
 type AuthReply<T> = Result<Response<T>, Status>;
 
-impl Api {
+#[derive(Clone)]
+pub(crate) struct AuthApi {
+    pub writes: WritePath,
+}
+
+impl Call<AuthApi> {
     fn admit_auth<T: Message>(&self, request: Request<T>) -> Result<T, Status> {
         // Skip the admission check for the system caller, because the operator enables authentication before it activates a new
         // cluster.
@@ -32,15 +39,8 @@ impl Api {
 
     async fn change_auth(&self, command: AuthCommand) -> Result<Option<pb::ResponseHeader>, Status> {
         self.options().authenticator.require_valid_flags()?;
-        let overview = self.await_feature(Feature::Authentication).await?;
-        if overview.require(Feature::Authentication).is_err() {
-            return Err(status::not_all_members_can(
-                "authentication",
-                Feature::Authentication,
-                overview.cluster_version(),
-            ));
-        }
-        let revision = self.propose(&Command::Auth(command)).await?.revision();
+        self.require_feature("authentication", Feature::Authentication).await?;
+        let revision = self.writes.propose(&self.requester, &Command::Auth(command)).await?.revision();
         Ok(Some(self.header(revision)))
     }
 
@@ -59,7 +59,7 @@ fn texts<'a>(names: impl Iterator<Item = &'a Bytes>) -> Vec<String> {
 }
 
 #[tonic::async_trait]
-impl Auth for Api {
+impl Auth for Call<AuthApi> {
     async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> AuthReply<pb::AuthEnableResponse> {
         self.admit_auth(request)?;
         let header = self.change_auth(AuthCommand::Enable).await?;

@@ -8,6 +8,7 @@ use quorate_datadir::survivor;
 use quorate_member::Consistency;
 use quorate_member::salvage::Salvaged;
 use quorate_proto::etcdserverpb::SnapshotResponse;
+use quorate_state::request::query::ReadQuery;
 use quorate_state::{Command, Feature, RestoreCommand, View};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, oneshot};
@@ -15,9 +16,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::etcd::maintenance::MaintenanceApi;
+use crate::api::request::call::Call;
 use crate::api::request::headers::{self, CONSISTENCY};
-use crate::api::request::status;
-use crate::api::{Api, ForLearner};
+use crate::api::request::{reads, status};
 use crate::config::consistency;
 use crate::engine::handle::Handle;
 
@@ -38,26 +41,26 @@ const HASH_SPEEDUP: usize = 8;
 
 pub type Pieces = ReceiverStream<Result<SnapshotResponse, Status>>;
 
-impl Api {
+impl Call<MaintenanceApi> {
     /// Streams a backup that includes every write acknowledged before the call. Without a quorum, the backup is taken from this
     /// member's log instead, unless the `quorate-consistency` header forbids that. This fallback is the default, because etcd clients
     /// cannot send the header.
     pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
-        self.seen_by(metadata)?;
+        reads::seen_by(self.handle(), metadata)?;
         let time_us = crate::engine::journal::unix_us();
         let (view, registers, mut warnings) = match self.confirmed_view(metadata).await? {
-            Some(view) => match self.registers().export().await {
+            Some(view) => match self.registers.export().await {
                 Ok(registers) => (view, Ok(registers), Vec::new()),
                 Err(why) => {
                     let warning = format!("the registers are one member's copy and may be stale: {why}");
-                    (view, self.registers().export_local().await, vec![warning])
+                    (view, self.registers.export_local().await, vec![warning])
                 }
             },
             None => {
                 let salvaged = self.salvage().await?;
                 let warnings = survivor::warnings(&salvaged);
-                (Arc::new(salvaged.view), self.registers().export_local().await, warnings)
+                (Arc::new(salvaged.view), self.registers.export_local().await, warnings)
             }
         };
         // Authorize again, because the state recovered from the log can be newer than the state against which the call was first
@@ -92,7 +95,8 @@ impl Api {
     async fn confirmed_view(&self, metadata: &MetadataMap) -> Result<Option<Arc<View>>, Status> {
         let has_leader = || self.handle().status().raft.leader.is_some();
         let level = headers::text(metadata, CONSISTENCY)?.map(consistency::parse);
-        let is_confirmed = match (self.view_for(metadata, false).await.map(drop), level) {
+        let view = self.reads.view_for_query(self.caller(), metadata, false, ReadQuery::Backup);
+        let is_confirmed = match (view.await.map(drop), level) {
             (Err(_), None) if !has_leader() => false,
             (Err(refused), _) => return Err(refused),
             (Ok(()), None | Some(Ok(Consistency::Linearizable | Consistency::Lease))) => true,
@@ -107,7 +111,8 @@ impl Api {
         if overview.catalog().dataset_id().is_none()
             && overview.require(Feature::Restore).is_ok()
             && let Ok(dataset_id) = crate::random()
-            && let Err(error) = self.propose(&Command::Restore(RestoreCommand::Identify { dataset_id })).await
+            && let Err(error) =
+                self.writes.propose(&self.requester, &Command::Restore(RestoreCommand::Identify { dataset_id })).await
         {
             tracing::warn!(
                 "backup: cannot assign a dataset ID, so the retention policy may not recognize this file: {}",

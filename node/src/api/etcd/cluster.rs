@@ -9,9 +9,10 @@ use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
-use crate::engine::handle::CallError;
+use crate::engine::handle::{CallError, Handle};
 use crate::features::registers::change_members;
 
 /// A learner can be promoted only if it is at most this many entries behind.
@@ -37,21 +38,25 @@ fn was_added_to_vote(id: MemberId) -> bool {
 
 /// Promotes this member if it was added as a voter. Such a member first joins as a learner, because a voter that has not caught
 /// up would reduce the cluster's failure tolerance.
-pub(crate) async fn ask_for_vote(api: Api) {
-    let id = api.handle().identity().member_id;
-    while was_added_to_vote(id) && !api.config().voters.contains(&id) {
+pub(crate) async fn ask_for_vote(handle: Handle) {
+    let config = || handle.status().raft.committed_config.config.clone();
+    let id = handle.identity().member_id;
+    while was_added_to_vote(id) && !config().voters.contains(&id) {
         tokio::time::sleep(VOTE_ASKED_EVERY).await;
-        if !api.config().learners.contains(&id) {
+        if !config().learners.contains(&id) {
             continue;
         }
-        match change_members(api.handle(), None, Change::Promote { id, lag_max: PROMOTE_LAG_MAX }).await {
+        match change_members(&handle, None, Change::Promote { id, lag_max: PROMOTE_LAG_MAX }).await {
             Ok(_) => tracing::info!("this member has caught up and is now a voter"),
             Err(error) => tracing::debug!("not promoted to voter yet: {error}"),
         }
     }
 }
 
-impl Api {
+#[derive(Clone)]
+pub(crate) struct ClusterApi;
+
+impl Call<ClusterApi> {
     /// The header of membership calls has no revision, as in etcd.
     fn cluster_header(&self) -> Option<pb::ResponseHeader> {
         Some(self.header(0))
@@ -63,6 +68,16 @@ impl Api {
 
     fn members(&self) -> Vec<pb::Member> {
         members(&self.config())
+    }
+
+    /// Generates the ID of a new member. The ID is a hash that includes a random number instead of the time, so a wrong clock cannot
+    /// cause an ID to be reused.
+    fn new_member_id(&self, peer_urls: &[String]) -> Result<u64, Status> {
+        let chance = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
+        let (cluster, chance) = (self.handle().identity().cluster_id.to_string(), chance.to_string());
+        let mut parts = vec![cluster.as_str(), chance.as_str()];
+        parts.extend(peer_urls.iter().map(String::as_str));
+        Ok(crate::hash(&parts))
     }
 
     /// Applies a membership change, and retries it after a temporary rejection until the request timeout. Retrying is safe, because a
@@ -141,7 +156,7 @@ fn check_urls(config: &Membership, urls: &[String], besides: Option<MemberId>) -
 }
 
 #[tonic::async_trait]
-impl Cluster for Api {
+impl Cluster for Call<ClusterApi> {
     async fn member_add(
         &self,
         request: Request<pb::MemberAddRequest>,
@@ -208,18 +223,6 @@ impl Cluster for Api {
         let id = MemberId(request.get_ref().id);
         self.change(Change::Promote { id, lag_max: PROMOTE_LAG_MAX }).await?;
         Ok(Response::new(pb::MemberPromoteResponse { header: self.cluster_header(), members: self.members() }))
-    }
-}
-
-impl Api {
-    /// Generates the ID of a new member. The ID is a hash that includes a random number instead of the time, so a wrong clock cannot
-    /// cause an ID to be reused.
-    fn new_member_id(&self, peer_urls: &[String]) -> Result<u64, Status> {
-        let chance = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
-        let (cluster, chance) = (self.handle().identity().cluster_id.to_string(), chance.to_string());
-        let mut parts = vec![cluster.as_str(), chance.as_str()];
-        parts.extend(peer_urls.iter().map(String::as_str));
-        Ok(crate::hash(&parts))
     }
 }
 

@@ -12,10 +12,12 @@ use quorate_state::{KeyRange, KeyValue, Range, View};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
 use crate::api::etcd::lock_queue;
+use crate::api::etcd::lock_queue::LockApi;
 use crate::api::etcd::lock_terms::LockTerms;
-use crate::api::request::{convert, status};
-use crate::api::{Api, ForLearner};
+use crate::api::request::call::Call;
+use crate::api::request::{convert, guards, status};
 use crate::features::watch::Filters;
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
@@ -24,10 +26,10 @@ fn leader_key(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
     leader.ok_or_else(|| Status::invalid_argument("\"leader\" field must be provided"))
 }
 
-impl Api {
+impl Call<LockApi> {
     async fn view_of_election(&self, name: &[u8], metadata: &MetadataMap) -> Result<Arc<View>, Status> {
         let candidates = Range { range: lock_queue::line_of(name), ..Range::default() };
-        self.view_at(ReadLevel::LINEARIZABLE, ReadQuery::Range(&candidates), metadata).await
+        self.reads.view_at(self.caller(), ReadLevel::LINEARIZABLE, ReadQuery::Range(&candidates), metadata).await
     }
 
     /// Waits until the election's leader key differs from the key that was last sent to the client. `last_sent` holds the create and
@@ -60,7 +62,7 @@ impl Api {
 }
 
 #[tonic::async_trait]
-impl Election for Api {
+impl Election for Call<LockApi> {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let terms = LockTerms::of(request.metadata())?;
@@ -69,7 +71,7 @@ impl Election for Api {
         let fence = elected.fence();
         let leader = pb::LeaderKey { name, key: elected.key, rev: elected.revision, lease: elected.lease };
         let answer = pb::CampaignResponse { header: Some(self.header(revision)), leader: Some(leader) };
-        Ok(self.with_fence(answer, &fence))
+        Ok(guards::with_fence(self.handle(), answer, &fence))
     }
 
     async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {

@@ -1,11 +1,11 @@
 //! `etcdserverpb.KV`.
 
+mod budget;
 mod pages;
-pub(crate) mod scans;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message;
 use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -15,13 +15,19 @@ use quorate_state::request::query::ReadQuery;
 use quorate_state::{Command, RangeResult, Response as StoreResult, SortOrder, SortTarget};
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
+use crate::api::request::reads::ReadPath;
 use crate::api::request::replication::Written;
-use crate::api::request::{convert, replication, status};
+use crate::api::request::scans::Scans;
+use crate::api::request::writes::WritePath;
+use crate::api::request::{convert, guards, reads, replication, scans, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::kv::{KvMessage, KvResponder, version_count};
 use crate::api::response::wire::LazyMessage;
-use crate::api::{Api, ForLearner};
 use crate::engine::handle::CallError;
+
+pub(crate) use pages::PageCounts;
 
 /// How often a compaction request with `physical` set checks whether the compacted revisions have been freed.
 const FORGOTTEN_POLL: Duration = Duration::from_millis(5);
@@ -48,11 +54,15 @@ impl ApplyProgress {
     }
 }
 
-impl Api {
-    pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
-        if request.encoded_len() > self.options().max_request_bytes { Err(status::too_large()) } else { Ok(()) }
-    }
+#[derive(Clone)]
+pub(crate) struct KvApi {
+    pub reads: ReadPath,
+    pub writes: WritePath,
+    pub scans: Scans,
+    pub pages: Arc<PageCounts>,
+}
 
+impl Call<KvApi> {
     /// Waits until this member has freed the compacted revisions. A large compaction can take a long time, so the timeout restarts
     /// whenever an entry is applied. Every applied entry advances the compaction.
     async fn await_forgotten(&self) -> Result<(), Status> {
@@ -82,7 +92,7 @@ impl Api {
             responder.write(header, result)?
         } else {
             // Box the scan future, so that the future of an ordinary small write stays small.
-            Box::pin(self.scan(false, move |_| responder.write(header, result))).await?
+            Box::pin(self.scans.run_long(move || responder.write(header, result))).await?
         };
         let (_, message, extensions) = encoded.into_parts();
         let mut response = written.respond(message);
@@ -91,21 +101,17 @@ impl Api {
     }
 }
 
-/// The error for a response whose type does not match the command.
-pub(crate) fn mismatch() -> Status {
-    Status::internal("etcdserver: the response type does not match the request")
-}
-
 #[tonic::async_trait]
-impl Kv for Api {
+impl Kv for Call<KvApi> {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let is_serializable = request.get_ref().serializable;
         let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
         let range = convert::range(request)?;
         range.validate().map_err(status::of_state)?;
-        let view = self.view_for_query(&metadata, is_serializable, ReadQuery::Range(&range)).await?;
-        let reading = self.scan(view.is_brief(&range), move |api| {
+        let view =
+            self.reads.view_for_query(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
+        let reading = self.scans.run(view.is_brief(&range), self, move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             responder.read(api.header(result.revision), StoreResult::Range(result))
         });
@@ -129,8 +135,9 @@ impl Kv for Api {
         if bounds.iter().any(|bound| *bound != 0) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        let view = self.view_for_query(&metadata, is_serializable, ReadQuery::Range(&range)).await?;
-        let reading = self.scan(view.is_brief(&range), move |api| {
+        let view =
+            self.reads.view_for_query(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
+        let reading = self.scans.run(view.is_brief(&range), self, move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             Ok(responder.stream(stream_messages(api.header(result.revision), result, api.options().max_request_bytes)))
         });
@@ -139,11 +146,12 @@ impl Kv for Api {
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let guard = self.guard(request.metadata())?;
+        let guard = guards::guard(self.handle(), request.metadata())?;
         let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
-        let written = self.write(convert::put(request.into_inner()).into(), guard, requested).await?;
+        let written =
+            self.writes.write(&self.requester, convert::put(request.into_inner()).into(), guard, requested).await?;
         self.respond_to_write(written, responder).await
     }
 
@@ -152,11 +160,14 @@ impl Kv for Api {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let guard = self.guard(request.metadata())?;
+        let guard = guards::guard(self.handle(), request.metadata())?;
         let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
-        let written = self.write(convert::delete_range(request.into_inner()).into(), guard, requested).await?;
+        let written = self
+            .writes
+            .write(&self.requester, convert::delete_range(request.into_inner()).into(), guard, requested)
+            .await?;
         self.respond_to_write(written, responder).await
     }
 
@@ -165,7 +176,7 @@ impl Kv for Api {
         let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
         let (txn, is_serializable) = convert::txn(request)?;
-        let guard = self.guard(&metadata)?;
+        let guard = guards::guard(self.handle(), &metadata)?;
         // A fence or request ID in the headers is checked only when an entry is applied. A read-only transaction that has one must
         // therefore go through the log too.
         if txn.is_read_only() && guard.is_none() {
@@ -173,19 +184,22 @@ impl Kv for Api {
             txn.validate(self.options().limits).map_err(status::of_state)?;
             // Only a range operation can request a serializable read, so a transaction without operations is not serializable.
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
-            let view = self.view_for_query(&metadata, is_serializable && has_ranges, ReadQuery::Txn(&txn)).await?;
-            let reading = self.scan(scans::is_brief(&view, &txn), move |api| {
-                scans::reserve_txn(api, &view, &txn, &responder)?;
+            let view = self
+                .reads
+                .view_for_query(self.caller(), &metadata, is_serializable && has_ranges, ReadQuery::Txn(&txn))
+                .await?;
+            let reading = self.scans.run(scans::is_brief(&view, &txn), self, move |api| {
+                api.reserve_txn(&view, &txn, &responder)?;
                 let result = view.txn(&txn).map_err(status::of_state)?;
                 responder.read(api.header(result.revision), StoreResult::Txn(result))
             });
             return reading.await;
         }
         self.admit(&metadata, ForLearner::Refused)?;
-        self.check_level(&metadata)?;
+        reads::check_level(&metadata)?;
         let requested = replication::parse_headers(&metadata)?;
         let (txn, responder) = self.admit_write(txn, responder).await?;
-        let written = self.write(txn.into(), guard, requested).await?;
+        let written = self.writes.write(&self.requester, txn.into(), guard, requested).await?;
         self.respond_to_write(written, responder).await
     }
 
@@ -193,16 +207,16 @@ impl Kv for Api {
     /// freed them.
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        self.seen_by(request.metadata())?;
+        reads::seen_by(self.handle(), request.metadata())?;
         let CompactionRequest { revision, physical } = *request.get_ref();
-        match self.propose(&Command::Compact { revision }).await? {
+        match self.writes.propose(&self.requester, &Command::Compact { revision }).await? {
             quorate_state::Response::Compact { revision } => {
                 if physical {
                     self.await_forgotten().await?;
                 }
                 Ok(Response::new(CompactionResponse { header: Some(self.header(revision)) }))
             }
-            _ => Err(mismatch()),
+            _ => Err(status::mismatch()),
         }
     }
 }

@@ -11,10 +11,15 @@ use quorate_state::{Command, Feature, KeyAccess, StateError};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::api::request::freshness::recent_overview;
+use crate::engine::handle::Handle;
+
+use crate::api::ForLearner;
 use crate::api::middleware::budgeted::ClientContext;
+use crate::api::request::call::Call;
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
-use crate::features::leases::LeaseQuestion;
+use crate::api::request::writes::WritePath;
+use crate::features::leases::{LeaseQuestion, LeaseService};
 use crate::system::memory::budget::BudgetKind;
 
 /// The number of keep-alives of one stream that are processed concurrently. Concurrent keep-alives share one confirmation of the
@@ -36,42 +41,48 @@ pub(crate) struct Granted {
     pub revision: i64,
 }
 
-impl Api {
-    /// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than an election is increased to the minimum
-    /// TTL, because otherwise the lease would expire at every leader change.
-    pub(crate) async fn grant(&self, id: i64, ttl: i64) -> Result<Granted, Status> {
-        self.await_leases().await?;
-        let ttl = ttl.max(shortest_ttl(self.options().election_timeout));
-        loop {
-            let id = if id == 0 { random_id()? } else { id };
-            let applied = self.propose_applied(&Command::LeaseGrant { id, ttl }).await?;
-            match applied.outcome {
-                Ok(_) => return Ok(Granted { id, ttl, revision: applied.revision }),
-                Err(StateError::LeaseExists) if id == 0 => {}
-                Err(refused) => return Err(status::of_state(refused)),
-            }
-        }
-    }
+#[derive(Clone)]
+pub(crate) struct LeaseApi {
+    pub writes: WritePath,
+    pub leases: LeaseService,
+}
 
-    /// Waits until the cluster version supports leases. A new cluster needs up to a second to agree on such a version.
-    async fn await_leases(&self) -> Result<(), Status> {
-        let agreed = async {
-            while self.handle().overview().require(Feature::Leases).is_err() {
-                sleep(AGREED_POLL).await;
-            }
-        };
-        timeout(self.handle().request_timeout(), agreed).await.map_err(|_| {
-            status::not_all_members_can("a lease", Feature::Leases, self.handle().overview().cluster_version())
-        })
-    }
-
+impl Call<LeaseApi> {
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        self.authorize(&*self.recent_overview().await, |rights| rights.lease(KeyAccess::Write, id)).await?;
+        self.authorize(&*recent_overview(self.handle()).await, |rights| rights.lease(KeyAccess::Write, id)).await?;
         // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the header.
         let header = Some(self.header(self.handle().overview().revision()));
-        let renewed = self.leases().ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
+        let renewed = self.leases.ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: renewed.map_or(0, |time| time.remaining) })
     }
+}
+
+/// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than an election is increased to the minimum
+/// TTL, because otherwise the lease would expire at every leader change.
+pub(crate) async fn grant<A>(call: &Call<A>, writes: &WritePath, id: i64, ttl: i64) -> Result<Granted, Status> {
+    await_leases(call.handle()).await?;
+    let ttl = ttl.max(shortest_ttl(call.options().election_timeout));
+    loop {
+        let id = if id == 0 { random_id()? } else { id };
+        let applied = writes.propose_applied(&call.requester, &Command::LeaseGrant { id, ttl }).await?;
+        match applied.outcome {
+            Ok(_) => return Ok(Granted { id, ttl, revision: applied.revision }),
+            Err(StateError::LeaseExists) if id == 0 => {}
+            Err(refused) => return Err(status::of_state(refused)),
+        }
+    }
+}
+
+/// Waits until the cluster version supports leases. A new cluster needs up to a second to agree on such a version.
+async fn await_leases(handle: &Handle) -> Result<(), Status> {
+    let agreed = async {
+        while handle.overview().require(Feature::Leases).is_err() {
+            sleep(AGREED_POLL).await;
+        }
+    };
+    timeout(handle.request_timeout(), agreed)
+        .await
+        .map_err(|_| status::not_all_members_can("a lease", Feature::Leases, handle.overview().cluster_version()))
 }
 
 /// Returns the minimum lease TTL, which is one and a half election timeouts in whole seconds, as in etcd.
@@ -86,14 +97,14 @@ fn random_id() -> Result<i64, Status> {
 }
 
 #[tonic::async_trait]
-impl Lease for Api {
+impl Lease for Call<LeaseApi> {
     async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        let Granted { id, ttl, revision } = self.grant(id, ttl).await?;
+        let Granted { id, ttl, revision } = grant(self, &self.writes, id, ttl).await?;
         let header = Some(self.header(revision));
         Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error: String::new() }))
     }
@@ -106,7 +117,8 @@ impl Lease for Api {
         if self.current_overview().await?.require(Feature::Leases).is_err() {
             return Err(status::of_state(StateError::LeaseNotFound));
         }
-        let revoked = self.propose(&Command::LeaseRevoke { id: request.into_inner().id }).await?;
+        let revoked =
+            self.writes.propose(&self.requester, &Command::LeaseRevoke { id: request.into_inner().id }).await?;
         Ok(Response::new(pb::LeaseRevokeResponse { header: Some(self.header(revoked.revision())) }))
     }
 
@@ -134,7 +146,7 @@ impl Lease for Api {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let time = self.leases().ask(LeaseQuestion::TimeToLive(id)).await.map_err(status::of_call)?;
+        let time = self.leases.ask(LeaseQuestion::TimeToLive(id)).await.map_err(status::of_call)?;
         let overview = if keys && time.is_some() {
             self.handle().linearizable_overview().await.map_err(status::of_call)?
         } else {

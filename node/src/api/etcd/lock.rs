@@ -6,18 +6,25 @@ use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRe
 use quorate_state::{Command, DeleteRange, KeyRange};
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::etcd::lock_queue::LockApi;
 use crate::api::etcd::lock_terms::LockTerms;
-use crate::api::{Api, ForLearner};
+use crate::api::request::call::Call;
+use crate::api::request::guards;
 
 #[tonic::async_trait]
-impl Lock for Api {
+impl Lock for Call<LockApi> {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let terms = LockTerms::of(request.metadata())?;
         let LockRequest { name, lease } = request.into_inner();
         let (holder, revision) = self.await_turn(&name, lease, Bytes::new(), terms).await?;
         let fence = holder.fence();
-        Ok(self.with_fence(LockResponse { header: Some(self.header(revision)), key: holder.key }, &fence))
+        Ok(guards::with_fence(
+            self.handle(),
+            LockResponse { header: Some(self.header(revision)), key: holder.key },
+            &fence,
+        ))
     }
 
     /// Releases the lock to the next waiter. As in etcd, a missing key is not an error.

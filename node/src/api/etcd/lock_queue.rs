@@ -16,9 +16,12 @@ use quorate_state::{
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
-use crate::api::Api;
+use crate::api::etcd::lease;
 use crate::api::etcd::lock_terms::{LockTerms, busy};
-use crate::api::request::status;
+use crate::api::request::call::Call;
+use crate::api::request::reads::ReadPath;
+use crate::api::request::writes::WritePath;
+use crate::api::request::{quota, status};
 use crate::config::synchronous::{self, ReplicationHeaders};
 use crate::engine::handle::CallError;
 use crate::features::tenants::TenantSlot;
@@ -111,9 +114,8 @@ fn busy_in(view: &View, name: &[u8]) -> Result<Status, Status> {
 ///
 /// Two calls with the same lease share a key, for example when a client retries on another member. The call that wrote the key last
 /// owns it. The lock is granted only if no other call can still delete the key.
-#[derive(Debug)]
 struct Place {
-    api: Api,
+    api: Call<LockApi>,
     contender: Contender,
     /// The revision at which this call wrote the key. `None` if the key already existed. In that case this call must not delete the
     /// key, because the client that owns the key's lease may already hold the lock.
@@ -123,7 +125,7 @@ struct Place {
 impl Place {
     /// Returns the command that deletes the queue key, and the API through which to propose the command. The command has no effect if
     /// another call has written the key after this call did.
-    fn departure(&self) -> Option<(Api, Command)> {
+    fn departure(&self) -> Option<(Call<LockApi>, Command)> {
         let compares = vec![is_changed_last_at(&self.contender.key, self.written?)];
         let delete = DeleteRange { range: KeyRange::one(self.contender.key.clone()), prev_kv: false };
         let txn = Txn { compares, success: vec![TxnOp::DeleteRange(delete)], failure: Vec::new() };
@@ -134,7 +136,7 @@ impl Place {
     /// Deletes the key before the call returns, so that the key cannot block the client's next attempt.
     async fn leave(&mut self) {
         if let Some((api, deletion)) = self.departure()
-            && api.propose(&deletion).await.is_ok()
+            && api.writes.propose(&api.requester, &deletion).await.is_ok()
         {
             self.written = None;
         }
@@ -149,14 +151,22 @@ impl Drop for Place {
             // lease expires or the client repeats the call.
             let may_retry =
                 || !api.handle().shared.is_ending() && api.handle().overview().catalog().site().is_primary();
-            while api.propose(&deletion).await.is_err() && may_retry() {
+            while api.writes.propose(&api.requester, &deletion).await.is_err() && may_retry() {
                 sleep(LEAVE_PAUSE).await;
             }
         });
     }
 }
 
-impl Api {
+/// Serves the `Lock` and `Election` services.
+#[derive(Clone)]
+pub(crate) struct LockApi {
+    pub reads: ReadPath,
+    pub writes: WritePath,
+    pub hub: Arc<Hub>,
+}
+
+impl Call<LockApi> {
     /// Joins the queue for `name` and waits until this contender holds the lock.
     pub(super) async fn await_turn(
         &self,
@@ -173,7 +183,7 @@ impl Api {
         if wait == Some(Duration::ZERO) {
             self.refuse_if_busy(name, lease, limit).await?;
         }
-        let lease = if lease == 0 { self.grant(0, TTL_WITHOUT_LEASE).await?.id } else { lease };
+        let lease = if lease == 0 { lease::grant(self, &self.writes, 0, TTL_WITHOUT_LEASE).await?.id } else { lease };
         loop {
             // Write the key in a separate task. If this call is cancelled, the task still completes the write and then deletes the key.
             let (api, owned_name, value) = (self.clone(), name.to_vec(), value.clone());
@@ -192,16 +202,13 @@ impl Api {
         if self.handle().overview().require(Feature::SharedLocks).is_ok() {
             return Ok(());
         }
-        let overview = self.await_feature(Feature::SharedLocks).await?;
-        overview.require(Feature::SharedLocks).map_err(|_| {
-            status::not_all_members_can("a shared lock or semaphore", Feature::SharedLocks, overview.cluster_version())
-        })
+        self.require_feature("a shared lock or semaphore", Feature::SharedLocks).await.map(drop)
     }
 
     /// Fails a call that does not wait if the lock is busy. The check runs before the call writes its queue key, because that key could
     /// make a free lock appear busy to other clients.
     async fn refuse_if_busy(&self, name: &[u8], lease: i64, limit: HolderLimit) -> Result<(), Status> {
-        let view = self.primary_view().await?;
+        let view = self.reads.primary_view().await?;
         self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
         // A retried call may already have a key in the queue, and may even hold the lock.
         let is_queued = view.get(&limit.key(&prefix_of(name), lease)).is_some();
@@ -221,8 +228,8 @@ impl Api {
             success: vec![TxnOp::Put(put)],
             failure: vec![TxnOp::Range(get)],
         };
-        let Response::Txn(result) = self.propose(&txn.into()).await? else {
-            return Err(crate::api::etcd::kv::mismatch());
+        let Response::Txn(result) = self.writes.propose(&self.requester, &txn.into()).await? else {
+            return Err(status::mismatch());
         };
         let found = match result.responses.first() {
             Some(Response::Range(range)) => range.kvs.first().cloned(),
@@ -256,12 +263,16 @@ impl Api {
     pub(crate) async fn change_contender(&self, key: &[u8], command: Command) -> Result<Response, Status> {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
-            let found = self.primary_view().await?.get(key);
+            let found = self.reads.primary_view().await?.get(key);
             if found.is_some_and(|kv| HolderLimit::stated_by(kv.key(), kv.lease()).is_none()) {
-                return Ok(self.write(command, None, ReplicationHeaders::default()).await?.answer);
+                return Ok(self
+                    .writes
+                    .write(&self.requester, command, None, ReplicationHeaders::default())
+                    .await?
+                    .answer);
             }
         }
-        self.propose(&command).await
+        self.writes.propose(&self.requester, &command).await
     }
 
     async fn put_if(&self, compares: Vec<Compare>, put: Put) -> Result<Option<i64>, Status> {
@@ -269,7 +280,7 @@ impl Api {
         let txn = Txn { compares, success: vec![TxnOp::Put(put)], failure: Vec::new() };
         match self.change_contender(&key, txn.into()).await? {
             Response::Txn(result) => Ok(result.succeeded.then_some(result.revision)),
-            _ => Err(crate::api::etcd::kv::mismatch()),
+            _ => Err(status::mismatch()),
         }
     }
 
@@ -286,7 +297,7 @@ impl Api {
         loop {
             // Check in one view that the key still exists and is not blocked, so that a contender with an expired lease never
             // gets the lock.
-            let view = self.primary_view().await?;
+            let view = self.reads.primary_view().await?;
             self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
                 return Err(status::session_expired());
@@ -347,11 +358,11 @@ impl Api {
 
     /// Counts the call as a lock waiter of its user. If a quota allows no more waiters, the call leaves the queue.
     async fn count_waiter(&self, place: &mut Place) -> Result<TenantSlot, Status> {
-        match self.take_slot(Resource::LockWaiters) {
+        match self.tenants().take_slot(&self.handle().overview(), self.caller(), Resource::LockWaiters) {
             Ok(slot) => Ok(slot),
             Err(refusal) => {
                 place.leave().await;
-                Err(self.refuse_slowly(refusal).await)
+                Err(quota::refuse_slowly(&self.requester, refusal).await)
             }
         }
     }
@@ -380,10 +391,10 @@ impl Api {
 
     /// Waits until a key in these ranges may have changed after `revision`.
     pub(crate) async fn await_event(&self, revision: i64, ranges: &[KeyRange], filters: Filters) -> Result<(), Status> {
-        let mut watch = OpenWatch { hub: self.hub(), watched: Vec::new() };
+        let mut watch = OpenWatch { hub: &self.hub, watched: Vec::new() };
         let sink = Arc::new(Sink::default());
         for range in ranges {
-            let begun = self.hub().begin(range.clone(), filters, revision + 1, sink.clone());
+            let begun = self.hub.begin(range.clone(), filters, revision + 1, sink.clone());
             watch.watched.push((begun.key, range));
             if begun.behind_from.is_some() {
                 return Ok(());
@@ -393,7 +404,7 @@ impl Api {
             () = sink.pushed() => Ok(()),
             // If the cluster is demoted, return so that the caller reads the queue again. That read then fails, because the cluster is
             // no longer the primary.
-            () = self.hub().demoted() => Ok(()),
+            () = self.hub.demoted() => Ok(()),
             () = self.handle().shared.left() => Err(status::of_call(CallError::Stopped)),
         }
     }

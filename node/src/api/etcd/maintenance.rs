@@ -8,23 +8,28 @@ use quorate_raft::types::MemberId;
 use quorate_state::ClusterVersion;
 use tonic::{Request, Response, Status};
 
-use crate::api::etcd::backup;
+use crate::api::etcd::{alarms, backup};
+use crate::api::request::call::Call;
+use crate::api::request::reads::ReadPath;
 use crate::api::request::status;
-use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner};
+use crate::api::request::writes::WritePath;
+use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner};
+use crate::features::registers::Registers;
 
 /// The reported size of an empty store: one page. It must be nonzero because etcdctl divides by it.
 const SIZE_BYTES_MIN: u64 = 4096;
 /// The hash reported for an empty store. It must not be 0, which clients treat as a missing hash.
 const EMPTY_STORE_HASH: u32 = u32::MAX;
 
-impl Api {
-    fn current_header(&self) -> Option<pb::ResponseHeader> {
-        Some(self.header(self.handle().overview().revision()))
-    }
+#[derive(Clone)]
+pub(crate) struct MaintenanceApi {
+    pub reads: ReadPath,
+    pub writes: WritePath,
+    pub registers: Registers,
 }
 
 #[tonic::async_trait]
-impl Maintenance for Api {
+impl Maintenance for Call<MaintenanceApi> {
     /// The automatic NOSPACE alarm depends on this member's usage and clears itself when space is available. Alarms that an
     /// administrator raises apply to the whole cluster until they are disarmed.
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
@@ -39,12 +44,13 @@ impl Maintenance for Api {
             Status::invalid_argument(format!("etcdserver: alarm {alarm} is unknown: use NOSPACE or CORRUPT"))
         })?;
         let alarms = match AlarmAction::try_from(action) {
-            Ok(AlarmAction::Get) => self.alarms(kind),
+            Ok(AlarmAction::Get) => alarms::active(self.handle(), kind),
             Ok(AlarmAction::Activate) => self.raise_alarm(member_id, kind).await?,
             Ok(AlarmAction::Deactivate) => self.disarm_alarm(member_id, kind).await?,
             Err(_) => return Err(Status::invalid_argument("etcdserver: unknown alarm action")),
         };
-        Ok(Response::new(pb::AlarmResponse { header: self.current_header(), alarms }))
+        let header = Some(self.header(self.handle().overview().revision()));
+        Ok(Response::new(pb::AlarmResponse { header, alarms }))
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
@@ -55,7 +61,7 @@ impl Maintenance for Api {
         if status.raft.leader.is_none() {
             errors.push(status::NO_LEADER.to_owned());
         }
-        for alarm in self.alarms(pb::AlarmType::None) {
+        for alarm in alarms::active(self.handle(), pb::AlarmType::None) {
             errors.push(format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));
         }
         Ok(Response::new(pb::StatusResponse {

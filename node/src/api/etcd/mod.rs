@@ -1,7 +1,7 @@
 //! The services of etcd's v3 API.
 
-mod alarms;
-mod auth;
+pub(crate) mod alarms;
+pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod election;

@@ -26,13 +26,15 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::compression::MessageEncoding;
 use crate::api::middleware::leader_loss::long_grace;
+use crate::api::request::call::Call;
 use crate::api::request::{headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::chunked::ChunkedBody;
 use crate::api::response::wire::LazyMessage;
-use crate::api::{Api, ForLearner, requires_leader};
+use crate::api::{ForLearner, requires_leader};
 use crate::engine::journal::unix_us;
 use crate::features::tenants::TenantSlot;
+use crate::features::watch::Hub;
 use crate::features::watch::{Filters, ProgressAnswer, QueuedItem, Sink, WatcherKey};
 use crate::mailbox::channels::{EventBatch, value_bytes};
 use crate::system::memory::budget::{BudgetKind, Reservation};
@@ -61,8 +63,13 @@ const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 /// An empty stream that only satisfies the handler's signature. The real body is a [`StreamedResponse`].
 type Responses = futures::stream::Empty<Result<pb::WatchResponse, Status>>;
 
+#[derive(Clone)]
+pub(crate) struct WatchApi {
+    pub hub: Arc<Hub>,
+}
+
 #[tonic::async_trait]
-impl pb::watch_server::Watch for Api {
+impl pb::watch_server::Watch for Call<WatchApi> {
     type WatchStream = Responses;
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Responses>, Status> {
@@ -84,7 +91,7 @@ impl pb::watch_server::Watch for Api {
     }
 }
 
-impl Api {
+impl Call<WatchApi> {
     /// Fails if new writes no longer reach this cluster. A client that requires a leader then gets an error instead of a stream that
     /// never delivers events.
     fn check_updates_arrive(&self) -> Result<(), Status> {
@@ -129,7 +136,7 @@ fn watcher_bytes(range: &KeyRange) -> usize {
 }
 
 struct Session {
-    api: Api,
+    api: Call<WatchApi>,
     requests: Streaming<pb::WatchRequest>,
     has_requests: bool,
     needs_leader: bool,
@@ -161,7 +168,7 @@ struct Session {
 impl Drop for Session {
     fn drop(&mut self) {
         for (key, watcher) in &self.watchers {
-            self.api.hub().end(*key, &watcher.range);
+            self.api.hub.end(*key, &watcher.range);
         }
     }
 }
@@ -175,11 +182,16 @@ enum Woken {
 }
 
 impl Session {
-    fn new(api: Api, requests: Streaming<pb::WatchRequest>, needs_leader: bool, client: &ClientContext) -> Session {
+    fn new(
+        api: Call<WatchApi>,
+        requests: Streaming<pb::WatchRequest>,
+        needs_leader: bool,
+        client: &ClientContext,
+    ) -> Session {
         let every = api.options().election_timeout.min(api.options().progress_notify_every);
         let mut ticks = interval(every.max(Duration::from_millis(10)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let moves = api.hub().moves();
+        let moves = api.hub.moves();
         Session {
             api,
             requests,
@@ -327,7 +339,7 @@ impl Session {
         let slot = match self.reserve_watcher(&range) {
             Ok(slot) => slot,
             Err(refused) => {
-                self.api.record_watcher(&range, Err(&refused));
+                self.api.requester.record_watcher(&range, Err(&refused));
                 // Report the error code in the cancel reason, in etcd's format. Returning an error status would end the stream and its
                 // other watchers.
                 return self.refuse(&format!("rpc error: code = ResourceExhausted desc = {}", refused.message()));
@@ -337,8 +349,8 @@ impl Session {
         let id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
         let wants = |kind: FilterType| request.filters.contains(&i32::from(kind));
         let filters = Filters { no_puts: wants(FilterType::Noput), no_deletes: wants(FilterType::Nodelete) };
-        let begun = self.api.hub().begin(range.clone(), filters, request.start_revision, self.sink.clone());
-        self.api.record_watcher(&range, Ok(begun.revision));
+        let begun = self.api.hub.begin(range.clone(), filters, request.start_revision, self.sink.clone());
+        self.api.requester.record_watcher(&range, Ok(begun.revision));
         self.keys.insert(id, begun.key);
         let watcher = StreamWatcher {
             id,
@@ -359,7 +371,7 @@ impl Session {
 
     /// Counts a new watcher against the caller's quotas and the memory budget.
     fn reserve_watcher(&self, range: &KeyRange) -> Result<TenantSlot, Status> {
-        let slot = self.api.take_slot(Resource::Watchers);
+        let slot = self.api.tenants().take_slot(&self.api.handle().overview(), self.api.caller(), Resource::Watchers);
         let slot = slot.map_err(|refusal| status::of_state(StateError::Quota(refusal)))?;
         self.watcher_memory.grow(watcher_bytes(range))?;
         Ok(slot)
@@ -386,7 +398,7 @@ impl Session {
 
     fn forget(&mut self, key: WatcherKey) {
         if let Some(watcher) = self.watchers.remove(&key) {
-            self.api.hub().end(key, &watcher.range);
+            self.api.hub.end(key, &watcher.range);
             self.keys.remove(&watcher.id);
             self.notified_watchers -= usize::from(watcher.last_response.is_some());
             self.watcher_memory.release(watcher_bytes(&watcher.range));
@@ -409,7 +421,7 @@ impl Session {
         }
         let watchers = self.watchers.keys().copied();
         self.moves.mark_unchanged();
-        match self.api.hub().progress(watchers, None, &self.sink, wanted) {
+        match self.api.hub.progress(watchers, None, &self.sink, wanted) {
             ProgressAnswer::Queued => (self.progress_wanted, self.is_progress_queued) = (None, true),
             ProgressAnswer::Silent => self.progress_wanted = None,
             ProgressAnswer::NotYet => {}
@@ -422,7 +434,7 @@ impl Session {
             if watcher.last_response.is_some_and(|last_response| last_response.elapsed() >= every) {
                 let one = std::iter::once(*key);
                 // A watcher that is still catching up from history gets no progress notification.
-                self.api.hub().progress(one, Some(*key), &self.sink, 0);
+                self.api.hub.progress(one, Some(*key), &self.sink, 0);
                 watcher.last_response = Some(Instant::now());
             }
         }
@@ -504,7 +516,7 @@ impl Session {
         }
         let count = events.len();
         let parts = parts(events, RESPONSE_BYTES.min(bytes_max), fragment);
-        self.api.record_events(&watcher.range, count, parts.iter().map(|part| part.bytes).sum());
+        self.api.requester.record_events(&watcher.range, count, parts.iter().map(|part| part.bytes).sum());
         for part in parts {
             let mut response = self.response(id, part.events.last().map_or(0, Event::revision));
             response.fragment = part.is_fragment;
@@ -530,7 +542,7 @@ impl Session {
                 keep_bytes(&mut read, HISTORY_BYTES);
                 read.events.retain(|event| filters.pass(event));
                 self.send(key, read.events)?;
-                if !self.api.hub().resume(key, read.next_revision) {
+                if !self.api.hub.resume(key, read.next_revision) {
                     self.behind.push_back((key, read.next_revision));
                 }
             }

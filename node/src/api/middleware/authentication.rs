@@ -1,5 +1,7 @@
 //! Identifies the caller of each RPC and enforces the RPC's [`AccessRule`] before the request is read.
 
+use std::sync::Arc;
+
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, header};
 use quorate_state::request::access::{AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal};
@@ -9,12 +11,15 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::budgeted::ClientContext;
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
+use crate::api::request::freshness::{has_outdated_users, overview_with};
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
 use crate::auth::Authenticator;
 use crate::config::settings::PARTICIPANT_SECRET;
 use crate::features::transactions::unix_ms;
 use crate::features::transactions::wire::SECRET_HEADER;
+use crate::system::memory::budget::ClientAccount;
 use crate::tls::CallRights;
 
 static TOKEN: HeaderName = HeaderName::from_static("token");
@@ -79,64 +84,78 @@ impl PresentedCredentials for RequestCredentials<'_> {
     }
 }
 
-impl Api {
-    fn admission(&self, rule: AccessRule, request: &Parts, state: &Overview, freshness: Freshness) -> CallAdmission {
-        let credentials = RequestCredentials { authenticator: &self.options().authenticator, request };
-        rule.admit(&credentials, state, freshness, self.has_outdated_users())
-    }
+fn admission<A>(
+    call: &Call<A>,
+    rule: AccessRule,
+    request: &Parts,
+    state: &Overview,
+    freshness: Freshness,
+) -> CallAdmission {
+    let credentials = RequestCredentials { authenticator: &call.options().authenticator, request };
+    rule.admit(&credentials, state, freshness, has_outdated_users(call.handle(), credentials.authenticator))
+}
 
-    /// Returns the `Api` for the request's caller if the member's local state is enough to admit the call. If this returns `None`, use
-    /// [`Api::admit_caller`].
-    pub(super) fn admit_caller_now(&self, rule: AccessRule, request: &Parts) -> Option<Api> {
-        if *self.caller() == Caller::System {
-            return request.extensions.get::<PlainHttp>().is_none().then(|| self.clone());
-        }
-        match self.admission(rule, request, &self.handle().overview(), Freshness::Local) {
-            CallAdmission::Admit(caller) => Some(self.acting_as(caller)),
-            CallAdmission::Refresh(_) | CallAdmission::Deny(_) | CallAdmission::UnknownCluster => None,
-        }
+/// Returns a copy of `call` for the request's caller if the local state is enough to admit the call. If this returns `None`, use
+/// [`admit_caller`].
+pub(super) fn admit_caller_now<A>(call: &Call<A>, rule: AccessRule, request: &Parts) -> Option<Call<A>> {
+    if *call.caller() == Caller::System {
+        return request.extensions.get::<PlainHttp>().is_none().then(|| call.clone());
     }
-
-    /// Attaches the audit record of an admitted call to this `Api`, and stores the caller in the record.
-    pub(super) fn with_record_of(self, rule: AccessRule, request: &Parts) -> Api {
-        let api = self.recording(request.extensions.get::<ClientContext>().and_then(|client| client.record.clone()));
-        api.note(|record| {
-            record.set_caller(api.caller());
-            record.is_privileged =
-                matches!(rule, AccessRule::Root | AccessRule::LocalRoot) || *api.caller() == Caller::System;
-            if rule == AccessRule::Participant {
-                record.cluster = calling_cluster(&api.handle().overview(), &request.headers, &request.extensions);
-            }
-        });
-        api
+    match admission(call, rule, request, &call.handle().overview(), Freshness::Local) {
+        CallAdmission::Admit(caller) => Some(call.acting_as(caller)),
+        CallAdmission::Refresh(_) | CallAdmission::Deny(_) | CallAdmission::UnknownCluster => None,
     }
+}
 
-    pub(super) async fn admit_caller(&self, rule: AccessRule, request: &Parts) -> Result<Api, Status> {
-        if *self.caller() == Caller::System {
-            return Err(Status::unimplemented(
-                "the admin port does not serve the JSON API: use gRPC, or send JSON requests to the client port",
-            ));
+/// Attaches the audit record to an admitted call, and stores the caller in the record.
+pub(super) fn with_record_of<A>(mut call: Call<A>, rule: AccessRule, request: &Parts) -> Call<A> {
+    call.requester.record = request.extensions.get::<ClientContext>().and_then(|client| client.record.clone());
+    call.note(|record| {
+        record.set_caller(call.caller());
+        record.is_privileged =
+            matches!(rule, AccessRule::Root | AccessRule::LocalRoot) || *call.caller() == Caller::System;
+        if rule == AccessRule::Participant {
+            record.cluster = calling_cluster(&call.handle().overview(), &request.headers, &request.extensions);
         }
-        let mut freshness = Freshness::Local;
-        loop {
-            if freshness == Freshness::Recent {
-                // A member that cannot serve, such as a removed member, must report that instead of waiting for a leader.
-                self.admit(&MetadataMap::from_headers(request.headers.clone()), ForLearner::Allowed)?;
-            }
-            let state = self.overview_with(freshness).await?;
-            match self.admission(rule, request, &state, freshness) {
-                CallAdmission::Admit(caller) => return Ok(self.acting_as(caller)),
-                CallAdmission::Refresh(needed) => freshness = needed,
-                CallAdmission::Deny(denied) => {
-                    let credentials = RequestCredentials { authenticator: &self.options().authenticator, request };
-                    let record = request.extensions.get::<ClientContext>().and_then(|client| client.record.as_ref());
-                    if let (Some(record), Ok(caller)) = (record, credentials.caller(&state)) {
-                        record.lock().set_caller(&caller);
-                    }
-                    return Err(status::of_auth(denied));
+    });
+    call
+}
+
+pub(super) async fn admit_caller<A>(call: &Call<A>, rule: AccessRule, request: &Parts) -> Result<Call<A>, Status> {
+    if *call.caller() == Caller::System {
+        return Err(Status::unimplemented(
+            "the admin port does not serve the JSON API: use gRPC, or send JSON requests to the client port",
+        ));
+    }
+    let mut freshness = Freshness::Local;
+    loop {
+        if freshness == Freshness::Recent {
+            // A member that cannot serve, such as a removed member, must report that instead of waiting for a leader.
+            call.admit(&MetadataMap::from_headers(request.headers.clone()), ForLearner::Allowed)?;
+        }
+        let state = overview_with(call.handle(), freshness).await?;
+        match admission(call, rule, request, &state, freshness) {
+            CallAdmission::Admit(caller) => return Ok(call.acting_as(caller)),
+            CallAdmission::Refresh(needed) => freshness = needed,
+            CallAdmission::Deny(denied) => {
+                let credentials = RequestCredentials { authenticator: &call.options().authenticator, request };
+                let record = request.extensions.get::<ClientContext>().and_then(|client| client.record.as_ref());
+                if let (Some(record), Ok(caller)) = (record, credentials.caller(&state)) {
+                    record.lock().set_caller(&caller);
                 }
-                CallAdmission::UnknownCluster => return Err(unknown_cluster()),
+                return Err(status::of_auth(denied));
             }
+            CallAdmission::UnknownCluster => return Err(unknown_cluster()),
         }
     }
+}
+
+/// Returns a memory account that charges both the connection and the calling user. Returns `None` if the caller is exempt from
+/// per-user limits.
+pub(super) fn user_account<A>(call: &Call<A>, connection: &ClientAccount) -> Option<Arc<ClientAccount>> {
+    if matches!(call.caller(), Caller::Anonymous | Caller::System) {
+        return None;
+    }
+    let account = call.tenants().account(&call.handle().overview(), call.caller())?;
+    Some(connection.for_user(account.memory))
 }

@@ -15,13 +15,15 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
+use super::authentication::{admit_caller, admit_caller_now, user_account, with_record_of};
 use super::compression::{ENCODING, MessageEncoding};
-use super::direct::{self, DirectMethod, ResponseFuture};
+use super::direct::{DirectMethod, ResponseFuture};
 use super::inbound::MessageReader;
 use super::outbound::{CallMemory, OverBudget};
 use super::oversized::RequestLimits;
 use super::schema::{TYPES, can_expand};
-use crate::api::Api;
+use crate::api::etcd::kv::KvApi;
+use crate::api::request::call::Call;
 use crate::api::request::record::OpenRecord;
 use crate::api::response::StreamedResponse;
 use crate::auth::rules::{AccessRule, rule_of};
@@ -100,7 +102,7 @@ static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
             let path = format!("/{}/{}", service.full_name(), method.name());
             let budget = MethodBudget {
                 rule: rule_of(service.full_name(), method.name()),
-                direct: direct::method(&path),
+                direct: DirectMethod::at(&path),
                 kind: budget_of(&method),
                 reads_whole_store: WHOLE_STORE.contains(&method.name()),
                 over_budget: if reads { OverBudget::Refuse } else { OverBudget::ReportExecuted },
@@ -112,21 +114,44 @@ static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
     methods
 });
 
+/// Serves the API `A` through the generated server `S`.
 #[derive(Clone)]
-pub(crate) struct Budgeted<S> {
-    /// Builds the service for the caller of one RPC. The service needs no readiness check, because generated services are always ready.
-    pub service: Arc<dyn Fn(Api) -> S + Send + Sync>,
-    pub api: Api,
+pub(crate) struct Budgeted<A, S> {
+    /// Builds the server for the caller of one RPC. The server needs no readiness check, because generated servers are always ready.
+    service: Arc<dyn Fn(Call<A>) -> S + Send + Sync>,
+    /// The call from which each RPC's call is derived. Its caller is anonymous, or the system on the admin port.
+    port: Call<A>,
     /// The largest request message, after decompression.
-    pub message_bytes_max: usize,
+    message_bytes_max: usize,
+    direct: Option<DirectHandler<A>>,
 }
 
-impl<S: NamedService> NamedService for Budgeted<S> {
+type DirectHandler<A> = fn(DirectMethod, Call<A>, Parts, MessageReader) -> ResponseFuture;
+
+impl<A, S> Budgeted<A, S> {
+    pub(crate) fn new(
+        port: Call<A>,
+        message_bytes_max: usize,
+        service: impl Fn(Call<A>) -> S + Send + Sync + 'static,
+    ) -> Self {
+        Budgeted { service: Arc::new(service), port, message_bytes_max, direct: None }
+    }
+}
+
+impl<S> Budgeted<KvApi, S> {
+    /// Makes the most frequent methods bypass the generated server.
+    pub(crate) fn with_direct_methods(self) -> Self {
+        Budgeted { direct: Some(DirectMethod::serve), ..self }
+    }
+}
+
+impl<A, S: NamedService> NamedService for Budgeted<A, S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<Request<Body>> for Budgeted<S>
+impl<A, S> Service<Request<Body>> for Budgeted<A, S>
 where
+    A: Send + Sync + 'static,
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + 'static,
     S::Future: Send + 'static,
 {
@@ -143,13 +168,13 @@ where
         let refuse = |status: Status| Box::pin(std::future::ready(Ok(status.into_http())));
         let method = METHODS.get(parts.uri.path());
         let admitted = method.and_then(|method| {
-            Some(self.api.admit_caller_now(method.rule, &parts)?.with_record_of(method.rule, &parts))
+            Some(with_record_of(admit_caller_now(&self.port, method.rule, &parts)?, method.rule, &parts))
         });
         let (Some(method), Some(client)) = (method, parts.extensions.get_mut::<ClientContext>()) else {
             // The message is left empty, because the `gate` middleware adds the name of the unknown method to the error.
             return refuse(Status::unimplemented(""));
         };
-        if let Some(account) = admitted.as_ref().and_then(|api| api.user_account(&client.account)) {
+        if let Some(account) = admitted.as_ref().and_then(|api| user_account(api, &client.account)) {
             client.account = account;
         }
         let call = match method.admit(&client.account, &parts.headers) {
@@ -167,13 +192,13 @@ where
             encoding,
             expanding: method.expanding.as_ref(),
             bytes_max: self.message_bytes_max,
-            limits: RequestLimits::of(self.api.options()),
+            limits: RequestLimits::of(self.port.options()),
             record: client.record.clone(),
         };
-        let service = self.service.clone();
-        let serve = move |api: Api, parts: Parts| -> ResponseFuture {
-            if let Some(serve) = method.direct.filter(|_| !has_encoding && !wants_json) {
-                return serve(api, parts, reader);
+        let (service, direct) = (self.service.clone(), self.direct.zip(method.direct));
+        let serve = move |api: Call<A>, parts: Parts| -> ResponseFuture {
+            if let Some((serve, method)) = direct.filter(|_| !has_encoding && !wants_json) {
+                return serve(method, api, parts, reader);
             }
             let call = reader.call.clone();
             let responding = service(api).call(Request::from_parts(parts, reader.into_body()));
@@ -195,10 +220,10 @@ where
         if let Some(api) = admitted {
             return serve(api, parts);
         }
-        let api = self.api.clone();
+        let port = self.port.clone();
         Box::pin(async move {
-            match api.admit_caller(method.rule, &parts).await {
-                Ok(api) => serve(api.with_record_of(method.rule, &parts), parts).await,
+            match admit_caller(&port, method.rule, &parts).await {
+                Ok(api) => serve(with_record_of(api, method.rule, &parts), parts).await,
                 Err(refused) => Ok(refused.into_http()),
             }
         })

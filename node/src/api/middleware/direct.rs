@@ -18,25 +18,47 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 use super::inbound::MessageReader;
-use crate::api::Api;
+use crate::api::etcd::kv::KvApi;
+use crate::api::request::call::Call;
 use crate::api::response::StreamedResponse;
 use crate::api::response::wire::{PREFIX_BYTES, prefix};
 
 pub(super) type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-/// Serves an uncompressed gRPC call.
-pub(super) type DirectMethod = fn(Api, Parts, MessageReader) -> ResponseFuture;
-type UnaryHandler<Q, R> = fn(&Api, tonic::Request<Q>) -> BoxFuture<'_, Result<tonic::Response<R>, Status>>;
+type UnaryHandler<Q, R> = fn(&Call<KvApi>, tonic::Request<Q>) -> BoxFuture<'_, Result<tonic::Response<R>, Status>>;
 
-pub(super) fn method(path: &str) -> Option<DirectMethod> {
-    match path.strip_prefix("/etcdserverpb.KV/")? {
-        "Range" => Some(|api, parts, reader| serve(api, parts, reader, |api, request| Kv::range(api, request))),
-        "Put" => Some(|api, parts, reader| serve(api, parts, reader, |api, request| Kv::put(api, request))),
-        "Txn" => Some(|api, parts, reader| serve(api, parts, reader, |api, request| Kv::txn(api, request))),
-        _ => None,
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DirectMethod {
+    Range,
+    Put,
+    Txn,
+}
+
+impl DirectMethod {
+    pub(super) fn at(path: &str) -> Option<DirectMethod> {
+        match path.strip_prefix("/etcdserverpb.KV/")? {
+            "Range" => Some(DirectMethod::Range),
+            "Put" => Some(DirectMethod::Put),
+            "Txn" => Some(DirectMethod::Txn),
+            _ => None,
+        }
+    }
+
+    /// Serves an uncompressed gRPC call.
+    pub(super) fn serve(self, call: Call<KvApi>, parts: Parts, reader: MessageReader) -> ResponseFuture {
+        match self {
+            DirectMethod::Range => serve(call, parts, reader, |call, request| call.range(request)),
+            DirectMethod::Put => serve(call, parts, reader, |call, request| call.put(request)),
+            DirectMethod::Txn => serve(call, parts, reader, |call, request| call.txn(request)),
+        }
     }
 }
 
-fn serve<Q, R>(api: Api, parts: Parts, mut reader: MessageReader, handler: UnaryHandler<Q, R>) -> ResponseFuture
+fn serve<Q, R>(
+    call: Call<KvApi>,
+    parts: Parts,
+    mut reader: MessageReader,
+    handler: UnaryHandler<Q, R>,
+) -> ResponseFuture
 where
     Q: Message + Default + 'static,
     R: Message + 'static,
@@ -47,7 +69,7 @@ where
             Ok(message) => tonic::Request::from_parts(MetadataMap::from_headers(headers), extensions, message),
             Err(status) => return Ok(status.into_http()),
         };
-        let (metadata, message, mut extensions) = match handler(&api, request).await {
+        let (metadata, message, mut extensions) = match handler(&call, request).await {
             Ok(response) => response.into_parts(),
             Err(status) => return Ok(status.into_http()),
         };

@@ -21,13 +21,14 @@ use tonic::codegen::Service;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-use crate::api::Api;
+use crate::api::etcd::kv::KvApi;
 use crate::api::middleware::authentication::PlainHttp;
 use crate::api::middleware::budgeted::{Budgeted, ClientContext};
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, code_in};
 use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
 use crate::api::middleware::{gateway, quarantine};
+use crate::api::request::call::Call;
 use crate::api::request::headers;
 use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
 use crate::api::response::wire::PREFIX_BYTES;
@@ -89,7 +90,7 @@ pub(crate) struct Gated {
     pub routes: Routes,
     /// The KV service of `routes`, if it is known. KV calls are the most frequent, so they go directly to this service and avoid the
     /// router's allocations.
-    pub kv: Option<Budgeted<KvServer<Api>>>,
+    pub kv: Option<Budgeted<KvApi, KvServer<Call<KvApi>>>>,
     pub calls: Arc<CallCounts>,
     pub shared: Arc<Shared>,
     pub gateway: Arc<gateway::GatewayOptions>,

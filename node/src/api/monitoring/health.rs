@@ -13,10 +13,12 @@ use quorate_proto::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
+use super::MonitoringApi;
 use super::http::ProbeCounts;
+use crate::api::is_learner;
 use crate::api::middleware::quarantine;
-use crate::api::{Api, is_learner};
-use crate::engine::handle::NodeStatus;
+use crate::api::request::call::Call;
+use crate::engine::handle::{Handle, NodeStatus};
 use crate::system::clock;
 
 /// The Raft event loop (the driver) publishes its status many times a second. If it publishes nothing for this long, it is considered
@@ -78,27 +80,27 @@ pub(crate) fn why_no_voter(status: &NodeStatus) -> Option<&'static str> {
 }
 
 /// Probes readiness periodically until the process ends.
-pub(crate) async fn probe(api: Api) {
+pub(crate) async fn probe(handle: Handle, readiness: Arc<Readiness>) {
     loop {
-        let found = why_not_ready(&api).await.map(Arc::from);
-        let pause = if found.is_none() { api.handle().probe_every() } else { PROBE_EVERY_NOT_READY };
-        api.readiness().set(found);
+        let found = why_not_ready(&handle).await.map(Arc::from);
+        let pause = if found.is_none() { handle.probe_every() } else { PROBE_EVERY_NOT_READY };
+        readiness.set(found);
         tokio::time::sleep(pause).await;
     }
 }
 
-async fn why_not_ready(api: &Api) -> Option<String> {
-    let status = api.handle().status();
+async fn why_not_ready(handle: &Handle) -> Option<String> {
+    let status = handle.status();
     if let Some(reason) = why_not_live(&status, clock::now().0) {
         return Some(reason);
     }
     if let Some(reason) = why_no_voter(&status) {
         return Some(reason.to_owned());
     }
-    if quarantine::applies(&api.handle().shared) {
+    if quarantine::applies(&handle.shared) {
         return Some(quarantine::REASON.to_owned());
     }
-    match tokio::time::timeout(PROBE_LIMIT, api.handle().linearizable_overview()).await {
+    match tokio::time::timeout(PROBE_LIMIT, handle.linearizable_overview()).await {
         Ok(Ok(_)) => None,
         Ok(Err(error)) => Some(format!("a linearizable read failed: {error}")),
         Err(_) => Some(format!("a linearizable read took more than {} ms", PROBE_LIMIT.as_millis())),
@@ -111,12 +113,12 @@ fn serving(reason: Option<&str>) -> HealthCheckResponse {
 }
 
 #[tonic::async_trait]
-impl Health for Api {
+impl Health for Call<MonitoringApi> {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(serving(self.readiness().reason().as_deref())))
+        Ok(Response::new(serving(self.readiness.reason().as_deref())))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
@@ -129,7 +131,7 @@ impl Health for Api {
             // later.
             return Ok(Response::new(Box::pin(futures::StreamExt::chain(once, futures::stream::pending()))));
         }
-        let mut changes = self.readiness().reason.subscribe();
+        let mut changes = self.readiness.reason.subscribe();
         changes.mark_changed();
         let stream = futures::stream::unfold(changes, |mut changes| async move {
             changes.changed().await.ok()?;

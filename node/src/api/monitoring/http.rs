@@ -13,10 +13,13 @@ use axum::routing::{MethodFilter, get, on, options};
 use quorate_proto::etcdserverpb::AlarmType;
 use serde_json::{Value, json};
 
+use super::MonitoringApi;
+use crate::api::etcd::alarms;
 use crate::api::middleware::{gate, gateway};
 use crate::api::monitoring::page::Page;
 use crate::api::monitoring::{health, metrics};
-use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION};
+use crate::api::request::call::Call;
+use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION};
 use crate::system::clock;
 
 /// Query parameters. A name may be repeated.
@@ -26,7 +29,7 @@ type Parameters = Query<Vec<(String, String)>>;
 /// method. etcd accepts OPTIONS on every path.
 const PROBED_BY: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
 
-pub(crate) fn router(api: Api) -> Router {
+pub(crate) fn router(api: Call<MonitoringApi>) -> Router {
     Router::new()
         // HAProxy's default health check is `OPTIONS /`.
         .route("/", options(readyz).fallback(unknown_path))
@@ -56,8 +59,8 @@ impl ProbeCounts {
 
 /// Adds etcd's health metrics. Unlike in etcd, the gauges show the state at the time of the scrape, so they do not depend on earlier
 /// health probes.
-pub(super) fn add_health_metrics(page: &mut Page, api: &Api) {
-    let counts = api.readiness().probes.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+pub(super) fn add_health_metrics(page: &mut Page, api: &Call<MonitoringApi>) {
+    let counts = api.readiness.probes.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let count = |endpoint, name| counts.get(&(endpoint, name)).copied().unwrap_or_default();
     let [successes, failures] = count("health", "");
     page.counter(&["etcd_server_health_success"], "Requests to /health that succeeded.", successes);
@@ -97,9 +100,9 @@ fn has(parameters: &Parameters, name: &str, value: &str) -> bool {
     parameters.iter().any(|(given, to)| given == name && to == value)
 }
 
-fn answer(api: &Api, what: &'static str, parameters: &Parameters, checks: &[Check]) -> Response {
+fn answer(api: &Call<MonitoringApi>, what: &'static str, parameters: &Parameters, checks: &[Check]) -> Response {
     let checks: Vec<&Check> = checks.iter().filter(|(name, _)| !has(parameters, "exclude", name)).collect();
-    checks.iter().for_each(|check| api.readiness().probes.add(what, check));
+    checks.iter().for_each(|check| api.readiness.probes.add(what, check));
     let failed = checks.iter().any(|(_, reason)| reason.is_some());
     let code = if failed { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     if !failed && !parameters.iter().any(|(name, _)| name == "verbose") {
@@ -118,49 +121,63 @@ fn answer(api: &Api, what: &'static str, parameters: &Parameters, checks: &[Chec
     (code, body).into_response()
 }
 
-fn driver(api: &Api) -> Option<String> {
+fn driver(api: &Call<MonitoringApi>) -> Option<String> {
     health::why_not_live(&api.handle().status(), clock::now().0)
 }
 
 /// Returns the liveness checks, which never contact other members. `serializable_read` is etcd's name for the equivalent check.
-fn livez_checks(api: &Api) -> Vec<Check> {
+fn livez_checks(api: &Call<MonitoringApi>) -> Vec<Check> {
     vec![("driver", driver(api)), ("serializable_read", driver(api))]
 }
 
 /// Returns the readiness checks. They use the result of the last background probe, so a request causes no cluster traffic.
-fn readyz_checks(api: &Api) -> Vec<Check> {
+fn readyz_checks(api: &Call<MonitoringApi>) -> Vec<Check> {
     let status = api.handle().status();
-    let reason = api.readiness().reason().map(|reason| reason.to_string());
+    let reason = api.readiness.reason().map(|reason| reason.to_string());
     let voter = health::voter_checks(&status).map(|(name, reason)| (name, reason.map(str::to_owned)));
     [&livez_checks(api)[..], &voter, &[("linearizable_read", reason)]].concat()
 }
 
-async fn livez(State(api): State<Api>, parameters: Parameters) -> Response {
+async fn livez(State(api): State<Call<MonitoringApi>>, parameters: Parameters) -> Response {
     answer(&api, "livez", &parameters, &livez_checks(&api))
 }
 
-async fn readyz(State(api): State<Api>, parameters: Parameters) -> Response {
+async fn readyz(State(api): State<Call<MonitoringApi>>, parameters: Parameters) -> Response {
     answer(&api, "readyz", &parameters, &readyz_checks(&api))
 }
 
-async fn one_of_livez(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
+async fn one_of_livez(
+    State(api): State<Call<MonitoringApi>>,
+    Path(name): Path<String>,
+    parameters: Parameters,
+) -> Response {
     one_of(&api, "livez", &name, livez_checks(&api), &parameters)
 }
 
-async fn one_of_readyz(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
+async fn one_of_readyz(
+    State(api): State<Call<MonitoringApi>>,
+    Path(name): Path<String>,
+    parameters: Parameters,
+) -> Response {
     one_of(&api, "readyz", &name, all_readyz_checks(&api), &parameters)
 }
 
 /// Returns the readiness checks and the `data_corruption` check. The latter runs only if it is requested by name. It is not part of
 /// `/readyz`, because damage that peers can repair should not make a member unready.
-fn all_readyz_checks(api: &Api) -> Vec<Check> {
+fn all_readyz_checks(api: &Call<MonitoringApi>) -> Vec<Check> {
     let damaged = api.handle().disk().rot_open();
     let reason = (damaged > 0).then(|| format!("{damaged} files of the Raft log are damaged and not repaired yet"));
-    let reason = reason.or_else(|| api.is_corrupt().then(|| "alarm activated: CORRUPT".to_owned()));
+    let reason = reason.or_else(|| alarms::is_corrupt(api.handle()).then(|| "alarm activated: CORRUPT".to_owned()));
     [readyz_checks(api), vec![("data_corruption", reason)]].concat()
 }
 
-fn one_of(api: &Api, what: &'static str, name: &str, mut checks: Vec<Check>, parameters: &Parameters) -> Response {
+fn one_of(
+    api: &Call<MonitoringApi>,
+    what: &'static str,
+    name: &str,
+    mut checks: Vec<Check>,
+    parameters: &Parameters,
+) -> Response {
     let names: Vec<&str> = checks.iter().map(|(name, _)| *name).collect();
     let names = names.join(", ");
     checks.retain(|(check, _)| *check == name);
@@ -173,10 +190,10 @@ fn one_of(api: &Api, what: &'static str, name: &str, mut checks: Vec<Check>, par
 
 /// Serves etcd's `/health` endpoint. The member is healthy if no alarm is active and a linearizable read succeeds. With
 /// `serializable=true`, that read is not required.
-async fn health(State(api): State<Api>, parameters: Parameters) -> Response {
-    let reason = if api.is_corrupt() && !has(&parameters, "exclude", "CORRUPT") {
+async fn health(State(api): State<Call<MonitoringApi>>, parameters: Parameters) -> Response {
+    let reason = if alarms::is_corrupt(api.handle()) && !has(&parameters, "exclude", "CORRUPT") {
         Some("ALARM CORRUPT".to_owned())
-    } else if !api.alarms(AlarmType::Nospace).is_empty() && !has(&parameters, "exclude", "NOSPACE") {
+    } else if !alarms::active(api.handle(), AlarmType::Nospace).is_empty() && !has(&parameters, "exclude", "NOSPACE") {
         Some("ALARM NOSPACE".to_owned())
     } else if has(&parameters, "serializable", "true") {
         driver(&api)
@@ -185,13 +202,13 @@ async fn health(State(api): State<Api>, parameters: Parameters) -> Response {
     } else {
         api.handle().linearizable_overview().await.err().map(|error| format!("RANGE ERROR:{error}"))
     };
-    api.readiness().probes.add("health", &("", reason.clone()));
+    api.readiness.probes.add("health", &("", reason.clone()));
     let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let health = if reason.is_none() { "true" } else { "false" };
     (code, Json(json!({ "health": health, "reason": reason.unwrap_or_default() }))).into_response()
 }
 
-async fn version(State(api): State<Api>) -> Json<Value> {
+async fn version(State(api): State<Call<MonitoringApi>>) -> Json<Value> {
     Json(json!({
         "etcdserver": ETCD_VERSION,
         "etcdcluster": ETCD_CLUSTER_VERSION,
@@ -201,6 +218,6 @@ async fn version(State(api): State<Api>) -> Json<Value> {
     }))
 }
 
-async fn metrics(State(api): State<Api>) -> Response {
+async fn metrics(State(api): State<Call<MonitoringApi>>) -> Response {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics::text(&api)).into_response()
 }

@@ -12,9 +12,12 @@ use quorate_raft::RoleName;
 use quorate_raft::types::{MemberId, MemberInfo};
 use quorate_state::Catalog;
 
+use super::MonitoringApi;
 use crate::api::monitoring::health;
 use crate::api::monitoring::page::{Page, PageFamily};
-use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
+use crate::api::monitoring::replication::policy_status;
+use crate::api::request::call::Call;
+use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
 use crate::engine::disk::DiskHealth;
 use crate::engine::findings::{AuditFindings, ViolationKind};
 use crate::engine::handle::NodeStatus;
@@ -26,7 +29,7 @@ use crate::tls::ListenerGroup;
 use crate::transport::PeerTraffic;
 
 #[allow(clippy::too_many_lines, reason = "a list of series")]
-pub(crate) fn text(api: &Api) -> String {
+pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
     let (status, view, now_us) = (api.handle().status(), api.handle().view(), clock::now().0);
     let raft = &status.raft;
     let is_leader = raft.role == RoleName::Leader;
@@ -106,7 +109,8 @@ pub(crate) fn text(api: &Api) -> String {
         "Members of the committed configuration.",
         raft.committed_config.config.members.len(),
     );
-    let is_degraded = api.standing().is_some_and(|standing| !standing.satisfied);
+    let is_degraded =
+        policy_status(api.handle(), api.options().election_timeout).is_some_and(|policy| !policy.satisfied);
     page.gauge(
         &["quorate_replication_degraded"],
         "Whether this leader lacks replicas that the replication policy requires.",
@@ -117,7 +121,7 @@ pub(crate) fn text(api: &Api) -> String {
         "Whether this member has been activated and may serve clients.",
         u8::from(status.is_activated),
     );
-    let is_ready = api.readiness().reason().is_none();
+    let is_ready = api.readiness.reason().is_none();
     page.gauge(&["quorate_ready"], "Whether the last linearizable read succeeded.", u8::from(is_ready));
     let is_live = health::why_not_live(&status, now_us).is_none();
     page.gauge(&["quorate_live"], "Whether this member's Raft event loop is running.", u8::from(is_live));
@@ -175,7 +179,7 @@ pub(crate) fn text(api: &Api) -> String {
         "Age of the oldest transaction in doubt; 0 on members other than the leader.",
         seconds(oldest.map_or(0, |since| unix_ms().saturating_sub(since) * 1_000)),
     );
-    let (watchers, behind) = api.hub().counts();
+    let (watchers, behind) = api.hub.counts();
     page.gauge(&["quorate_watchers", "etcd_debugging_mvcc_watcher_total"], "Active watchers on this member.", watchers);
     page.gauge(
         &["quorate_watchers_behind", "etcd_debugging_mvcc_slow_watcher_total"],
@@ -197,7 +201,7 @@ pub(crate) fn text(api: &Api) -> String {
             .add_sample(&[], api.handle().flushes().sample());
     }
     peers(&mut page, &api.handle().traffic().all());
-    let clients = &api.connections().clients;
+    let clients = &api.connections.clients;
     page.gauge(&["quorate_client_connections"], "Open client connections.", clients.taken());
     page.gauge(
         &["quorate_client_connections_max"],
@@ -210,8 +214,8 @@ pub(crate) fn text(api: &Api) -> String {
         clients.refused(),
     );
     disk(&mut page, api.handle().disk());
-    registers(&mut page, api.registers());
-    let calls = api.calls();
+    registers(&mut page, &api.registers);
+    let calls = &api.calls;
     calls.collect(&mut page);
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
     page.counter(
@@ -333,7 +337,7 @@ fn peers(page: &mut Page, traffic: &[(MemberId, Arc<PeerTraffic>)]) {
     }
 }
 
-fn client_memory(page: &mut Page, api: &Api) {
+fn client_memory(page: &mut Page, api: &Call<MonitoringApi>) {
     let usage = api.handle().memory().budgets().usage();
     let family = page.gauges("quorate_client_memory_bytes", "Memory reserved for clients, by budget.");
     for (budget, bytes, _) in usage {
@@ -346,9 +350,9 @@ fn client_memory(page: &mut Page, api: &Api) {
     }
 }
 
-fn tls(page: &mut Page, api: &Api) {
+fn tls(page: &mut Page, api: &Call<MonitoringApi>) {
     let of_each = |family: &mut PageFamily, value: &dyn Fn(&ListenerGroup) -> Option<i64>| {
-        for group in api.tls().groups() {
+        for group in api.tls.groups() {
             if let Some(value) = value(group) {
                 family.add(&[("listener", group.role.name()), ("plane", group.role.name())], value);
             }

@@ -3,10 +3,12 @@
 use quorate_state::View;
 use quorate_state::quota::QuotaName;
 
+use super::MonitoringApi;
 use super::page::Page;
-use crate::api::Api;
+use crate::api::quorate::quota::quota_usage;
+use crate::api::request::call::Call;
 
-pub(super) fn add(page: &mut Page, api: &Api, view: &View) {
+pub(super) fn add(page: &mut Page, api: &Call<MonitoringApi>, view: &View) {
     let quotas = view.catalog().quotas();
     let limits = page.gauges("quorate_quota_limit", "Limit of a quota on a resource.");
     for quota in quotas.iter() {
@@ -16,7 +18,7 @@ pub(super) fn add(page: &mut Page, api: &Api, view: &View) {
     }
     let usage = page.gauges("quorate_quota_used", "Usage of a resource under a quota.");
     for quota in quotas.iter() {
-        for (resource, used) in api.quota_usage(view, quota) {
+        for (resource, used) in quota_usage(api.tenants(), view, quota) {
             usage.add(&[("quota", quota.name.as_str()), ("resource", resource.name())], used);
         }
     }

@@ -1,6 +1,7 @@
 //! `quorate.admin.v1.Admin`: the operator's API, served only on the admin listener.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use quorate_proto::admin::v1 as pb;
 use quorate_proto::admin::v1::admin_server::Admin;
@@ -10,16 +11,25 @@ use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership};
 use quorate_state::{Command, Feature, Overview, SettingChange};
 use tonic::{Request, Response, Status};
 
+use crate::api::monitoring::health::Readiness;
+use crate::api::monitoring::replication::policy_status;
+use crate::api::quorate::register::register_status;
+use crate::api::quorate::replica::replica_status;
+use crate::api::request::call::Call;
 use crate::api::request::status;
-use crate::api::{Api, VERSION, is_learner};
+use crate::api::request::writes::WritePath;
+use crate::api::{VERSION, is_learner};
 use crate::config::settings::{
     PARTICIPANT, PARTICIPANT_SECRET, REGISTER_QUORUM, UNCONFIRMED_PARTICIPANT, check_distinct_secrets, displayed,
 };
 use crate::config::synchronous::OVERRIDES;
 use crate::engine::handle::NodeStatus;
+use crate::features::registers::Registers;
 use crate::features::registers::change_members;
+use crate::features::transactions::Transactions;
 use crate::system::clock;
 use crate::tls::ListenerGroup;
+use crate::tls::Tls;
 
 /// The age reported for an event that has never happened.
 pub(crate) const NEVER_MS: u64 = u64::MAX;
@@ -114,7 +124,16 @@ fn learner_id(cluster_id: u64, idempotency_key: &str) -> MemberId {
     MemberId(crate::hash(&[&format!("{cluster_id:x}"), "learner", idempotency_key]))
 }
 
-impl Api {
+#[derive(Clone)]
+pub(crate) struct AdminApi {
+    pub writes: WritePath,
+    pub registers: Registers,
+    pub transactions: Arc<Transactions>,
+    pub readiness: Arc<Readiness>,
+    pub tls: Tls,
+}
+
+impl Call<AdminApi> {
     /// Returns this member's status if it is the leader, and otherwise a "not leader" error.
     fn leading(&self) -> Result<std::sync::Arc<NodeStatus>, Status> {
         let status = self.handle().status();
@@ -136,14 +155,14 @@ impl Api {
 }
 
 #[tonic::async_trait]
-impl Admin for Api {
+impl Admin for Call<AdminApi> {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
         let (status, overview, now_us) = (self.handle().status(), self.handle().overview(), clock::now().0);
         let (raft, identity) = (&status.raft, self.handle().identity());
         let is_leader = raft.role == RoleName::Leader;
         // The applied index may have been read later than the commit index, so report the higher value.
         let commit = raft.commit.max(overview.applied_index());
-        let reason = self.readiness().reason();
+        let reason = self.readiness.reason();
         let fault = if raft.has_failed {
             "a write to the log failed: this member no longer votes or acknowledges entries"
         } else if raft.is_removed {
@@ -200,14 +219,14 @@ impl Admin for Api {
             auth_revision: overview.catalog().auth().revision(),
             dataset_id: overview.catalog().dataset_id().unwrap_or_default(),
             last_restore: last_restore(&overview),
-            replica: self.replica_status(),
-            registers: Some(self.register_status()),
+            replica: replica_status(self.handle()),
+            registers: Some(register_status(self.handle(), &self.registers)),
             consistency_violation: self.handle().audit_findings().last(clock::now()),
             snapshot_chunks: self.handle().snapshot_chunks(),
-            replication: self.standing(),
-            transactions: Some(self.transactions().counts()),
+            replication: policy_status(self.handle(), self.options().election_timeout),
+            transactions: Some(self.transactions.counts()),
             audit_age_ms: Some(self.handle().audit_findings().age_ms(clock::now())),
-            tls: self.tls().groups().into_iter().map(|group| tls_report(group)).collect(),
+            tls: self.tls.groups().into_iter().map(|group| tls_report(group)).collect(),
         }))
     }
 
@@ -320,11 +339,7 @@ impl Admin for Api {
         // status, and would let requests weaken the replication policy although the setting forbids that.
         let is_new = |name: &str| name.starts_with(PARTICIPANT_SECRET) || name == OVERRIDES;
         if let Some((name, _)) = settings.iter().find(|(name, value)| is_new(name) && !value.is_empty()) {
-            let feature = Feature::Authentication;
-            let overview = self.await_feature(feature).await?;
-            overview
-                .require(feature)
-                .map_err(|_| status::not_all_members_can(name, feature, overview.cluster_version()))?;
+            let overview = self.require_feature(name, Feature::Authentication).await?;
             check_distinct_secrets(overview.catalog().settings(PARTICIPANT_SECRET), &settings)
                 .map_err(Status::invalid_argument)?;
         }
@@ -338,7 +353,7 @@ impl Admin for Api {
         changes.extend(replaced.map(|name| SettingChange::new(&name, None)));
         let settings: HashMap<_, _> = settings.iter().map(|(name, value)| (name, displayed(name, value))).collect();
         tracing::info!(?settings, "the cluster's settings are changed");
-        self.propose(&Command::Configure(changes)).await?;
+        self.writes.propose(&self.requester, &Command::Configure(changes)).await?;
         Ok(Response::new(pb::ConfigureResponse {}))
     }
 }

@@ -21,10 +21,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
 use crate::api::etcd::backup::{BackupPacer, spawn_background};
+use crate::api::request::call::Call;
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
+use crate::api::request::writes::WritePath;
 use crate::engine::journal::unix_us;
+use crate::features::registers::Registers;
 use crate::mailbox::channels::DriverInput;
 use crate::system::clock;
 
@@ -39,8 +42,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 type ArchiveStream<T> = BoxStream<'static, Result<T, Status>>;
 
+#[derive(Clone)]
+pub(crate) struct ArchiveApi {
+    pub writes: WritePath,
+    pub registers: Registers,
+}
+
 #[tonic::async_trait]
-impl Archive for Api {
+impl Archive for Call<ArchiveApi> {
     type SnapshotStream = ArchiveStream<ArchiveSnapshotResponse>;
     type ReadLogStream = ArchiveStream<ReadLogResponse>;
     type ReadRegistersStream = ArchiveStream<ReadRegistersResponse>;
@@ -100,11 +109,11 @@ impl Archive for Api {
     ) -> Result<Response<Self::ReadRegistersStream>, Status> {
         let (history, ..) = self.archive_position(request.metadata()).await?;
         let mut first = ReadRegistersResponse { history: Some(history), ..Default::default() };
-        let registers = match self.registers().export().await {
+        let registers = match self.registers.export().await {
             Ok(registers) => registers,
             Err(why) => {
                 first.warnings.push(format!("the registers are one member's copy and may be stale: {why}"));
-                self.registers().export_local().await.map_err(|why| Status::unavailable(why.to_string()))?
+                self.registers.export_local().await.map_err(|why| Status::unavailable(why.to_string()))?
             }
         };
         first.time_us = unix_us();
@@ -116,22 +125,19 @@ impl Archive for Api {
     }
 }
 
-impl Api {
+impl Call<ArchiveApi> {
     /// Returns a linearizable view and its log position. Also assigns the cluster's dataset ID if it has none. That ID distinguishes
     /// the cluster from a later cluster that replaces it.
     async fn archive_position(&self, metadata: &MetadataMap) -> Result<(LogHistory, LogMark, Arc<View>), Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         let (handle, complete_us) = (self.handle(), unix_us());
         let overview = handle.linearizable_overview().await.map_err(status::of_call)?;
-        if overview.require(Feature::Restore).is_err() {
-            let refusal = status::not_all_members_can("reading the log", Feature::Restore, overview.cluster_version());
-            return Err(Status::unimplemented(refusal.message()));
-        }
+        status::require(&overview, "reading the log", Feature::Restore).map_err(status::as_unimplemented)?;
         let bytes_max = usize::try_from(handle.memory().bounds().checkpoint_bytes()).unwrap_or(usize::MAX);
         handle.shared.journal.lock().retain_entries(clock::now(), bytes_max);
         if overview.catalog().dataset_id().is_none() {
             let dataset_id = crate::random().map_err(|error| Status::internal(error.to_string()))?;
-            self.propose(&Command::Restore(RestoreCommand::Identify { dataset_id })).await?;
+            self.writes.propose(&self.requester, &Command::Restore(RestoreCommand::Identify { dataset_id })).await?;
         }
         let view = handle.view();
         let (source, index) = (view.image_source(), view.applied_index());

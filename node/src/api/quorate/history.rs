@@ -9,7 +9,9 @@ use quorate_state::request::query::ReadQuery;
 use quorate_state::{Event, EventKind, KeyRange, Range, View};
 use tonic::{Request, Response, Status};
 
-use crate::api::Api;
+use crate::api::request::call::Call;
+use crate::api::request::reads::ReadPath;
+use crate::api::request::scans::Scans;
 use crate::api::request::{convert, status};
 use crate::api::response::kv::KvResponder;
 
@@ -18,17 +20,23 @@ const PAGE_BYTES: usize = 1 << 20;
 /// An upper bound on the encoded size of an event, excluding its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 96;
 
+#[derive(Clone)]
+pub(crate) struct HistoryApi {
+    pub reads: ReadPath,
+    pub scans: Scans,
+}
+
 #[tonic::async_trait]
-impl History for Api {
+impl History for Call<HistoryApi> {
     async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<ChangesResponse>, Status> {
         let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
         // This read does not wait for prepared cross-cluster transactions, because it reads only past revisions.
         let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
         let range = Range { range: keys, revision: 1, ..Range::default() };
-        let view = self.view_for_query(&metadata, false, ReadQuery::Range(&range)).await?;
+        let view = self.reads.view_for_query(self.caller(), &metadata, false, ReadQuery::Range(&range)).await?;
         range.validate().map_err(status::of_state)?;
-        let reading = self.scan(false, move |api| {
+        let reading = self.scans.run(false, self, move |api| {
             responder.reserve(PAGE_BYTES)?;
             let mut page = if request.start_revision > 0 {
                 page_of(&view, &range.range, &request)?
@@ -42,7 +50,7 @@ impl History for Api {
     }
 }
 
-impl Api {
+impl Call<HistoryApi> {
     /// Adds the position of `view`, and the times and authors of the revisions in `page`.
     fn describe_changes(&self, view: &View, time_us: u64, page: &mut ChangesResponse) {
         let (source, cluster_id) = (view.image_source(), self.handle().identity().cluster_id);

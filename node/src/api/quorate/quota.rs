@@ -10,8 +10,13 @@ use quorate_state::{Caller, Command, Feature, KeyAccess, KeyRange, Overview, Set
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
+use crate::api::request::scans::Scans;
+use crate::api::request::writes::WritePath;
 use crate::api::request::{details, status};
-use crate::api::{Api, ForLearner};
+use crate::features::registers::Registers;
+use crate::features::tenants::Tenants;
 
 const LISTED_LEASES_MAX: usize = 10_000;
 
@@ -60,23 +65,24 @@ fn warnings(state: &Overview, quota: &Quota) -> Vec<String> {
     warnings
 }
 
-impl Api {
+#[derive(Clone)]
+pub(crate) struct QuotasApi {
+    pub writes: WritePath,
+    pub scans: Scans,
+    pub registers: Registers,
+}
+
+impl Call<QuotasApi> {
     /// Admits a quota call. The system caller is admitted even before a new cluster is activated, because the operator manages users
     /// and their quotas through the admin port before the activation.
     fn admit_quota_call(&self, metadata: &MetadataMap) -> Result<(), Status> {
         if *self.caller() == Caller::System { Ok(()) } else { self.admit(metadata, ForLearner::Refused) }
     }
 
-    async fn quota_state(&self) -> Result<std::sync::Arc<Overview>, Status> {
-        let state = self.await_feature(Feature::Quotas).await?;
-        match state.require(Feature::Quotas) {
-            Ok(()) => Ok(state),
-            Err(_) => Err(status::not_all_members_can("a quota", Feature::Quotas, state.cluster_version())),
-        }
-    }
-
     async fn change_quota(&self, name: QuotaName, value: Option<&str>) -> Result<(), Status> {
-        self.propose(&Command::SetQuotas(vec![SettingChange::new(name.as_str(), value)])).await?;
+        self.writes
+            .propose(&self.requester, &Command::SetQuotas(vec![SettingChange::new(name.as_str(), value)]))
+            .await?;
         tracing::info!(quota = name.as_str(), limits = value.unwrap_or("deleted"), "a quota was changed");
         Ok(())
     }
@@ -88,22 +94,14 @@ impl Api {
             || view.tenant(self.caller()).is_some_and(|tenant| quota.users.contains(&tenant.name))
             || quota.users.is_empty() && quota.prefixes.iter().all(may_read)
     }
-
-    /// Returns the usage of every resource that the quota limits, except for the size of the registers.
-    pub(crate) fn quota_usage(&self, view: &View, quota: &Quota) -> Vec<(Resource, u64)> {
-        let subjects = |resource: Resource| if resource.is_size() { &quota.prefixes } else { &quota.users };
-        let used = |resource| view.quota_usage(quota, resource).or_else(|| self.tenants().usage(quota, resource));
-        let resources = Resource::ALL.into_iter().filter(|resource| !subjects(*resource).is_empty());
-        resources.filter_map(|resource| Some((resource, used(resource)?))).collect()
-    }
 }
 
 #[tonic::async_trait]
-impl Quotas for Api {
+impl Quotas for Call<QuotasApi> {
     async fn set(&self, request: Request<pb::SetQuotaRequest>) -> Result<Response<pb::SetQuotaResponse>, Status> {
         self.admit_quota_call(request.metadata())?;
         let quota = from_wire(request.into_inner().quota.unwrap_or_default()).map_err(invalid)?;
-        let state = self.quota_state().await?;
+        let state = self.require_feature("a quota", Feature::Quotas).await?;
         let quotas = state.catalog().quotas();
         if quotas.len() >= QUOTAS_MAX && quotas.get(&quota.name).is_none() {
             return Err(invalid(format!(
@@ -120,7 +118,7 @@ impl Quotas for Api {
     ) -> Result<Response<pb::DeleteQuotaResponse>, Status> {
         self.admit_quota_call(request.metadata())?;
         let name = QuotaName::new(&request.get_ref().name).map_err(invalid)?;
-        let existed = self.quota_state().await?.catalog().quotas().get(&name).is_some();
+        let existed = self.require_feature("a quota", Feature::Quotas).await?.catalog().quotas().get(&name).is_some();
         if existed {
             self.change_quota(name, None).await?;
         }
@@ -134,12 +132,12 @@ impl Quotas for Api {
         let breaches = self.tenants().meter().breaches(&self.handle().overview());
         let is_wanted = |quota: &Quota| (name.is_empty() || name == quota.name.as_str()) && self.may_see(&view, quota);
         let wanted = view.catalog().quotas().iter().filter(|quota| is_wanted(quota));
-        let measured: Vec<_> = wanted.map(|quota| (quota.clone(), self.quota_usage(&view, quota))).collect();
+        let measured: Vec<_> = wanted.map(|quota| (quota.clone(), quota_usage(self.tenants(), &view, quota))).collect();
         drop(view);
         let mut quotas = Vec::new();
         for (quota, mut used) in measured {
             if quota.limit(Resource::RegisterBytes).is_some() {
-                let bytes = self.registers().worker().measure(quota.ranges().collect()).await;
+                let bytes = self.registers.worker().measure(quota.ranges().collect()).await;
                 used.extend(bytes.map(|bytes| (Resource::RegisterBytes, bytes)));
             }
             let count = |resource| -> u64 {
@@ -162,7 +160,7 @@ impl Quotas for Api {
         let holders = held.into_iter().map(|(user, held)| pb::QuotaHolder { user, held: amounts(held) }).collect();
         let mut leases: Vec<i64> = match request.into_inner().leases_of.as_ref().map(tenant_name) {
             Some(tenant) => {
-                self.scan(false, move |_| Ok(state.leases_of(&tenant).take(LISTED_LEASES_MAX + 1).collect())).await?
+                self.scans.run_long(move || Ok(state.leases_of(&tenant).take(LISTED_LEASES_MAX + 1).collect())).await?
             }
             None => Vec::new(),
         };
@@ -171,4 +169,12 @@ impl Quotas for Api {
         let member_id = self.handle().identity().member_id.0;
         Ok(Response::new(pb::HoldersResponse { holders, leases, has_more_leases, member_id }))
     }
+}
+
+/// Returns the usage of every resource that the quota limits, except for the size of the registers.
+pub(crate) fn quota_usage(tenants: &Tenants, view: &View, quota: &Quota) -> Vec<(Resource, u64)> {
+    let subjects = |resource: Resource| if resource.is_size() { &quota.prefixes } else { &quota.users };
+    let used = |resource| view.quota_usage(quota, resource).or_else(|| tenants.usage(quota, resource));
+    let resources = Resource::ALL.into_iter().filter(|resource| !subjects(*resource).is_empty());
+    resources.filter_map(|resource| Some((resource, used(resource)?))).collect()
 }

@@ -18,15 +18,26 @@ use quorate_state::{
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::api::quorate::register::{RegisterApi, store_register};
+
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
+use crate::api::request::writes::WritePath;
 use crate::config::settings;
-use crate::features::leases::LeaseQuestion;
+use crate::features::leases::{LeaseQuestion, LeaseService};
 use crate::recovery;
 
 const SOURCE_BYTES_MAX: usize = 1_024;
 
-impl Api {
+#[derive(Clone)]
+pub(crate) struct RestoreApi {
+    pub writes: WritePath,
+    pub leases: LeaseService,
+    pub registers: RegisterApi,
+}
+
+impl Call<RestoreApi> {
     /// Admits a restore call, and returns the current state. Below cluster version 0.2 the call fails with UNIMPLEMENTED, as it does on
     /// members of older releases.
     async fn admit_restore(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
@@ -64,12 +75,8 @@ impl Api {
                 "upload is {upload} and grant_ttl is {ttl}: use a nonzero lease ID and at most {TTL_MAX} seconds"
             )));
         }
-        let feature = Feature::RecordedRestores;
-        if overview.require(feature).is_err() {
-            let refused = status::not_all_members_can("grant_ttl", feature, overview.cluster_version());
-            return Err(Status::unimplemented(refused.message()));
-        }
-        self.propose(&Command::Restore(RestoreCommand::Open { upload, ttl })).await.map(drop)
+        status::require(overview, "grant_ttl", Feature::RecordedRestores).map_err(status::as_unimplemented)?;
+        self.writes.propose(&self.requester, &Command::Restore(RestoreCommand::Open { upload, ttl })).await.map(drop)
     }
 
     fn describe_target(&self, view: &View) -> Result<RestoreTarget, Status> {
@@ -145,7 +152,7 @@ fn key_changes(view: &View, saved: &[KeyValue]) -> KeyChanges {
 }
 
 #[tonic::async_trait]
-impl Restore for Api {
+impl Restore for Call<RestoreApi> {
     async fn stage(&self, request: Request<StageRequest>) -> Result<Response<StageResponse>, Status> {
         let overview = self.admit_restore(request.metadata()).await?;
         let StageRequest {
@@ -203,8 +210,10 @@ impl Restore for Api {
         if grant_ttl > 0 {
             self.open_upload(&overview, upload, grant_ttl).await?;
         }
-        self.leases().ask(LeaseQuestion::KeepAlive(upload)).await.map_err(status::of_call)?;
-        self.propose(&Command::Restore(RestoreCommand::Stage { upload, number, part: part.encode() })).await?;
+        self.leases.ask(LeaseQuestion::KeepAlive(upload)).await.map_err(status::of_call)?;
+        self.writes
+            .propose(&self.requester, &Command::Restore(RestoreCommand::Stage { upload, number, part: part.encode() }))
+            .await?;
         let view = self.handle().view();
         let target = (number == 0).then(|| self.describe_target(&view)).transpose()?;
         let key_changes = Some(key_changes(&view, &part.keys));
@@ -216,7 +225,7 @@ impl Restore for Api {
         request: Request<WriteRegisterRequest>,
     ) -> Result<Response<WriteRegisterResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        self.store_register(request.into_inner()).await.map(Response::new)
+        store_register(self, &self.registers, request.into_inner()).await.map(Response::new)
     }
 
     async fn install(&self, request: Request<InstallRequest>) -> Result<Response<InstallResponse>, Status> {
@@ -252,7 +261,7 @@ impl Restore for Api {
             return self.rehearse(command).await.map(Response::new);
         }
         drop(overview);
-        let revision = self.propose(&command).await?.revision();
+        let revision = self.writes.propose(&self.requester, &command).await?.revision();
         self.note(|record| record.revision = revision);
         Ok(Response::new(InstallResponse { revision, incarnation: self.handle().incarnation() }))
     }
@@ -263,12 +272,9 @@ impl Restore for Api {
     ) -> Result<Response<BumpRevisionResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        let feature = Feature::RevisionBumps;
-        overview
-            .require(feature)
-            .map_err(|_| status::not_all_members_can("raising the revision", feature, overview.cluster_version()))?;
+        status::require(&overview, "raising the revision", Feature::RevisionBumps)?;
         let command = Command::BumpRevision { revision: request.get_ref().revision };
-        let response = self.propose(&command).await?;
+        let response = self.writes.propose(&self.requester, &command).await?;
         Ok(Response::new(BumpRevisionResponse { revision: response.revision() }))
     }
 }

@@ -1,5 +1,7 @@
 //! `quorate.v1.Usage`: the size of prefixes, and the busiest keys and clients.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_proto::quorate::v1::sizes_request::{Grouping, Order};
 use quorate_proto::quorate::v1::usage_server::Usage;
@@ -12,8 +14,11 @@ use quorate_state::{Caller, KeyAccess, KeyRange};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
+use crate::api::request::freshness::recent_overview;
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
+use crate::features::load::LoadService;
 use crate::features::load::{TopQuery, WINDOW_SECONDS_MAX};
 
 /// Names are truncated to this length, which keeps the largest report below gRPC's usual limit of 4 MiB.
@@ -26,8 +31,13 @@ static REPORTING: Semaphore = Semaphore::const_new(1);
 /// Allows only one call at a time from callers other than root, so that they cannot build up a queue that delays an administrator.
 static RESTRICTED_CALLS: Semaphore = Semaphore::const_new(1);
 
+#[derive(Clone)]
+pub(crate) struct UsageApi {
+    pub load: Arc<LoadService>,
+}
+
 #[tonic::async_trait]
-impl Usage for Api {
+impl Usage for Call<UsageApi> {
     async fn sizes(&self, request: Request<SizesRequest>) -> Result<Response<SizesResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         let query = query_of(request.into_inner())?;
@@ -50,7 +60,7 @@ impl Usage for Api {
         let limit = bounded("limit", request.limit, 10, 100)? as usize;
         let depth = bounded("depth", request.depth, 2, 8)? as usize;
         let _turn = self.wait_for_turn().await;
-        let (members, overview) = tokio::join!(self.load().collect(window_seconds), self.recent_overview());
+        let (members, overview) = tokio::join!(self.load.collect(window_seconds), recent_overview(self.handle()));
         let rights = overview.rights(self.caller()).map_err(status::of_auth)?;
         let only_user = match self.caller() {
             _ if rights.root().is_ok() => None,
@@ -63,7 +73,7 @@ impl Usage for Api {
     }
 }
 
-impl Api {
+impl Call<UsageApi> {
     async fn wait_for_turn(&self) -> Option<SemaphorePermit<'static>> {
         let is_root = self.handle().overview().rights(self.caller()).is_ok_and(|rights| rights.root().is_ok());
         if is_root { None } else { RESTRICTED_CALLS.acquire().await.ok() }

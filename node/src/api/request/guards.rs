@@ -6,50 +6,45 @@ use quorate_state::{Command, Feature, Fence, Guard, Overview};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
-use crate::api::Api;
 use crate::api::request::headers::{self, FENCE, REQUEST_ID};
-use crate::api::request::status;
+use crate::api::request::{reads, status};
+use crate::engine::handle::Handle;
 
 /// The maximum size of the fence header in the response that grants a lock. gRPC libraries reject a whole response if its headers
 /// exceed a few kilobytes. If a long lock name makes the fence exceed this size, the client must build the fence itself.
 const FENCE_BYTES_MAX: usize = 4 << 10;
 
-impl Api {
-    /// Returns the conditions that the fence and request ID headers put on a write, if there are any.
-    pub(crate) fn guard(&self, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
-        // Validate the session token, but do not wait for the state that it names. A write always sees that state, provided that the
-        // token is valid for this cluster and its current incarnation.
-        self.seen_by(metadata)?;
-        let own = self.handle().incarnation();
-        let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
-        let request = headers::text(metadata, REQUEST_ID)?.map(parse_request_id).transpose();
-        let guard = Guard {
-            fence: fence.map_err(|why| status::invalid_header("fence", &why))?,
-            request: request.map_err(|why| status::invalid_header(REQUEST_ID, &why))?,
-        };
-        Ok(Some(guard).filter(|guard| *guard != Guard::default()))
-    }
+/// Returns the conditions that the fence and request ID headers put on a write, if there are any.
+pub(crate) fn guard(handle: &Handle, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
+    // Validate the session token, but do not wait for the state that it names. A write always sees that state, provided that the
+    // token is valid for this cluster and its current incarnation.
+    reads::seen_by(handle, metadata)?;
+    let own = handle.incarnation();
+    let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
+    let request = headers::text(metadata, REQUEST_ID)?.map(parse_request_id).transpose();
+    let guard = Guard {
+        fence: fence.map_err(|why| status::invalid_header("fence", &why))?,
+        request: request.map_err(|why| status::invalid_header(REQUEST_ID, &why))?,
+    };
+    Ok(Some(guard).filter(|guard| *guard != Guard::default()))
+}
 
-    /// Wraps the write in a command that checks its fence and request ID, if it has either.
-    pub(crate) fn guarded(overview: &Overview, write: Command, guard: Option<Guard>) -> Result<Command, Status> {
-        let Some(guard) = guard else { return Ok(write) };
-        if overview.require(Feature::GuardedWrites).is_err() {
-            let agreed = overview.cluster_version();
-            return Err(status::not_all_members_can("a guarded write", Feature::GuardedWrites, agreed));
-        }
-        Ok(Command::Guarded { guard, write: Box::new(write) })
-    }
+/// Wraps the write in a command that checks its fence and request ID, if it has either.
+pub(crate) fn guarded(overview: &Overview, write: Command, guard: Option<Guard>) -> Result<Command, Status> {
+    let Some(guard) = guard else { return Ok(write) };
+    status::require(overview, "a guarded write", Feature::GuardedWrites)?;
+    Ok(Command::Guarded { guard, write: Box::new(write) })
+}
 
-    /// Adds the fence header to the response that grants a lock. The client sends the fence with its writes, so that they succeed only
-    /// while it holds the lock.
-    pub(crate) fn with_fence<T>(&self, answer: T, fence: &Fence) -> Response<T> {
-        let mut response = Response::new(answer);
-        let text = fence_text(fence, self.handle().incarnation());
-        if text.len() <= FENCE_BYTES_MAX
-            && let Ok(value) = text.parse()
-        {
-            response.metadata_mut().insert(FENCE, value);
-        }
-        response
+/// Adds the fence header to the response that grants a lock. The client sends the fence with its writes, so that they succeed only
+/// while it holds the lock.
+pub(crate) fn with_fence<T>(handle: &Handle, answer: T, fence: &Fence) -> Response<T> {
+    let mut response = Response::new(answer);
+    let text = fence_text(fence, handle.incarnation());
+    if text.len() <= FENCE_BYTES_MAX
+        && let Ok(value) = text.parse()
+    {
+        response.metadata_mut().insert(FENCE, value);
     }
+    response
 }

@@ -4,57 +4,69 @@
 use std::sync::Arc;
 
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency, SeenState, SessionToken};
-use quorate_state::View;
 use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadStart, ReadValidation};
+use quorate_state::{Caller, View};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::api::ForLearner;
+use crate::api::request::call::admit;
 use crate::api::request::headers::{self, CONSISTENCY, SESSION};
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
 use crate::config::consistency;
+use crate::engine::handle::Handle;
+use crate::features::transactions::Transactions;
 
 fn level_of(metadata: &MetadataMap) -> Result<Option<Consistency>, Status> {
     let level = headers::text(metadata, CONSISTENCY)?.map(consistency::parse).transpose();
     level.map_err(|why| Status::invalid_argument(format!("{CONSISTENCY}: {why}")))
 }
 
-impl Api {
-    /// Returns a view for a caller that reads the whole state.
-    pub(crate) async fn view_for(&self, metadata: &MetadataMap, is_serializable: bool) -> Result<Arc<View>, Status> {
-        self.view_for_query(metadata, is_serializable, ReadQuery::Backup).await
-    }
+/// Selects the view for a read. It applies the consistency level, checks the caller's permissions, and waits for prepared transactions
+/// that the read must not overtake.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadPath {
+    pub handle: Handle,
+    pub transactions: Arc<Transactions>,
+}
 
+impl ReadPath {
     /// Returns a view at the read's consistency level. The headers, the `serializable` flag and the cluster's settings determine that
     /// level.
     pub(crate) async fn view_for_query(
         &self,
+        caller: &Caller,
         metadata: &MetadataMap,
         is_serializable: bool,
         query: ReadQuery<'_>,
     ) -> Result<Arc<View>, Status> {
         let mut wish = RequestedConsistency { consistency: level_of(metadata)?, is_serializable, seen: None };
-        match self.seen_by(metadata)? {
+        match seen_by(&self.handle, metadata)? {
             Some(SeenState::Own(index)) => wish.seen = Some(index),
             Some(SeenState::Unknown) => wish.consistency = Some(Consistency::Linearizable),
             None => {}
         }
         let level = wish.level(if wish.uses_defaults() {
-            consistency::defaults(self.handle().overview().catalog())
+            consistency::defaults(self.handle.overview().catalog())
         } else {
             ReadDefaults::default()
         });
-        self.admit(metadata, if wish.allows_learner(level) { ForLearner::Allowed } else { ForLearner::Refused })?;
-        let view = self.view_at(level, query, metadata).await?;
+        admit(
+            &self.handle,
+            metadata,
+            if wish.allows_learner(level) { ForLearner::Allowed } else { ForLearner::Refused },
+        )?;
+        let view = self.view_at(caller, level, query, metadata).await?;
         // Validate the session token again, because a restore may have been applied during the wait.
-        self.seen_by(metadata)?;
+        seen_by(&self.handle, metadata)?;
         Ok(view)
     }
 
     /// Returns a view that meets the consistency level `level` and that the caller may read. `metadata` is used only for its deadline.
     pub(crate) async fn view_at(
         &self,
+        caller: &Caller,
         mut level: ReadLevel,
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
@@ -64,51 +76,54 @@ impl Api {
         // permission denial.
         let asked = if matches!(query, ReadQuery::Backup) { ReadLevel::From { from: 0 } } else { level };
         loop {
-            let view = self.handle().view_at(level).await.map_err(status::of_call)?;
+            let view = self.handle.view_at(level).await.map_err(status::of_call)?;
             asked.check_role(view.catalog().site()).map_err(status::of_role)?;
-            match level.start(query, self.caller(), view, || self.transactions().now_ms()) {
+            match level.start(query, caller, view, || self.transactions.now_ms()) {
                 ReadStart::Answer(view) => return Ok(view),
                 ReadStart::Deny(denied) => return Err(status::of_auth(denied)),
                 ReadStart::Escalate => level = ReadLevel::LINEARIZABLE,
                 // Box this future, so that the future of an ordinary read stays small.
-                ReadStart::Validate(validation) => return Box::pin(self.validate(validation, query, metadata)).await,
+                ReadStart::Validate(validation) => {
+                    return Box::pin(self.validate(caller, validation, query, metadata)).await;
+                }
             }
         }
     }
 
     /// Returns a view that contains every acknowledged write. Fails unless the cluster is the primary.
     pub(crate) async fn primary_view(&self) -> Result<Arc<View>, Status> {
-        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        let view = self.handle.linearizable_view().await.map_err(status::of_call)?;
         view.catalog().site().require_primary().map_err(status::of_role)?;
         Ok(view)
     }
 
     async fn validate(
         &self,
+        caller: &Caller,
         mut validation: Box<ReadValidation>,
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
-        let limit = self.handle().request_timeout();
+        let limit = self.handle.request_timeout();
         // Stop waiting before the client's deadline, so that the client receives an error that names the blocking transaction.
         let deadline = headers::text(metadata, headers::GRPC_TIMEOUT)?.and_then(headers::grpc_timeout);
         let limit = deadline.map_or(limit, |deadline| limit.min(deadline * 9 / 10));
-        self.transactions().validate_read(&mut validation, query, self.caller(), limit).await.map_err(status::of_state)
+        self.transactions.validate_read(&mut validation, query, caller, limit).await.map_err(status::of_state)
     }
+}
 
-    /// Validates the consistency header of a write. A write is linearizable and so meets every level, but an invalid level is still
-    /// refused.
-    pub(crate) fn check_level(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        level_of(metadata).map(drop)
-    }
+/// Validates the consistency header of a write. A write is linearizable and so meets every level, but an invalid level is still
+/// refused.
+pub(crate) fn check_level(metadata: &MetadataMap) -> Result<(), Status> {
+    level_of(metadata).map(drop)
+}
 
-    /// Returns the state that the client has already seen according to its session token, or `None` if the request has no token. Fails
-    /// if the token is invalid.
-    pub(crate) fn seen_by(&self, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
-        let Some(text) = headers::text(metadata, SESSION)? else { return Ok(None) };
-        let (own, overview) = (self.handle().identity().cluster_id, self.handle().overview());
-        let incarnation = self.handle().shared.incarnation_of(&overview);
-        let seen = text.parse().and_then(|token: SessionToken| token.seen_in(own, incarnation, &overview));
-        seen.map(Some).map_err(|why| status::invalid_header(SESSION, &why))
-    }
+/// Returns the state that the client has already seen according to its session token, or `None` if the request has no token. Fails
+/// if the token is invalid.
+pub(crate) fn seen_by(handle: &Handle, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
+    let Some(text) = headers::text(metadata, SESSION)? else { return Ok(None) };
+    let (own, overview) = (handle.identity().cluster_id, handle.overview());
+    let incarnation = handle.shared.incarnation_of(&overview);
+    let seen = text.parse().and_then(|token: SessionToken| token.seen_in(own, incarnation, &overview));
+    seen.map(Some).map_err(|why| status::invalid_header(SESSION, &why))
 }

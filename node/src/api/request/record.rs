@@ -19,7 +19,7 @@ use quorate_state::{Caller, KeyRange};
 use tonic::{Code, Status};
 
 use super::wire_fields::{WireValue, fields};
-use crate::api::{Api, RequestLogs};
+use crate::api::RequestLogs;
 use crate::features::load::{LoadSample, LoadService};
 use crate::tls::ConnectionOrigin;
 pub(crate) use keys::{KeyLayout, KeyUse};
@@ -283,23 +283,32 @@ impl Drop for RecordGuard {
     }
 }
 
-impl Api {
-    /// Returns this `Api` with the request record of the current call attached.
-    pub(crate) fn recording(mut self, record: Option<Arc<OpenRecord>>) -> Api {
-        self.2 = record;
-        self
-    }
+/// The caller of an RPC, and the record to which the work for that caller is added.
+#[derive(Clone, Debug)]
+pub(crate) struct Requester {
+    pub caller: Caller,
+    pub record: Option<Arc<OpenRecord>>,
+}
 
+impl Requester {
     /// Applies `change` to the request record of the current call, if there is one.
     pub(crate) fn note(&self, change: impl FnOnce(&mut RequestRecord)) {
-        if let Some(open) = &self.2 {
+        if let Some(open) = &self.record {
             change(&mut open.lock());
+        }
+    }
+
+    /// Delays the request because of a quota, and records the delay.
+    pub(crate) async fn throttle(&self, pause: Duration) {
+        if !pause.is_zero() {
+            self.note(|record| record.throttled += pause);
+            tokio::time::sleep(pause).await;
         }
     }
 
     /// Records a watcher of the current stream as a separate request, with its start revision or its error.
     pub(crate) fn record_watcher(&self, range: &KeyRange, result: Result<i64, &Status>) {
-        let Some(open) = &self.2 else { return };
+        let Some(open) = &self.record else { return };
         let request = RangeRequest { key: range.key.clone(), range_end: range.range_end.clone(), ..Default::default() };
         let (message, revision) = (request.encode_to_vec().into(), result.unwrap_or_default());
         let mut record = RequestRecord { message, revision, is_start: result.is_ok(), ..open.lock().clone() };
@@ -312,7 +321,7 @@ impl Api {
 
     /// Reports the events that are sent to one watcher of the current stream to load accounting.
     pub(crate) fn record_events(&self, range: &KeyRange, events: usize, bytes: usize) {
-        let Some(open) = self.2.as_ref().filter(|open| open.recorder.load.is_enabled()) else { return };
+        let Some(open) = self.record.as_ref().filter(|open| open.recorder.load.is_enabled()) else { return };
         let (bytes, keys_visited) = (bytes as u64, events as u64);
         let record = open.lock();
         open.recorder.load.record(&LoadSample { bytes, keys_visited, ..record.sample(&range.key, &range.range_end) });

@@ -3,23 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use quorate_member::monitoring::ReplicaLag;
-use quorate_member::replication::{
-    FailureDomains, ReplicaState, WriteOutcome, WriteProgress, after_apply, is_available, is_lock_recipe,
-};
+use quorate_member::replication::{FailureDomains, WriteOutcome, WriteProgress, after_apply, is_lock_recipe};
 use quorate_member::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
-use quorate_proto::admin::v1 as pb;
-use quorate_raft::RoleName;
-use quorate_raft::types::MemberId;
 use quorate_state::{Applied, Command, Feature, Guard, Overview, Response as Answer};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
-use crate::api::Api;
 use crate::api::request::headers::{self, ACK, ACK_TIMEOUT, ACKED, DEGRADED, ON_TIMEOUT};
-use crate::api::request::status;
+use crate::api::request::record::Requester;
+use crate::api::request::writes::WritePath;
+use crate::api::request::{guards, status};
 use crate::config::synchronous::{self, MeaninglessTerm, ReplicationHeaders, UnmetPolicy, WriteTerms};
-use crate::system::clock;
 
 /// The result of a write. If the write has a replication policy, it includes the replicas that acknowledged the write.
 #[derive(Debug)]
@@ -86,26 +80,26 @@ pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
     }
 }
 
-impl Api {
-    /// The replication policy and timeout of a write. Returns `None` if the write waits only for its commit.
-    fn write_terms(overview: &Overview, requested: ReplicationHeaders) -> Result<Option<WriteTerms>, Status> {
-        if let Some(why) = requested.forbidden_override(overview.catalog()) {
-            return Err(Status::permission_denied(format!(
-                "{why}, which the setting {} forbids; nothing was done. Leave the header out",
-                synchronous::OVERRIDES
-            )));
-        }
-        let terms = WriteTerms::of(overview.catalog(), requested).map_err(meaningless)?;
-        let feature = Feature::SynchronousReplication;
-        if terms.is_some() && overview.require(feature).is_err() {
-            return Err(status::not_all_members_can(ACK, feature, overview.cluster_version()));
-        }
-        Ok(terms)
+/// The replication policy and timeout of a write. Returns `None` if the write waits only for its commit.
+fn write_terms(overview: &Overview, requested: ReplicationHeaders) -> Result<Option<WriteTerms>, Status> {
+    if let Some(why) = requested.forbidden_override(overview.catalog()) {
+        return Err(Status::permission_denied(format!(
+            "{why}, which the setting {} forbids; nothing was done. Leave the header out",
+            synchronous::OVERRIDES
+        )));
     }
+    let terms = WriteTerms::of(overview.catalog(), requested).map_err(meaningless)?;
+    if terms.is_some() {
+        status::require(overview, ACK, Feature::SynchronousReplication)?;
+    }
+    Ok(terms)
+}
 
+impl WritePath {
     /// Commits a write and waits for the replicas that its headers or the settings require.
     pub(crate) async fn write(
         &self,
+        requester: &Requester,
         command: Command,
         guard: Option<Guard>,
         requested: ReplicationHeaders,
@@ -113,14 +107,14 @@ impl Api {
         let (command, terms) = {
             // This block releases `overview` before the write waits. Otherwise this call could become the last holder of that state and
             // would have to free its memory.
-            let overview = self.current_overview().await?;
+            let overview = self.handle.current_overview().await.map_err(status::of_call)?;
             let has_headers =
                 requested.policy.is_some() || requested.timeout.is_some() || requested.on_timeout.is_some();
-            let terms = Api::write_terms(&overview, requested)?;
+            let terms = write_terms(&overview, requested)?;
             let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, overview.leases()));
-            (Api::guarded(&overview, command, guard)?, terms)
+            (guards::guarded(&overview, command, guard)?, terms)
         };
-        match self.write_on(&command, terms).await? {
+        match self.write_on(requester, &command, terms).await? {
             WriteOutcome::Done { response, report } => Ok(Written { answer: response, report }),
             // Box this future, so that the future of an ordinary write stays small.
             WriteOutcome::ResponseLost { effect, report } => match Box::pin(self.read_again(&command, effect)).await {
@@ -136,21 +130,26 @@ impl Api {
         }
     }
 
-    async fn write_on(&self, command: &Command, terms: Option<WriteTerms>) -> Result<WriteOutcome, Status> {
+    async fn write_on(
+        &self,
+        requester: &Requester,
+        command: &Command,
+        terms: Option<WriteTerms>,
+    ) -> Result<WriteOutcome, Status> {
         let applied = match &terms {
             // The settings may combine `Rollback` with the MAJORITY policy. Every commit meets that policy, so such a write never needs
             // a rollback and is proposed normally.
             Some(terms @ WriteTerms { on_timeout: UnmetPolicy::Rollback, demand, .. })
                 if demand.policy != ReplicationPolicy::Majority =>
             {
-                self.write_or_roll_back(command, terms).await?
+                self.write_or_roll_back(requester, command, terms).await?
             }
-            _ => self.propose_applied(command).await?,
+            _ => self.propose_applied(requester, command).await?,
         };
         Ok(match (after_apply(command, terms.as_ref().map(|terms| &terms.demand), applied.outcome), terms) {
             (WriteProgress::Finished(outcome), _) => outcome,
             (WriteProgress::AwaitReplicas(write), Some(WriteTerms { demand, timeout, .. })) => {
-                write.after_replicas(self.handle().replicas(applied.index, demand, timeout).await.ok().flatten())
+                write.after_replicas(self.handle.replicas(applied.index, demand, timeout).await.ok().flatten())
             }
             (WriteProgress::AwaitReplicas(_), None) => unreachable!("only a write with a policy waits for replicas"),
         })
@@ -158,18 +157,23 @@ impl Api {
 
     /// Proposes a write that is executed only if enough replicas store it in time. Returns the result of the later log entry that
     /// executes or discards the write.
-    async fn write_or_roll_back(&self, command: &Command, terms: &WriteTerms) -> Result<Applied, Status> {
-        command.validate(self.options().limits).map_err(status::of_state)?;
+    async fn write_or_roll_back(
+        &self,
+        requester: &Requester,
+        command: &Command,
+        terms: &WriteTerms,
+    ) -> Result<Applied, Status> {
+        command.validate(self.limits).map_err(status::of_state)?;
         // At this stage, wait only until the replicas have stored the write. They can apply it only after the decision to execute it,
         // so the wait for that happens later.
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
         loop {
-            let write = self.with_caller(command).await?.unwrap_or_else(|| command.clone());
-            self.admit_quotas(&write, true).await?;
+            let write = self.with_caller(requester, command).await?.unwrap_or_else(|| command.clone());
+            self.admit_quotas(requester, &write, true).await?;
             let applied =
-                self.handle().propose_pending(write.clone(), &demand, terms.timeout).await.map_err(status::of_call)?;
-            self.pace_refusal(&applied).await;
-            if !self.lacked_caller(&write, &applied) {
+                self.handle.propose_pending(write.clone(), &demand, terms.timeout).await.map_err(status::of_call)?;
+            self.pace_refusal(requester, &applied).await;
+            if !self.lacked_caller(requester, &write, &applied) {
                 return Ok(applied);
             }
         }
@@ -178,7 +182,7 @@ impl Api {
     /// Returns a hint that lists the failure domains that the replication policy requires but that contain no member, because their
     /// names may be misspelled. Returns an empty string if there are no such domains.
     fn hint_at_names(&self, report: &ReplicationReport) -> String {
-        let (status, overview) = (self.handle().status(), self.handle().overview());
+        let (status, overview) = (self.handle.status(), self.handle.overview());
         let config = &status.raft.committed_config.config;
         let domains = FailureDomains::of(config, overview.catalog());
         let there: BTreeSet<String> = config.members.keys().map(|id| domains.domain(*id)).collect();
@@ -189,49 +193,6 @@ impl Api {
         }
         let there: Vec<String> = there.into_iter().collect();
         format!("; no member is in {}: there are {}", nowhere.join(", "), there.join(", "))
-    }
-}
-
-impl Api {
-    /// Reports whether the cluster's replication policy can be met now. Only the leader has this information.
-    pub(crate) fn standing(&self) -> Option<pb::Replication> {
-        let (status, overview) = (self.handle().status(), self.handle().overview());
-        let raft = &status.raft;
-        if raft.role != RoleName::Leader {
-            return None;
-        }
-        let (config, demand) = (&raft.committed_config.config, synchronous::demand(overview.catalog()));
-        // Measure how long this member has been the leader, because a new leader may not have received a response from every member
-        // yet.
-        let led_us = clock::now().0.saturating_sub(status.led_since_us);
-        let is_early = u128::from(led_us) < self.options().election_timeout.as_micros();
-        let allowed_us = synchronous::set_timeout(overview.catalog()).as_micros();
-        let state_of = |id: MemberId| {
-            let is_available =
-                id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_available(peer, is_early));
-            // Also treat a member as unavailable if it lags by more than the replication timeout. A member with a stalled disk still
-            // responds, but makes writes time out.
-            let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > allowed_us;
-            let has_it = is_available && !status.monitored.replicas.get(&id).is_some_and(is_late);
-            ReplicaState { has_it, is_available, after_us: None }
-        };
-        let domains = FailureDomains::of(config, overview.catalog());
-        let report = demand.policy.judge(config, &domains, &state_of, demand.may_degrade);
-        let (is_degraded, is_satisfied) = (report.is_degraded(), report.is_met() && !report.is_degraded());
-        let lacking = if report.is_met() { report.left_out } else { [report.left_out, report.missing].concat() };
-        let behind = raft.progress.iter().filter(|peer| peer.matched < raft.commit).map(|peer| pb::ReplicaLag {
-            member_id: peer.id.0,
-            failure_domain: domains.domain(peer.id),
-            entries: raft.last_index.saturating_sub(peer.matched),
-            bytes: peer.behind_bytes,
-        });
-        Some(pb::Replication {
-            policy: demand.policy.to_string(),
-            satisfied: is_satisfied,
-            degraded: is_degraded,
-            missing: lacking,
-            behind: behind.collect(),
-        })
     }
 }
 

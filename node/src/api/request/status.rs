@@ -7,7 +7,7 @@ use quorate_member::replication::WriteEffect;
 use quorate_member::{CarriedError, ReplicationReport};
 use quorate_raft::io::Refusal;
 use quorate_state::replica::ReplicaRefusal;
-use quorate_state::{AuthError, ClusterVersion, Feature, StateError};
+use quorate_state::{AuthError, ClusterVersion, Feature, Overview, StateError};
 use tonic::{Code, Status};
 
 use crate::api::request::details::{self, ErrorDetails};
@@ -134,6 +134,21 @@ pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterV
         feature.since()
     ))
     .not_applied("UNSUPPORTED")
+}
+
+/// Fails with [`not_all_members_can`] unless the cluster version enables `feature`.
+pub(crate) fn require(overview: &Overview, what: &str, feature: Feature) -> Result<(), Status> {
+    overview.require(feature).map_err(|_| not_all_members_can(what, feature, overview.cluster_version()))
+}
+
+/// The error for a response whose type does not match the command.
+pub(crate) fn mismatch() -> Status {
+    Status::internal("etcdserver: the response type does not match the request")
+}
+
+/// Changes the code of an error to UNIMPLEMENTED, which members of older releases return for an unknown call.
+pub(crate) fn as_unimplemented(refusal: Status) -> Status {
+    Status::unimplemented(refusal.message())
 }
 
 /// The error for a lock waiter or election candidate whose lease ended while it waited.

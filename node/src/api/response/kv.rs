@@ -13,9 +13,9 @@ use tonic::{Response, Status};
 use super::chunked::ChunkedBody;
 use super::wire::{LazyMessage, MESSAGE_BYTES_MAX};
 use super::{ResponseChunks, StreamedResponse, json};
-use crate::api::etcd::kv::mismatch;
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::request::details::ErrorDetails;
+use crate::api::request::status::mismatch;
 use crate::api::request::{convert, status};
 use crate::system::memory::budget::{BudgetKind, Reservation};
 

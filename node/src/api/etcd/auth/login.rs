@@ -4,18 +4,20 @@ use bytes::Bytes;
 use quorate_state::{AuthCommand, AuthError, Command};
 use tonic::Status;
 
-use crate::api::Api;
+use super::AuthApi;
+use crate::api::request::call::Call;
+use crate::api::request::freshness::has_outdated_users;
 use crate::api::request::status;
 use crate::auth::significant_part;
 use crate::features::transactions::unix_ms;
 
-impl Api {
+impl Call<AuthApi> {
     /// Checks a password and issues a token. Without a quorum, the password is checked against this member's local state, so that an
     /// administrator can still take a backup. This is safe even if the local password is outdated, because every member that has
     /// applied the password change rejects the token.
     pub(super) async fn log_in(&self, name: &str, password: &str) -> Result<String, Status> {
         let latest = self.latest_overview().await.map(drop);
-        if self.has_outdated_users() {
+        if has_outdated_users(self.handle(), &self.options().authenticator) {
             latest.clone()?;
         }
         let overview = self.handle().overview();
@@ -27,7 +29,7 @@ impl Api {
         if latest.is_ok()
             && let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth())
         {
-            self.propose(&Command::Auth(AuthCommand::AddTokenKey { public_key })).await?;
+            self.writes.propose(&self.requester, &Command::Auth(AuthCommand::AddTokenKey { public_key })).await?;
         }
         drop(overview);
         self.check_password(name, password).await.map_err(|refused| latest.err().unwrap_or(refused))

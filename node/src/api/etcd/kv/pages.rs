@@ -21,7 +21,7 @@ struct CountedPage {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct PageCounts(Mutex<VecDeque<CountedPage>>);
+pub(crate) struct PageCounts(Mutex<VecDeque<CountedPage>>);
 
 impl PageCounts {
     /// Returns the same result as [`View::count`], using the count of an earlier page if possible.

@@ -42,7 +42,7 @@ impl Session {
         match self.may_read(&overview, &watched_range(&request)) {
             Ok(()) => self.create(*request),
             Err(denied) => {
-                self.api.record_watcher(&watched_range(&request), Err(&status::of_auth(denied)));
+                self.api.requester.record_watcher(&watched_range(&request), Err(&status::of_auth(denied)));
                 self.refuse(&cancel_reason(denied));
             }
         }
@@ -63,7 +63,7 @@ impl Session {
             .iter()
             .filter_map(|(key, watcher)| Some((*key, watcher.id, self.may_read(&overview, &watcher.range).err()?)));
         for (key, id, denied) in denials.collect::<Vec<_>>() {
-            self.api.record_watcher(&self.watchers[&key].range, Err(&status::of_auth(denied)));
+            self.api.requester.record_watcher(&self.watchers[&key].range, Err(&status::of_auth(denied)));
             self.forget(key);
             let response = pb::WatchResponse {
                 canceled: true,

@@ -6,8 +6,9 @@ use quorate_state::StateError;
 use quorate_state::replica::{ReplicaCommand, ReplicaRefusal};
 use tonic::Status;
 
+use super::ReplicaApi;
 use super::{nonce, refused, rehearse};
-use crate::api::Api;
+use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::{of_call, of_role, of_state};
 use crate::features::registers::RegisterCallError;
@@ -31,7 +32,7 @@ fn has_registers() -> Status {
     )
 }
 
-impl Api {
+impl Call<ReplicaApi> {
     pub(super) async fn demote_cluster(&self, demotion: Demotion) -> Result<(), Status> {
         for _ in 0..ATTEMPTS {
             let overview = self.latest_overview().await?;
@@ -45,15 +46,15 @@ impl Api {
             if !site.is_primary() {
                 return Ok(());
             }
-            if !demotion.leave_registers && self.registers().worker().count() > 0 {
+            if !demotion.leave_registers && self.registers.worker().count() > 0 {
                 return Err(has_registers());
             }
-            let Some(closed) = self.registers().close(&overview).await else { continue };
+            let Some(closed) = self.registers.close(&overview).await else { continue };
             match self.commit_demotion(demotion, &closed).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) => {
-                    self.registers().reopen(&closed).await;
+                    self.registers.reopen(&closed).await;
                     return Err(error);
                 }
             }
@@ -75,7 +76,7 @@ impl Api {
     /// Commits the demotion after the registers were closed to clients in the epoch `closed`. Returns false if another register epoch
     /// has replaced `closed`.
     async fn commit_demotion(&self, demotion: Demotion, closed: &Epoch) -> Result<bool, Status> {
-        match self.registers().announce_closure(closed).await {
+        match self.registers.announce_closure(closed).await {
             Err(RegisterCallError::Unreached(Unreached::Moved(_))) => return Ok(false),
             // If the caller has agreed that the registers are not carried over to the new primary, a missing register quorum must not
             // block the demotion.

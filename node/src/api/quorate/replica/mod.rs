@@ -17,11 +17,14 @@ use quorate_state::{Command, Feature, Machine, Overview, View};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
-use crate::api::request::status::{not_all_members_can, of_call, of_role, of_state};
-use crate::api::{Api, ForLearner};
+use crate::api::request::status::{as_unimplemented, of_call, of_state, require};
+use crate::features::registers::Registers;
 use crate::recovery;
 use demote::Demotion;
+pub(crate) use status::replica_status;
 
 /// The size limit of a request. It does not depend on `--max-request-bytes`, because a request must be able to hold one log entry or
 /// one etcd revision of the source.
@@ -46,7 +49,12 @@ fn rehearse(view: &View, command: ReplicaCommand) -> Result<Machine, Status> {
     Ok(copy)
 }
 
-impl Api {
+#[derive(Clone)]
+pub(crate) struct ReplicaApi {
+    pub registers: Registers,
+}
+
+impl Call<ReplicaApi> {
     /// Admits a call of the Replica service, and returns the latest state. These calls are admitted before the cluster is activated,
     /// because the operator makes a new cluster a replica before it activates the first member.
     async fn admit_replica_call(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
@@ -54,22 +62,8 @@ impl Api {
             self.admit(metadata, ForLearner::Refused)?;
         }
         let overview = self.await_feature(Feature::Replicas).await?;
-        if overview.require(Feature::Replicas).is_err() {
-            let refusal =
-                not_all_members_can("a replica or a switchover", Feature::Replicas, overview.cluster_version());
-            return Err(Status::unimplemented(refusal.message()));
-        }
+        require(&overview, "a replica or a switchover", Feature::Replicas).map_err(as_unimplemented)?;
         Ok(overview)
-    }
-
-    /// Fails if this cluster is not the primary. Before failing, it checks the latest state, because this member may not have applied a
-    /// promotion yet.
-    pub(crate) async fn require_primary(&self) -> Result<(), Status> {
-        if self.handle().overview().catalog().site().is_primary() {
-            return Ok(());
-        }
-        let overview = Box::pin(self.latest_overview()).await?;
-        overview.catalog().site().require_primary().map_err(of_role)
     }
 
     async fn commit_replica_command(&self, command: ReplicaCommand) -> Result<pb::ReplicaResponse, Status> {
@@ -78,12 +72,12 @@ impl Api {
     }
 
     fn replica_response(&self) -> pb::ReplicaResponse {
-        pb::ReplicaResponse { status: self.replica_status(), ..Default::default() }
+        pb::ReplicaResponse { status: replica_status(self.handle()), ..Default::default() }
     }
 }
 
 #[tonic::async_trait]
-impl Replica for Api {
+impl Replica for Call<ReplicaApi> {
     async fn status(&self, request: Request<pb::ReplicaStatusRequest>) -> Reply {
         let overview = self.admit_replica_call(request.metadata()).await?;
         let leases = overview.leases().iter().take_while(|_| request.get_ref().with_leases);

@@ -8,8 +8,9 @@ use quorate_state::replica::{
 };
 use tonic::Status;
 
+use super::ReplicaApi;
 use super::{nonce, wire};
-use crate::api::Api;
+use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::of_call;
 use crate::engine::journal::unix_us;
@@ -46,7 +47,7 @@ fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<Pus
     Ok(plan)
 }
 
-impl Api {
+impl Call<ReplicaApi> {
     /// Proposes the changes in the request, and returns whether the replica cluster now has all of them.
     pub(super) async fn push_changes(&self, request: pb::ReplicaApplyRequest) -> Result<bool, Status> {
         let followed = || self.handle().overview().catalog().site().followed().cloned();

@@ -6,39 +6,37 @@ use quorate_proto::quorate::v1::replica_status::Role;
 use quorate_state::Feature;
 use quorate_state::replica::{ClusterRole, FollowedSource, ReplicaSourceKind, SourceIdentity};
 
-use crate::api::Api;
+use crate::engine::handle::Handle;
 use crate::engine::journal::unix_us;
 
-impl Api {
-    /// Returns the cluster's role and replication status, or `None` if the cluster version does not support replica clusters.
-    pub(crate) fn replica_status(&self) -> Option<pb::ReplicaStatus> {
-        let view = self.handle().view();
-        view.require(Feature::Replicas).ok()?;
-        let (machine, site, image) = (view.to_machine(), view.catalog().site(), view.image_source());
-        let cluster_id = self.handle().identity().cluster_id;
-        let (role, following) = match &site.role {
-            ClusterRole::Primary => (Role::Primary, pb::ReplicaStatus::default()),
-            ClusterRole::Fenced { .. } => (Role::Fenced, pb::ReplicaStatus::default()),
-            ClusterRole::Replica { followed } => (Role::Replica, following(followed, view.revision())),
-        };
-        Some(pb::ReplicaStatus {
-            role: role.into(),
-            cluster_id,
-            replica_id: site.replica_id,
-            revision: view.revision(),
-            compact_revision: view.compact_revision(),
-            data_hash: machine.data_hash(),
-            history: Some(pb::LogHistory { cluster_id, incarnation: image.incarnation, dataset_id: image.dataset_id }),
-            is_empty: machine.is_unused(),
-            primary_since: site.primary_since,
-            token: site.fence().map(|token| token.to_string()).unwrap_or_default(),
-            successor: site.fence().map_or(0, |token| token.successor),
-            rejoin_ticket: site.ticket.as_ref().map(|ticket| ticket.encode()).unwrap_or_default(),
-            promoted_with: site.ticket.as_ref().map(|ticket| ticket.token.to_string()).unwrap_or_default(),
-            predecessor_cluster_id: if role == Role::Replica { 0 } else { site.peer_cluster_id },
-            ..following
-        })
-    }
+/// Returns the cluster's role and replication status, or `None` if the cluster version does not support replica clusters.
+pub(crate) fn replica_status(handle: &Handle) -> Option<pb::ReplicaStatus> {
+    let view = handle.view();
+    view.require(Feature::Replicas).ok()?;
+    let (machine, site, image) = (view.to_machine(), view.catalog().site(), view.image_source());
+    let cluster_id = handle.identity().cluster_id;
+    let (role, following) = match &site.role {
+        ClusterRole::Primary => (Role::Primary, pb::ReplicaStatus::default()),
+        ClusterRole::Fenced { .. } => (Role::Fenced, pb::ReplicaStatus::default()),
+        ClusterRole::Replica { followed } => (Role::Replica, following(followed, view.revision())),
+    };
+    Some(pb::ReplicaStatus {
+        role: role.into(),
+        cluster_id,
+        replica_id: site.replica_id,
+        revision: view.revision(),
+        compact_revision: view.compact_revision(),
+        data_hash: machine.data_hash(),
+        history: Some(pb::LogHistory { cluster_id, incarnation: image.incarnation, dataset_id: image.dataset_id }),
+        is_empty: machine.is_unused(),
+        primary_since: site.primary_since,
+        token: site.fence().map(|token| token.to_string()).unwrap_or_default(),
+        successor: site.fence().map_or(0, |token| token.successor),
+        rejoin_ticket: site.ticket.as_ref().map(|ticket| ticket.encode()).unwrap_or_default(),
+        promoted_with: site.ticket.as_ref().map(|ticket| ticket.token.to_string()).unwrap_or_default(),
+        predecessor_cluster_id: if role == Role::Replica { 0 } else { site.peer_cluster_id },
+        ..following
+    })
 }
 
 /// Builds the status fields that only a replica cluster has.

@@ -13,12 +13,12 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use super::TransactionsApi;
 use super::messages::{client_id, protocol, share, summary};
 use super::why_refused;
-use crate::api::Api;
-use crate::api::etcd::kv;
+use crate::api::request::call::Call;
 use crate::api::request::details::{self, ErrorDetails};
-use crate::api::request::{headers, status};
+use crate::api::request::{guards, headers, status};
 use crate::engine::handle::{CallError, TransactionNotice};
 use crate::features::transactions::wire::ShareCaller;
 use crate::features::transactions::{PREPARE_TIMEOUT, aborts, unix_ms};
@@ -78,7 +78,7 @@ fn still_committing(id: TransactionId) -> Status {
     naming(id, Status::unknown(message).applied("COMMITTING"))
 }
 
-impl Api {
+impl Call<TransactionsApi> {
     pub(super) async fn execute_transaction(
         &self,
         metadata: &MetadataMap,
@@ -99,7 +99,7 @@ impl Api {
             if client_id.is_some() { self.latest_overview().await? } else { self.current_overview().await? };
         let caller = self.authorize_shares(&shares).await?;
         let incarnation = overview.catalog().incarnation();
-        let fence = self.guard(metadata)?.and_then(|guard| guard.fence);
+        let fence = guards::guard(self.handle(), metadata)?.and_then(|guard| guard.fence);
         // A retry of a transaction that has already begun gets its outcome, even if the participants are gone or new transactions are
         // refused.
         if let Some(client_id) = client_id
@@ -127,7 +127,7 @@ impl Api {
             Some(fence) => TransactionCommand::BeginFenced { begin, fence, incarnation },
             None => TransactionCommand::Begin(begin),
         };
-        let TransactionAnswer::Begun { number } = self.transact(command).await? else { return Err(kv::mismatch()) };
+        let TransactionAnswer::Begun { number } = self.transact(command).await? else { return Err(status::mismatch()) };
         if self.handle().incarnation() != incarnation {
             return Err(Status::unavailable(
                 "etcdserver: the cluster was restored while the transaction was starting, so its outcome is unknown: use the List call to find the transaction",
@@ -144,7 +144,7 @@ impl Api {
             own
         });
         let Some(mut own) = unnamed else { return Ok(shares) };
-        let (links, cluster) = (&self.transactions().links, self.transactions().cluster());
+        let (links, cluster) = (&self.transactions.links, self.transactions.cluster());
         for one in &mut shares {
             if links.history(&one.participant).await.map_err(details::rejected)?.cluster == cluster {
                 append(one, own);
@@ -177,7 +177,7 @@ impl Api {
             })?;
             let operations = Bytes::from([one.encode_to_vec(), caller.encode_to_vec()].concat());
             let name = one.participant;
-            let history = self.transactions().links.history(&name).await.map_err(details::rejected)?;
+            let history = self.transactions.links.history(&name).await.map_err(details::rejected)?;
             if !clusters.insert(history.cluster) {
                 return Err(Status::invalid_argument(format!(
                     "shares: {name:?} is a cluster that another share names too: put all operations for one cluster into one element of `shares`"
@@ -196,14 +196,14 @@ impl Api {
         number: u64,
         partial: PartialCommit,
     ) -> Result<pb::Transaction, Status> {
-        let id = overview.catalog().transaction_id(self.transactions().cluster(), number);
+        let id = overview.catalog().transaction_id(self.transactions.cluster(), number);
         let record = self.outcome(id, partial.report_by).await?;
         if record.decision() == Some(false)
             && record.cause.as_ref().is_none_or(|cause| aborts::may_follow_a_restore(cause.kind))
         {
             // Discard the cached identities of the participants. The abort may mean that a participant was replaced or restored, and
             // only the leader may have noticed that so far.
-            record.participants.iter().for_each(|one| self.transactions().links.forget_history(&one.name));
+            record.participants.iter().for_each(|one| self.transactions.links.forget_history(&one.name));
         }
         if record.decision() == Some(true) && !record.state.is_over() && !partial.is_allowed {
             return Err(still_committing(id));

@@ -8,15 +8,18 @@ mod resolve;
 mod service;
 mod watch;
 
+use std::sync::Arc;
+
 use quorate_patterns::{Fate, TransactionId, TransactionRecord};
 use quorate_state::{Command, Overview, TransactionAnswer, TransactionCommand};
 use tonic::Status;
 
-use crate::api::Api;
-use crate::api::etcd::kv;
+use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
+use crate::api::request::writes::WritePath;
 use crate::config::settings::{REFUSED, TRANSACTIONS};
+use crate::features::transactions::Transactions;
 
 /// Returns the reason if this cluster currently rejects new transactions.
 fn why_refused(overview: &Overview) -> Option<&'static str> {
@@ -24,19 +27,26 @@ fn why_refused(overview: &Overview) -> Option<&'static str> {
         .then_some("this cluster is stopping and accepts no new transactions: retry after it has restarted")
 }
 
-impl Api {
+/// Serves the `Transactions` and `Participant` services.
+#[derive(Clone)]
+pub(crate) struct TransactionsApi {
+    pub writes: WritePath,
+    pub transactions: Arc<Transactions>,
+}
+
+impl Call<TransactionsApi> {
     async fn transact(&self, command: TransactionCommand) -> Result<TransactionAnswer, Status> {
         // Check the cluster version first, because members of an earlier release could not decode the entry.
         self.current_overview().await?.require(command.feature()).map_err(status::of_state)?;
-        match self.propose(&Command::Transaction(command)).await? {
+        match self.writes.propose(&self.requester, &Command::Transaction(command)).await? {
             quorate_state::Response::Transaction { answer, .. } => Ok(answer),
-            _ => Err(kv::mismatch()),
+            _ => Err(status::mismatch()),
         }
     }
 
     /// Returns the record of a transaction that this cluster coordinates, including a record that was restored from a backup.
     fn record(&self, overview: &Overview, id: TransactionId) -> Result<TransactionRecord, Status> {
-        let own = overview.catalog().own_history(self.transactions().cluster());
+        let own = overview.catalog().own_history(self.transactions.cluster());
         overview.catalog().transaction_by_id(own.cluster, id).ok_or_else(|| {
             let (reason, why) = if id.coordinator == own && overview.fate(own.cluster, id, own) == Fate::Unknowable {
                 ("TRANSACTION_UNKNOWN", "was never begun in this cluster: check the ID".to_owned())

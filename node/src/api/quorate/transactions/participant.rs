@@ -14,11 +14,12 @@ use quorate_state::transaction::PARTICIPANTS_MAX;
 use quorate_state::{Feature, Overview, TransactionAnswer, TransactionCommand};
 use tonic::{Request, Response, Status};
 
+use super::TransactionsApi;
 use super::messages::{history, id, share};
 use super::why_refused;
-use crate::api::etcd::kv;
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
 use crate::api::request::{convert, status};
-use crate::api::{Api, ForLearner};
 use crate::config::synchronous;
 use crate::features::transactions::wire::{
     answer_to_wire, ballot_of, evidence_to_wire, fate_to_wire, history_of, to_wire,
@@ -29,10 +30,10 @@ use crate::features::transactions::{aborts, unix_ms};
 /// vote, so that the participant can still report the missing replicas.
 const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
 
-impl Api {
+impl Call<TransactionsApi> {
     async fn addressed(&self, text: &str, to: Option<pb::ClusterHistory>) -> Result<Addressed, Status> {
-        let (id, to, cluster) = (id(text)?, history(to, "to")?, self.transactions().cluster());
-        let mut own = self.transactions().own();
+        let (id, to, cluster) = (id(text)?, history(to, "to")?, self.transactions.cluster());
+        let mut own = self.transactions.own();
         if own != to {
             // The message is addressed to a different cluster ID or incarnation. Check the latest state, because this member may not
             // have applied a restore yet.
@@ -84,9 +85,9 @@ impl Api {
         }
         // Refuse the transaction if this cluster cannot reach another participant. If the coordinator fails, the participants must
         // decide together, and a participant that cannot reach the others would keep its locks indefinitely.
-        let own = self.transactions().own().cluster;
+        let own = self.transactions.own().cluster;
         for ClusterHistory { cluster, .. } in acceptors {
-            if *cluster != own && self.transactions().links.name_of(*cluster).await.is_none() {
+            if *cluster != own && self.transactions.links.name_of(*cluster).await.is_none() {
                 let why = format!(
                     "this cluster cannot reach cluster {cluster:x}, which it needs for the decision: make all participants of \
                      THREE_PHASE name each other, in spec.transactions.participants or by settings participant/<name>"
@@ -106,13 +107,13 @@ fn waiting_for(vote: &NoVote) -> Option<pb::Waiting> {
 }
 
 #[tonic::async_trait]
-impl Participant for Api {
+impl Participant for Call<TransactionsApi> {
     async fn identify(&self, request: Request<pb::IdentifyRequest>) -> Result<Response<pb::ClusterHistory>, Status> {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         if self.handle().overview().catalog().site().followed().is_some() {
             self.transaction_records().await?;
         }
-        Ok(Response::new(to_wire(self.transactions().own())))
+        Ok(Response::new(to_wire(self.transactions.own())))
     }
 
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Result<Response<pb::PrepareResponse>, Status> {
@@ -141,11 +142,11 @@ impl Participant for Api {
         let vote = match no_vote_yet {
             Some(no_vote_yet) => Err(no_vote_yet),
             None => {
-                self.transactions().holds.await_earlier_reads(message.id, &share).await;
+                self.transactions.holds.await_earlier_reads(message.id, &share).await;
                 let now_ms = unix_ms();
                 let command = TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors };
                 let TransactionAnswer::Voted(vote) = delegate.transact(command).await? else {
-                    return Err(kv::mismatch());
+                    return Err(status::mismatch());
                 };
                 vote
             }
@@ -181,9 +182,9 @@ impl Participant for Api {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::GiveWayRequest { id: text, reason } = request.into_inner();
         let id = id(&text)?;
-        if id.coordinator == self.transactions().own() {
+        if id.coordinator == self.transactions.own() {
             let step = Victim { id, why: aborts::shortened(&reason) }.abort_step();
-            self.transact(self.transactions().step(id.coordinator.incarnation, id.number, step)).await?;
+            self.transact(self.transactions.step(id.coordinator.incarnation, id.number, step)).await?;
         }
         Ok(Response::new(pb::GiveWayResponse {}))
     }
@@ -197,7 +198,7 @@ impl Participant for Api {
             None => TransactionCommand::Promise { message, ballot },
             Some(commits) => TransactionCommand::Accept { message, ballot, commits },
         };
-        let TransactionAnswer::Acceptor(answer) = self.transact(command).await? else { return Err(kv::mismatch()) };
+        let TransactionAnswer::Acceptor(answer) = self.transact(command).await? else { return Err(status::mismatch()) };
         let answer = answer.map_err(|why| Status::failed_precondition(why.to_string()))?;
         Ok(Response::new(answer_to_wire(answer)))
     }
@@ -213,7 +214,7 @@ impl Participant for Api {
         let only_reads =
             before.catalog().prepared(message.id).is_some() && before.catalog().prepared_writes(message.id).is_empty();
         let command = TransactionCommand::decide(message, commit);
-        let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(kv::mismatch()) };
+        let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(status::mismatch()) };
         let revision = ended.map_err(|why| {
             tracing::error!("a transaction requires manual intervention: {why}");
             Status::failed_precondition(why.to_string())
@@ -234,7 +235,7 @@ impl Participant for Api {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let id = id(&request.get_ref().id)?;
         let overview = self.transaction_records().await?;
-        Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions().cluster(), id))))
+        Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions.cluster(), id))))
     }
 
     /// Reports a transaction's outcome to a participant. The read must be linearizable, because a lagging member that has not seen the
@@ -243,8 +244,8 @@ impl Participant for Api {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::FateRequest { id: text, participant } = request.into_inner();
         let (id, asker) = (id(&text)?, history(participant, "participant")?);
-        self.transactions().heard_from_another_cluster();
-        let own = self.transactions().own();
+        self.transactions.heard_from_another_cluster();
+        let own = self.transactions.own();
         if id.coordinator.cluster != own.cluster {
             // Return an error instead of `Unknowable`: the caller has a wrong address, and the real coordinator may know the outcome.
             return Err(Status::not_found(format!(

@@ -6,13 +6,14 @@ use quorate_state::request::delegation::{self, DecisionAdmission};
 use quorate_state::{AuthError, Caller, Overview};
 use tonic::{Request, Status};
 
+use super::TransactionsApi;
 use super::messages::{id, share};
-use crate::api::Api;
 use crate::api::middleware::authentication::{calling_cluster, unknown_cluster};
+use crate::api::request::call::Call;
 use crate::api::request::status;
 use crate::features::transactions::wire::ShareCaller;
 
-impl Api {
+impl Call<TransactionsApi> {
     /// Checks the caller's permissions for all operations of a transaction, including the operations for other clusters. Otherwise any
     /// user of this cluster could access a participant that has no authentication.
     pub(super) async fn authorize_shares(&self, shares: &[pb::Share]) -> Result<ShareCaller, Status> {
@@ -36,7 +37,7 @@ impl Api {
         let Some(cluster) = calling_cluster(&overview, request.metadata().as_ref(), request.extensions()) else {
             return Ok(Caller::Anonymous);
         };
-        let (request, own) = (request.get_ref(), self.transactions().cluster());
+        let (request, own) = (request.get_ref(), self.transactions.cluster());
         let id = id(&request.id)?;
         if id.coordinator.cluster != own || !overview.catalog().auth().is_in_use() {
             return Ok(delegation::delegated_caller(&cluster, &request.caller_roles));

@@ -8,9 +8,9 @@ use quorate_proto::quorate::v1::resolve_request::Decision;
 use quorate_state::{TransactionAnswer, TransactionCommand};
 use tonic::Status;
 
+use super::TransactionsApi;
 use super::messages::{details, id};
-use crate::api::Api;
-use crate::api::etcd::kv;
+use crate::api::request::call::Call;
 use crate::api::request::status;
 
 fn refused(id: TransactionId, why: &ResolutionRefused) -> Status {
@@ -32,11 +32,11 @@ fn resolution_request(request: pb::ResolveRequest) -> Result<ResolutionRequest, 
     Ok(ResolutionRequest { commits, coordinator_is_gone, gone })
 }
 
-impl Api {
+impl Call<TransactionsApi> {
     pub(super) async fn resolve_transaction(&self, request: pb::ResolveRequest) -> Result<pb::Transaction, Status> {
         let (id, request) = (id(&request.id)?, resolution_request(request)?);
         let overview = self.latest_overview().await?;
-        let own = overview.catalog().own_history(self.transactions().cluster());
+        let own = overview.catalog().own_history(self.transactions.cluster());
         let record = self.record(&overview, id);
         self.check_gone_names(&request, record.as_ref().ok())?;
         match (record, overview.catalog().prepared(id)) {
@@ -58,7 +58,7 @@ impl Api {
     /// Checks that each name in `gone`, the list of destroyed participants, is a known participant. A name that appears only in the
     /// transaction's record is also valid, because the participant's setting may have been removed.
     fn check_gone_names(&self, request: &ResolutionRequest, record: Option<&TransactionRecord>) -> Result<(), Status> {
-        let known = self.transactions().links.names();
+        let known = self.transactions.links.names();
         let is_enlisted =
             |name: &str| record.is_some_and(|record| record.participants.iter().any(|one| one.name == name));
         match request.gone.iter().find(|name| !known.contains(name) && !is_enlisted(name)) {
@@ -78,12 +78,12 @@ impl Api {
         let CoordinatorCase { id, record, own, .. } = case;
         let mut evidence = Vec::new();
         if case.needs_evidence(request) {
-            evidence = self.transactions().evidence_of_participants(id, record).await;
+            evidence = self.transactions.evidence_of_participants(id, record).await;
         }
         let case = CoordinatorCase { evidence: &evidence, ..case };
         let (commits, steps) = case.resolve(request).map_err(|why| refused(id, &why))?;
         let steps: Vec<_> =
-            steps.into_iter().map(|step| self.transactions().step(own.incarnation, id.number, step)).collect();
+            steps.into_iter().map(|step| self.transactions.step(own.incarnation, id.number, step)).collect();
         let overview = self.handle().overview();
         if let Some(feature) = steps.iter().map(TransactionCommand::feature).find(|one| overview.require(*one).is_err())
         {
@@ -110,7 +110,7 @@ impl Api {
         own: ClusterHistory,
         request: &ResolutionRequest,
     ) -> Result<pb::Transaction, Status> {
-        let transactions = self.transactions();
+        let transactions = &self.transactions;
         let (fate, named, evidence) = tokio::join!(
             transactions.fate_from_any_cluster(id, prepared.history),
             transactions.links.ask_all(&request.gone),
@@ -121,7 +121,7 @@ impl Api {
         let commits = case.resolve(request).map_err(|why| refused(id, &why))?;
         tracing::warn!(%id, commits, "manually resolving an in-doubt transaction");
         let command = TransactionCommand::decide(Addressed { id, to: prepared.history, own }, commits);
-        let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(kv::mismatch()) };
+        let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(status::mismatch()) };
         ended.map_err(|why| Status::failed_precondition(why.to_string()))?;
         let state = if commits { pb::TransactionState::Committed } else { pb::TransactionState::Aborted };
         Ok(pb::Transaction { id: id.to_string(), state: state.into(), commit_decided: commits, ..Default::default() })

@@ -5,17 +5,19 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::transactions_server::Transactions;
 use tonic::{Request, Response, Status};
 
+use super::TransactionsApi;
 use super::messages::{details, id, summary};
 use super::watch::{TransactionStates, TransactionWatch};
+use crate::api::ForLearner;
+use crate::api::request::call::Call;
 use crate::api::request::status;
-use crate::api::{Api, ForLearner};
 use crate::features::transactions::unix_ms;
 
 const DEFAULT_LIST_LIMIT: u32 = 100;
 const LISTED_MAX: u32 = 10_000;
 
 #[tonic::async_trait]
-impl Transactions for Api {
+impl Transactions for Call<TransactionsApi> {
     async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::Transaction>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         self.require_primary().await?;
@@ -44,7 +46,7 @@ impl Transactions for Api {
         let pb::ListTransactionsRequest { over, limit } = request.into_inner();
         let limit = if limit == 0 { DEFAULT_LIST_LIMIT } else { limit.min(LISTED_MAX) } as usize;
         let overview = self.latest_overview().await?;
-        let (catalog, cluster) = (overview.catalog(), self.transactions().cluster());
+        let (catalog, cluster) = (overview.catalog(), self.transactions.cluster());
         let now_ms = unix_ms();
         let mut listed: Vec<_> = catalog.transactions(false, 0).take(limit).collect();
         if over {

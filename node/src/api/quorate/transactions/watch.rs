@@ -12,8 +12,9 @@ use quorate_state::Overview;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tonic::Status;
 
+use super::TransactionsApi;
 use super::messages::summary;
-use crate::api::Api;
+use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
 use crate::engine::handle::TransactionNotice;
@@ -21,7 +22,7 @@ use crate::engine::handle::TransactionNotice;
 pub(crate) type TransactionStates = Pin<Box<dyn Stream<Item = Result<pb::Transaction, Status>> + Send>>;
 
 pub(crate) struct TransactionWatch {
-    api: Api,
+    api: Call<TransactionsApi>,
     /// The number of the watched transaction, or `None` for all.
     wanted: Option<u64>,
     notices: broadcast::Receiver<TransactionNotice>,
@@ -35,7 +36,10 @@ pub(crate) struct TransactionWatch {
 impl TransactionWatch {
     /// # Errors
     /// Starts a watch on one transaction or on all transactions. Fails if the requested transaction is unknown.
-    pub(crate) async fn begin(api: &Api, wanted: Option<TransactionId>) -> Result<TransactionStates, Status> {
+    pub(crate) async fn begin(
+        api: &Call<TransactionsApi>,
+        wanted: Option<TransactionId>,
+    ) -> Result<TransactionStates, Status> {
         // Subscribe before reading the state, so that no change in between is missed.
         let notices = api.handle().transaction_notices();
         let overview = api.handle().linearizable_overview().await.map_err(status::of_call)?;
@@ -105,7 +109,7 @@ impl TransactionWatch {
     fn report_state(&mut self, number: u64, record: TransactionRecord) -> Result<pb::Transaction, Status> {
         self.is_over = self.wanted.is_some() && record.state.is_over();
         let catalog = self.overview.catalog();
-        let transaction = summary(catalog, catalog.transaction_id(self.api.transactions().cluster(), number), &record);
+        let transaction = summary(catalog, catalog.transaction_id(self.api.transactions.cluster(), number), &record);
         if self.wanted.is_none() {
             self.api
                 .handle()

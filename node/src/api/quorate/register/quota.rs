@@ -6,46 +6,53 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_register::{Done, Task, register_bytes};
-use quorate_state::KeyRange;
 use quorate_state::quota::{Quota, QuotaRefusal, Resource, is_within_share};
 use quorate_state::request::rate::BreachAction;
+use quorate_state::{Caller, KeyRange};
 use tonic::Status;
 
-use crate::api::Api;
+use super::RegisterApi;
+use crate::api::request::quota::refuse_slowly;
+use crate::api::request::record::Requester;
 use crate::features::registers::AdmittedWrite;
 use crate::system::clock;
 
-impl Api {
+impl RegisterApi {
     /// Delays or refuses an authorized register write. The write counts towards the limits until the returned value is dropped.
-    pub(crate) async fn admit_register_write(&self, key: &Bytes, value: &Bytes) -> Result<Arc<AdmittedWrite>, Status> {
-        let state = self.handle().overview();
-        let assessed = self.tenants().meter().assess_register(clock::now().0, &state, self.caller(), (key, value));
+    pub(super) async fn admit_write(
+        &self,
+        requester: &Requester,
+        key: &Bytes,
+        value: &Bytes,
+    ) -> Result<Arc<AdmittedWrite>, Status> {
+        let (state, caller) = (self.handle.overview(), &requester.caller);
+        let assessed = self.tenants.meter().assess_register(clock::now().0, &state, caller, (key, value));
         let quotas = state.catalog().quotas().of_key(key);
         let quotas: Vec<_> = quotas.filter(|quota| quota.limit(Resource::RegisterBytes).is_some()).cloned().collect();
         drop(state);
         match assessed {
-            Ok(delay_us) => self.throttle(Duration::from_micros(delay_us)).await,
-            Err(refusal) => return Err(self.refuse_slowly(refusal).await),
+            Ok(delay_us) => requester.throttle(Duration::from_micros(delay_us)).await,
+            Err(refusal) => return Err(refuse_slowly(requester, refusal).await),
         }
         let bytes = register_bytes(key, value);
-        let (admitted, others) = self.registers().begin_write((key.clone(), bytes));
-        let mut breaches = self.register_breaches(&quotas, &others, bytes).await;
+        let (admitted, others) = self.registers.begin_write((key.clone(), bytes));
+        let mut breaches = self.breaches(caller, &quotas, &others, bytes).await;
         if !breaches.is_empty() {
             // Read the current value, because only the growth of the register counts against the limits. A client frees space by
             // replacing a value, so that must remain possible.
-            let (read, _) = self.call_register(Task::Read { key: key.clone() }).await?;
+            let (read, _) = self.run(caller, Task::Read { key: key.clone() }).await?;
             let replaced = match read {
                 Done::Read { stamped, .. } if stamped.has_capacity_for(value) => return Ok(admitted),
                 Done::Read { stamped, .. } if stamped.has_capacity_for(b"") => register_bytes(key, &stamped.value),
                 _ => 0,
             };
-            breaches = self.register_breaches(&quotas, &others, bytes - replaced).await;
+            breaches = self.breaches(caller, &quotas, &others, bytes - replaced).await;
         }
         for (breach, action) in breaches {
-            self.tenants().meter().count(breach, action);
+            self.tenants.meter().count(breach, action);
             if action == BreachAction::Refused {
                 drop(admitted);
-                return Err(self.refuse_slowly(breach).await);
+                return Err(refuse_slowly(requester, breach).await);
             }
         }
         Ok(admitted)
@@ -53,15 +60,16 @@ impl Api {
 
     /// Returns the limits that would be exceeded if the registers grew by `growth` bytes. Writes in progress are counted as if they
     /// were already stored.
-    async fn register_breaches(
+    async fn breaches(
         &self,
+        caller: &Caller,
         quotas: &[Arc<Quota>],
         in_progress: &[AdmittedWrite],
         growth: u64,
     ) -> Vec<(QuotaRefusal, BreachAction)> {
-        let (worker, resource, mut breaches) = (self.registers().worker(), Resource::RegisterBytes, Vec::new());
+        let (worker, resource, mut breaches) = (self.registers.worker(), Resource::RegisterBytes, Vec::new());
         for quota in quotas {
-            let used = self.register_bytes_in(quota.ranges().collect(), in_progress).await;
+            let used = self.bytes_in(quota.ranges().collect(), in_progress).await;
             let action = if quota.is_report_only { BreachAction::Reported } else { BreachAction::Refused };
             breaches.extend(quota.breach(resource, used, growth).map(|breach| (breach, action)));
         }
@@ -72,9 +80,9 @@ impl Api {
         if worker.size_bytes() + growth > limit || is_within_share(total, limit.saturating_sub(total)) {
             return breaches;
         }
-        let state = self.handle().overview();
-        if let Some(ranges) = state.share_ranges(self.caller()).filter(|_| state.has_other_writers(self.caller())) {
-            let used = self.register_bytes_in(ranges, in_progress).await;
+        let state = self.handle.overview();
+        if let Some(ranges) = state.share_ranges(caller).filter(|_| state.has_other_writers(caller)) {
+            let used = self.bytes_in(ranges, in_progress).await;
             if !is_within_share(used + growth, limit.saturating_sub(total)) {
                 breaches.push((QuotaRefusal { quota: None, resource, limit, used }, BreachAction::Refused));
             }
@@ -82,9 +90,9 @@ impl Api {
         breaches
     }
 
-    async fn register_bytes_in(&self, ranges: Vec<KeyRange>, in_progress: &[AdmittedWrite]) -> u64 {
+    async fn bytes_in(&self, ranges: Vec<KeyRange>, in_progress: &[AdmittedWrite]) -> u64 {
         let pending = in_progress.iter().filter(|(key, _)| ranges.iter().any(|range| range.contains(key)));
         let pending: u64 = pending.map(|(_, bytes)| bytes).sum();
-        pending + self.registers().worker().measure(ranges).await.unwrap_or_default()
+        pending + self.registers.worker().measure(ranges).await.unwrap_or_default()
     }
 }

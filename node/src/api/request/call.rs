@@ -1,0 +1,179 @@
+//! The context in which a handler serves one RPC.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_state::auth::Rights;
+use quorate_state::{AuthError, Caller, Feature, Overview, View};
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use crate::api::request::record::{RequestRecord, Requester};
+use crate::api::request::status;
+use crate::api::{ForLearner, Options, is_learner, requires_leader};
+use crate::engine::handle::Handle;
+use crate::features::tenants::Tenants;
+
+/// How long a call that needs a newer cluster version waits for that version. The cluster version rises shortly after the last member
+/// starts.
+const VERSION_WAIT: Duration = Duration::from_secs(2);
+const VERSION_POLL: Duration = Duration::from_millis(100);
+
+/// One RPC to the service `A`, such as `KvApi`. It dereferences to that service, which holds the parts of the member that its handlers
+/// use. Each RPC gets its own copy, so the streams and tasks of the RPC retain the caller's identity. Cheap to clone.
+pub(crate) struct Call<A> {
+    target: Arc<CallTarget<A>>,
+    pub requester: Requester,
+}
+
+/// A service, and the parts that every call needs. They share an allocation, so that a call changes only one reference count.
+struct CallTarget<A> {
+    handle: Handle,
+    options: Arc<Options>,
+    tenants: Arc<Tenants>,
+    api: A,
+}
+
+impl<A> Clone for Call<A> {
+    fn clone(&self) -> Self {
+        Call { target: self.target.clone(), requester: self.requester.clone() }
+    }
+}
+
+impl<A> Deref for Call<A> {
+    type Target = A;
+
+    fn deref(&self) -> &A {
+        &self.target.api
+    }
+}
+
+impl<A> Call<A> {
+    pub(crate) fn new(api: A, caller: Caller, handle: Handle, options: Arc<Options>, tenants: Arc<Tenants>) -> Self {
+        let target = Arc::new(CallTarget { handle, options, tenants, api });
+        Call { target, requester: Requester { caller, record: None } }
+    }
+
+    pub(crate) fn acting_as(&self, caller: Caller) -> Self {
+        Call { target: self.target.clone(), requester: Requester { caller, record: self.requester.record.clone() } }
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.requester.caller
+    }
+
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.target.handle
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.target.options
+    }
+
+    pub(crate) fn tenants(&self) -> &Arc<Tenants> {
+        &self.target.tenants
+    }
+
+    /// See [`Requester::note`].
+    pub(crate) fn note(&self, change: impl FnOnce(&mut RequestRecord)) {
+        self.requester.note(change);
+    }
+
+    /// See [`admit`].
+    pub(crate) fn admit(&self, metadata: &MetadataMap, learner: ForLearner) -> Result<(), Status> {
+        admit(self.handle(), metadata, learner)
+    }
+
+    pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
+        if request.encoded_len() > self.options().max_request_bytes { Err(status::too_large()) } else { Ok(()) }
+    }
+
+    pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
+        self.note(|record| record.revision = revision);
+        let identity = self.handle().identity();
+        ResponseHeader {
+            cluster_id: identity.cluster_id,
+            member_id: identity.member_id.0,
+            revision,
+            raft_term: self.handle().status().raft.term,
+        }
+    }
+
+    pub(crate) async fn current_overview(&self) -> Result<Arc<Overview>, Status> {
+        self.handle().current_overview().await.map_err(status::of_call)
+    }
+
+    pub(crate) async fn latest_overview(&self) -> Result<Arc<Overview>, Status> {
+        self.handle().linearizable_overview().await.map_err(status::of_call)
+    }
+
+    /// Waits briefly for the cluster version to enable `feature`, and returns the latest state, which may still lack the feature.
+    pub(crate) async fn await_feature(&self, feature: Feature) -> Result<Arc<Overview>, Status> {
+        let deadline = tokio::time::Instant::now() + VERSION_WAIT;
+        loop {
+            let overview = self.latest_overview().await?;
+            if overview.require(feature).is_ok() || tokio::time::Instant::now() >= deadline {
+                return Ok(overview);
+            }
+            tokio::time::sleep(VERSION_POLL).await;
+        }
+    }
+
+    /// Like [`Call::await_feature`], but fails if the feature is still disabled. `what` names the operation that needs the feature.
+    pub(crate) async fn require_feature(&self, what: &str, feature: Feature) -> Result<Arc<Overview>, Status> {
+        let overview = self.await_feature(feature).await?;
+        status::require(&overview, what, feature).map(|()| overview)
+    }
+
+    /// Fails if this cluster is not the primary. Before failing, it checks the latest state, because this member may not have applied a
+    /// promotion yet.
+    pub(crate) async fn require_primary(&self) -> Result<(), Status> {
+        if self.handle().overview().catalog().site().is_primary() {
+            return Ok(());
+        }
+        let overview = Box::pin(self.latest_overview()).await?;
+        overview.catalog().site().require_primary().map_err(status::of_role)
+    }
+
+    /// Checks the caller's rights in `view`. If they are denied, the check is repeated on the latest state, because `view` may lack a
+    /// recent grant.
+    pub(crate) async fn authorize<S>(
+        &self,
+        view: &View<S>,
+        check: impl Fn(Rights<'_>) -> Result<(), AuthError>,
+    ) -> Result<(), Status> {
+        if view.rights(self.caller()).and_then(&check).is_ok() {
+            return Ok(());
+        }
+        // Box this future, so that the future of a permitted request stays small.
+        Box::pin(self.latest_overview()).await?.rights(self.caller()).and_then(check).map_err(status::of_auth)
+    }
+
+    pub(crate) async fn require_root(&self) -> Result<(), Status> {
+        self.authorize(&*self.latest_overview().await?, |rights| rights.root()).await
+    }
+}
+
+/// Fails if this member cannot serve the call, for example because it was removed or the call requires a leader.
+pub(crate) fn admit(handle: &Handle, metadata: &MetadataMap, learner: ForLearner) -> Result<(), Status> {
+    let status = handle.status();
+    if !status.is_activated {
+        return Err(status::not_activated());
+    }
+    if status.raft.is_removed {
+        return Err(status::removed());
+    }
+    if learner == ForLearner::Refused && is_learner(&status) {
+        return Err(status::not_for_learner());
+    }
+    if metadata.get("client-api-version").is_some_and(|v| std::str::from_utf8(v.as_encoded_bytes()).is_err()) {
+        return Err(status::invalid_client_api_version());
+    }
+    if requires_leader(metadata) && status.raft.leader.is_none() {
+        return Err(status::no_leader());
+    }
+    Ok(())
+}

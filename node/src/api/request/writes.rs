@@ -1,0 +1,92 @@
+//! Validates a command, adds its caller, checks the quotas and proposes it to the log.
+
+use std::sync::Arc;
+
+use quorate_member::replication::WriteEffect;
+use quorate_state::request::access::{self, WriteAdmission};
+use quorate_state::{Applied, Command, Limits, Response, TxnResult};
+use tonic::Status;
+
+use crate::api::request::record::Requester;
+use crate::api::request::scans::{self, Scans};
+use crate::api::request::status;
+use crate::engine::handle::Handle;
+use crate::features::tenants::Tenants;
+
+/// Commits commands for a caller. [`WritePath::write`] also applies the caller's fence, request ID and replication policy.
+#[derive(Clone, Debug)]
+pub(crate) struct WritePath {
+    pub handle: Handle,
+    pub limits: Limits,
+    pub tenants: Arc<Tenants>,
+    pub scans: Scans,
+}
+
+impl WritePath {
+    /// Commits a command and returns the state machine's response.
+    pub(crate) async fn propose(&self, requester: &Requester, command: &Command) -> Result<Response, Status> {
+        self.propose_applied(requester, command).await?.outcome.map_err(status::of_state)
+    }
+
+    /// Like [`WritePath::propose`], but returns the whole result of the log entry, even if the state machine rejected the command.
+    pub(crate) async fn propose_applied(&self, requester: &Requester, command: &Command) -> Result<Applied, Status> {
+        command.validate(self.limits).map_err(status::of_state)?;
+        loop {
+            let with_caller = self.with_caller(requester, command).await?;
+            let proposed = with_caller.as_ref().unwrap_or(command);
+            self.admit_quotas(requester, proposed, false).await?;
+            let applied = self.handle.propose(proposed).await.map_err(status::of_call)?;
+            self.pace_refusal(requester, &applied).await;
+            if !self.lacked_caller(requester, proposed, &applied) {
+                return Ok(applied);
+            }
+        }
+    }
+
+    /// Returns the command wrapped with the caller's identity, or `None` if the command can be proposed as it is. Fails if the command
+    /// would be denied, so that it never reaches the log.
+    pub(super) async fn with_caller(
+        &self,
+        requester: &Requester,
+        command: &Command,
+    ) -> Result<Option<Command>, Status> {
+        let (mut state, mut is_latest) = (self.handle.overview(), false);
+        loop {
+            match access::admit_write(command, &requester.caller, &state, is_latest) {
+                WriteAdmission::Propose => return Ok(None),
+                WriteAdmission::ProposeAs(command) => return Ok(Some(*command)),
+                WriteAdmission::Refresh => {
+                    (state, is_latest) =
+                        (Box::pin(self.handle.linearizable_overview()).await.map_err(status::of_call)?, true)
+                }
+                WriteAdmission::Deny(denied) => return Err(status::of_auth(denied)),
+            }
+        }
+    }
+
+    /// Whether a command was rejected only because this member proposed it before learning that authentication is enabled. See
+    /// [`access::lacked_caller`].
+    pub(super) fn lacked_caller(&self, requester: &Requester, proposed: &Command, applied: &Applied) -> bool {
+        applied.outcome.is_err()
+            && access::lacked_caller(proposed, &applied.outcome, &requester.caller, &self.handle.overview())
+    }
+
+    /// Rebuilds the response of a retried `Txn` whose executed branch contains only reads, by repeating those reads at the original
+    /// revision. Returns `None` if that revision is compacted.
+    ///
+    /// This function needs no permission check or memory reservation. The retry was authorized when it was applied, and
+    /// the KV service has reserved the memory.
+    pub(super) async fn read_again(&self, command: &Command, effect: WriteEffect) -> Option<Response> {
+        let (reads, revision, succeeded) = (effect.repeatable_reads(command)?, effect.revision, effect.succeeded?);
+        let view = self.handle.view();
+        let reading =
+            self.scans.run(scans::is_brief(&view, &reads), &(), move |()| view.txn(&reads).map_err(status::of_state));
+        let mut responses = reading.await.ok()?.responses;
+        for response in &mut responses {
+            if let Response::Range(range) = response {
+                range.revision = revision;
+            }
+        }
+        Some(Response::Txn(TxnResult { revision, succeeded, responses }))
+    }
+}
