@@ -16,5 +16,5 @@ pub struct CorruptAlarm {
     pub origin: AlarmOrigin,
 }
 
-layout!(enum AlarmOrigin { 0 => Administrator {}, 1 => Auditor {}, });
+layout!(enum AlarmOrigin { 0 => Administrator, 1 => Auditor });
 layout!(struct CorruptAlarm { member, origin });

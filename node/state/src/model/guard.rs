@@ -8,9 +8,10 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::codec::{DecodeError, get_bytes, get_flags, get_i64, get_u64, put_bytes, put_flags, put_i64, put_u64};
+use super::codec::{DecodeError, get_flags, put_flags};
 use super::error::StateError;
 use super::kv::KeyRange;
+use super::layout::{StoredField, layout};
 
 /// The preconditions of a write.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -54,28 +55,20 @@ impl Fence {
     }
 }
 
-pub(crate) fn put_guard(out: &mut BytesMut, guard: &Guard) {
-    let Guard { fence, request } = guard;
-    put_flags(out, [fence.is_some(), request.is_some()]);
-    if let Some(Fence { lock_key, token }) = fence {
-        put_bytes(out, lock_key);
-        put_i64(out, *token);
-    }
-    if let Some(RequestId { session, number }) = request {
-        put_i64(out, *session);
-        put_u64(out, *number);
-    }
-}
+layout!(struct Fence { lock_key, token });
+layout!(struct RequestId { session, number });
 
-pub(crate) fn get_guard(input: &mut Bytes) -> Result<Guard, DecodeError> {
-    let [has_fence, has_request] = get_flags(input, "guard flags")?;
-    let mut guard = Guard::default();
-    if has_fence {
-        guard.fence = Some(Fence { lock_key: get_bytes(input, "lock key")?, token: get_i64(input, "fencing token")? });
+/// One byte of flags says which of the fields follow.
+impl StoredField for Guard {
+    fn put(&self, out: &mut BytesMut) {
+        let Guard { fence, request } = self;
+        put_flags(out, [fence.is_some(), request.is_some()]);
+        fence.iter().for_each(|fence| fence.put(out));
+        request.iter().for_each(|request| request.put(out));
     }
-    if has_request {
-        guard.request =
-            Some(RequestId { session: get_i64(input, "session")?, number: get_u64(input, "request number")? });
+    fn get_field(input: &mut Bytes, _: &'static str) -> Result<Guard, DecodeError> {
+        let [has_fence, has_request] = get_flags(input, "guard flags")?;
+        let fence = has_fence.then(|| Fence::get(input)).transpose()?;
+        Ok(Guard { fence, request: has_request.then(|| RequestId::get(input)).transpose()? })
     }
-    Ok(guard)
 }

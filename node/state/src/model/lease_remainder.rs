@@ -5,9 +5,7 @@
 //! with a higher number has already cleared a time. Clearing is always safe. Both kinds of commands are valid only in the term of the
 //! leader that issued them.
 
-use bytes::{Bytes, BytesMut};
-
-use super::codec::{DecodeError, get_i64, get_len, get_u64, put_i64, put_u64};
+use super::layout::{bounded, layout};
 
 /// The maximum number of leases in one command, which keeps the command to a few tens of kilobytes.
 pub const REMAINDERS_MAX: usize = 1_000;
@@ -45,29 +43,5 @@ impl LeaseRemainder {
     }
 }
 
-impl LeaseRemainders {
-    pub(crate) fn put(&self, out: &mut BytesMut) {
-        let LeaseRemainders { term, number, remainders } = self;
-        put_u64(out, *term);
-        put_u64(out, *number);
-        put_u64(out, remainders.len() as u64);
-        for LeaseRemainder { id, granted_at, seconds } in remainders {
-            put_i64(out, *id);
-            put_u64(out, *granted_at);
-            put_u64(out, *seconds);
-        }
-    }
-
-    pub(crate) fn get(input: &mut Bytes) -> Result<LeaseRemainders, DecodeError> {
-        let (term, number) = (get_u64(input, "term")?, get_u64(input, "number")?);
-        let remainder = |input: &mut Bytes| {
-            Ok(LeaseRemainder {
-                id: get_i64(input, "lease")?,
-                granted_at: get_u64(input, "index of the grant")?,
-                seconds: get_u64(input, "remaining seconds")?,
-            })
-        };
-        let remainders = (0..get_len(input, "remainders")?).map(|_| remainder(input)).collect::<Result<_, _>>()?;
-        Ok(LeaseRemainders { term, number, remainders })
-    }
-}
+layout!(struct LeaseRemainders { term, number, remainders as bounded });
+layout!(struct LeaseRemainder { id, granted_at, seconds });

@@ -5,8 +5,9 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::codec::{DecodeError, get_bytes, get_flags, get_len, put_bytes, put_flags, put_u64};
+use super::codec::{DecodeError, get_bytes, get_flags, put_bytes, put_flags};
 use super::error::StateError;
+use super::layout::StoredField;
 
 /// Maximum number of settings, both in total and per command.
 pub const SETTINGS_MAX: usize = 1_024;
@@ -45,21 +46,17 @@ pub(crate) fn validate(changes: &[SettingChange]) -> Result<(), StateError> {
     if is_valid { Ok(()) } else { Err(StateError::SettingTooLong) }
 }
 
-pub(crate) fn put_changes(out: &mut BytesMut, changes: &[SettingChange]) {
-    put_u64(out, changes.len() as u64);
-    for SettingChange { name, value } in changes {
-        put_bytes(out, name);
-        put_flags(out, [value.is_some()]);
-        put_bytes(out, value.as_deref().unwrap_or_default());
+/// Unlike an `Option`, a missing value is followed by an empty string.
+impl StoredField for SettingChange {
+    fn put(&self, out: &mut BytesMut) {
+        put_bytes(out, &self.name);
+        put_flags(out, [self.value.is_some()]);
+        put_bytes(out, self.value.as_deref().unwrap_or_default());
     }
-}
-
-pub(crate) fn get_changes(input: &mut Bytes) -> Result<Vec<SettingChange>, DecodeError> {
-    let change = |input: &mut Bytes| {
+    fn get_field(input: &mut Bytes, _: &'static str) -> Result<SettingChange, DecodeError> {
         let name = get_bytes(input, "setting")?;
         let [is_set] = get_flags(input, "setting flags")?;
         let value = get_bytes(input, "value of a setting")?;
         Ok(SettingChange { name, value: is_set.then_some(value) })
-    };
-    (0..get_len(input, "settings")?).map(|_| change(input)).collect()
+    }
 }

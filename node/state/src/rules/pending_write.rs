@@ -9,6 +9,7 @@ use crate::model::command::Command;
 use crate::model::command::pending_write::{PENDING_BYTES_MAX, PENDING_WRITES_MAX, PendingWrite};
 use crate::model::error::StateError;
 use crate::model::guard::RequestId;
+use crate::model::layout::StoredField;
 use crate::model::quota::Resource;
 use crate::model::response::Response;
 use crate::storage::catalog::Table;

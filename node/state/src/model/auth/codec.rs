@@ -1,27 +1,25 @@
 //! The encoding of callers, auth commands and auth records.
 
 use super::{AuthCommand, AuthHeader, AuthImage, Caller, KeyAccess, KeyPermission, PasswordHash, UserRecord};
-use crate::model::kv::KeyRange;
 use crate::model::layout::layout;
 
-layout!(struct KeyRange { key, range_end });
 layout!(struct KeyPermission { access, range });
 layout!(struct PasswordHash { 0 });
 layout!(struct UserRecord { password, roles, tokens_from });
 layout!(struct AuthHeader { is_enabled, revision, tokens_from });
 layout!(struct AuthImage { is_enabled, users, roles });
-layout!(enum KeyAccess { 0 => Read {}, 1 => Write {}, 2 => ReadWrite {}, });
+layout!(enum KeyAccess { 0 => Read, 1 => Write, 2 => ReadWrite });
 layout!(enum Caller {
-    0 => Anonymous {},
-    1 => InvalidToken {},
+    0 => Anonymous,
+    1 => InvalidToken,
     2 => Token { user, revision },
     3 => Certificate { user },
     4 => Delegated { roles },
-    5 => System {},
+    5 => System,
 });
 layout!(enum AuthCommand {
-    1 => Enable {},
-    2 => Disable {},
+    1 => Enable,
+    2 => Disable,
     3 => AddUser { user, password },
     4 => DeleteUser { user },
     5 => SetPassword { user, password },

@@ -11,9 +11,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::AS_CALLER;
 use super::Command;
-use crate::model::codec::{DecodeError, get_bytes, get_flags, get_u64, put_bytes, put_flags, put_u64};
+use crate::model::codec::{DecodeError, get_bytes, put_bytes};
 use crate::model::error::StateError;
 use crate::model::kv::validate::Limits;
+use crate::model::layout::{StoredField, layout};
 
 /// The limits on the number and total size of pending writes. They are needed because every checkpoint contains all pending writes.
 pub const PENDING_WRITES_MAX: u64 = 4_096;
@@ -50,31 +51,6 @@ pub struct WriteDecision {
 }
 
 impl PendingWrite {
-    pub(crate) fn put(&self, out: &mut BytesMut) {
-        let PendingWrite { origin, token, incarnation, demand, timeout_us, write } = self;
-        [origin, token, incarnation, timeout_us].into_iter().for_each(|number| put_u64(out, *number));
-        put_bytes(out, demand);
-        let mut bytes = BytesMut::new();
-        write.encode(&mut bytes);
-        put_bytes(out, &bytes);
-    }
-
-    pub(crate) fn get(input: &mut Bytes) -> Result<PendingWrite, DecodeError> {
-        let mut number = |field| get_u64(input, field);
-        let (origin, token) = (number("origin of a pending write")?, number("token of a pending write")?);
-        let (incarnation, timeout_us) =
-            (number("incarnation of a pending write")?, number("timeout of a pending write")?);
-        let demand = get_bytes(input, "replication requirement of a pending write")?;
-        let write = get_bytes(input, "pending write")?;
-        // Check the kind before decoding, to prevent unbounded recursion.
-        match write.get(1).copied() {
-            Some(1..=3 | 11 | AS_CALLER) => {}
-            got => return Err(DecodeError::Tag { field: "kind of a pending write", got: got.unwrap_or(0) }),
-        }
-        let write = Box::new(Command::decode(write)?);
-        Ok(PendingWrite { origin, token, incarnation, demand, timeout_us, write })
-    }
-
     pub(crate) fn validate(&self, limits: Limits) -> Result<(), StateError> {
         let is_write = match self.write.without_caller() {
             Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. } => true,
@@ -107,23 +83,29 @@ impl PendingWrite {
 
     /// The size of the stored request. The keys and values that the write will add are counted only when the write is executed.
     pub(crate) fn growth(&self) -> u64 {
-        let mut bytes = BytesMut::new();
-        self.put(&mut bytes);
-        bytes.len() as u64 + PENDING_OVERHEAD_BYTES
+        self.to_bytes().len() as u64 + PENDING_OVERHEAD_BYTES
     }
 }
 
-impl WriteDecision {
-    pub(crate) fn put(&self, out: &mut BytesMut) {
-        let WriteDecision { index, is_executed, report } = self;
-        put_u64(out, *index);
-        put_flags(out, [*is_executed]);
-        put_bytes(out, report);
+layout!(struct PendingWrite { origin, token, incarnation, timeout_us, demand, write as embedded });
+layout!(struct WriteDecision { index, is_executed, report });
+
+/// The write is a byte string that contains a complete command, including the format version.
+mod embedded {
+    use super::{AS_CALLER, Bytes, BytesMut, Command, DecodeError, get_bytes, put_bytes};
+
+    pub(super) fn put(write: &Command, out: &mut BytesMut) {
+        let mut bytes = BytesMut::new();
+        write.encode(&mut bytes);
+        put_bytes(out, &bytes);
     }
 
-    pub(crate) fn get(input: &mut Bytes) -> Result<WriteDecision, DecodeError> {
-        let index = get_u64(input, "index of a pending write")?;
-        let [is_executed] = get_flags(input, "decision flags")?;
-        Ok(WriteDecision { index, is_executed, report: get_bytes(input, "replication report of a pending write")? })
+    pub(super) fn get(input: &mut Bytes, field: &'static str) -> Result<Box<Command>, DecodeError> {
+        let write = get_bytes(input, field)?;
+        // Check the kind before decoding, to prevent unbounded recursion.
+        match write.get(1).copied() {
+            Some(1..=3 | 11 | AS_CALLER) => Command::decode(write).map(Box::new),
+            got => Err(DecodeError::Tag { field: "kind of a pending write", got: got.unwrap_or(0) }),
+        }
     }
 }

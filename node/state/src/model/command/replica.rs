@@ -332,13 +332,13 @@ const ENTRY: u8 = 4;
 /// Encodes the command inside a [`ReplicaCommand::Entry`]. Decoding rejects a nested `Entry`, which bounds the recursion.
 impl StoredField for Box<Command> {
     fn put(&self, out: &mut BytesMut) {
-        self.encode_body(out);
+        Command::put(self, out);
     }
-    fn get(input: &mut Bytes) -> Result<Self, DecodeError> {
+    fn get_field(input: &mut Bytes, _: &'static str) -> Result<Self, DecodeError> {
         if input.starts_with(&[REPLICA_KIND, ENTRY]) {
             return Err(DecodeError::Tag { field: "replicated command", got: ENTRY });
         }
-        Command::decode_body(input).map(Box::new)
+        Command::get(input).map(Box::new)
     }
 }
 
@@ -356,7 +356,7 @@ layout!(enum ReplicaCommand {
     6 => Report { report },
     7 => Demote { nonce, successor, cluster_id, register_epoch },
     8 => Resume { token },
-    9 => Abandon {},
+    9 => Abandon,
     10 => Promote { token },
     11 => Decline { token },
     12 => BeginCutover { cutover },

@@ -272,9 +272,9 @@ pub struct EtcdHistory {
 }
 
 layout!(struct ClusterVersion { major, minor });
-layout!(enum ReplicaSourceKind { 0 => Quorate {}, 1 => Etcd {}, });
-layout!(enum ReplicaHalt { 1 => Gap {}, 2 => Diverged {}, 3 => SourceChanged {}, 4 => SourceNewer {}, });
-layout!(enum ClusterRole { 0 => Primary {}, 1 => Fenced { token }, 2 => Replica { followed }, });
+layout!(enum ReplicaSourceKind { 0 => Quorate, 1 => Etcd });
+layout!(enum ReplicaHalt { 1 => Gap, 2 => Diverged, 3 => SourceChanged, 4 => SourceNewer });
+layout!(enum ClusterRole { 0 => Primary, 1 => Fenced { token }, 2 => Replica { followed } });
 layout!(struct SourceIdentity { kind, cluster_id, incarnation, dataset_id });
 layout!(struct SourcePosition { index, term });
 layout!(struct DataCheck { revision, data_hash });

@@ -4,15 +4,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{ImageSource, RestoreCommand, RestoreImage, RestorePlan, SourceLabel};
 use crate::model::codec::{
-    DecodeError, get_bytes, get_flags, get_i64, get_u8, get_u64, put_bytes, put_flags, put_i64, put_u64,
+    DecodeError, get_bytes, get_flags, get_i64, get_u64, put_bytes, put_flags, put_i64, put_u64,
 };
 use crate::model::history::RestoreStamp;
+use crate::model::layout::layout;
 use crate::model::version::{KeyValue, KeyValueFields};
-
-const IDENTIFY: u8 = 1;
-const STAGE: u8 = 2;
-const INSTALL: u8 = 3;
-const OPEN: u8 = 4;
 
 /// The setting name under which users and roles are encoded. No real setting can have this name. Encoding them as a setting means that
 /// a part without users and roles keeps the format of version 0.2.
@@ -31,67 +27,33 @@ impl SourceLabel {
     }
 }
 
-impl RestoreCommand {
-    pub(crate) fn put(&self, out: &mut BytesMut) {
-        match self {
-            RestoreCommand::Identify { dataset_id } => {
-                out.put_u8(IDENTIFY);
-                put_u64(out, *dataset_id);
-            }
-            RestoreCommand::Open { upload, ttl } => {
-                out.put_u8(OPEN);
-                put_i64(out, *upload);
-                put_i64(out, *ttl);
-            }
-            RestoreCommand::Stage { upload, number, part } => {
-                out.put_u8(STAGE);
-                put_i64(out, *upload);
-                put_u64(out, *number);
-                put_bytes(out, part);
-            }
-            RestoreCommand::Install { upload, parts, keys, plan } => {
-                let RestorePlan { source, stamp, bump, overwrite } = plan;
-                out.put_u8(INSTALL);
-                put_flags(out, [bump.is_some(), *overwrite]);
-                put_i64(out, *upload);
-                put_i64(out, source.revision);
-                let bump = bump.unwrap_or_default();
-                for number in [*parts, *keys, source.incarnation, source.dataset_id, stamp.unix_us, stamp.nonce, bump] {
-                    put_u64(out, number);
-                }
-            }
+layout!(enum RestoreCommand {
+    1 => Identify { dataset_id },
+    2 => Stage { upload, number, part },
+    4 => Open { upload, ttl },
+} put |out| {
+    RestoreCommand::Install { upload, parts, keys, plan: RestorePlan { source, stamp, bump, overwrite } } => {
+        out.put_u8(3);
+        put_flags(out, [bump.is_some(), *overwrite]);
+        put_i64(out, *upload);
+        put_i64(out, source.revision);
+        let bump = bump.unwrap_or_default();
+        for number in [*parts, *keys, source.incarnation, source.dataset_id, stamp.unix_us, stamp.nonce, bump] {
+            put_u64(out, number);
         }
-    }
-
-    pub(crate) fn get(input: &mut Bytes) -> Result<RestoreCommand, DecodeError> {
-        match get_u8(input, "restore command")? {
-            IDENTIFY => Ok(RestoreCommand::Identify { dataset_id: get_u64(input, "dataset_id")? }),
-            OPEN => Ok(RestoreCommand::Open { upload: get_i64(input, "upload")?, ttl: get_i64(input, "ttl")? }),
-            STAGE => Ok(RestoreCommand::Stage {
-                upload: get_i64(input, "upload")?,
-                number: get_u64(input, "part number")?,
-                part: get_bytes(input, "part")?,
-            }),
-            INSTALL => {
-                let [has_bump, overwrite] = get_flags(input, "restore flags")?;
-                let (upload, revision) = (get_i64(input, "upload")?, get_i64(input, "revision")?);
-                let mut number = |field| get_u64(input, field);
-                let (parts, keys) = (number("parts")?, number("keys")?);
-                let source =
-                    ImageSource { revision, incarnation: number("incarnation")?, dataset_id: number("dataset_id")? };
-                let stamp = RestoreStamp { unix_us: number("time")?, nonce: number("nonce")? };
-                let bump = has_bump.then_some(number("revision bump")?);
-                Ok(RestoreCommand::Install {
-                    upload,
-                    parts,
-                    keys,
-                    plan: RestorePlan { source, stamp, bump, overwrite },
-                })
-            }
-            got => Err(DecodeError::Tag { field: "restore command", got }),
-        }
-    }
-}
+    },
+} get |input| {
+    3 => {
+        let [has_bump, overwrite] = get_flags(input, "restore flags")?;
+        let (upload, revision) = (get_i64(input, "upload")?, get_i64(input, "revision")?);
+        let mut number = |field| get_u64(input, field);
+        let (parts, keys) = (number("parts")?, number("keys")?);
+        let source = ImageSource { revision, incarnation: number("incarnation")?, dataset_id: number("dataset_id")? };
+        let stamp = RestoreStamp { unix_us: number("time")?, nonce: number("nonce")? };
+        let bump = has_bump.then_some(number("revision bump")?);
+        RestoreCommand::Install { upload, parts, keys, plan: RestorePlan { source, stamp, bump, overwrite } }
+    },
+});
 
 impl RestoreImage {
     /// Encodes the image as the `part` of a [`RestoreCommand::Stage`].

@@ -10,17 +10,17 @@ use super::record::ensure;
 use crate::model::command::replica::FollowRequest;
 use crate::model::history::RestoreStamp;
 use crate::model::kv::KeyRange;
+use crate::model::layout::StoredField;
 use crate::model::lease::Lease;
 use crate::model::replica::{
     ClusterRole, DataCheck, FollowedSource, HandoverToken, RejoinTicket, ReplicaRefusal, ReplicaSourceKind,
     SourcePosition,
 };
 use crate::model::restore::{ImageSource, RestoreImage, RestorePlan, SourceLabel};
-use crate::model::transaction::codec::write;
 use crate::storage::catalog::Table;
 use crate::storage::catalog::history::{DATASET_ID, ORIGIN, RESTORED_INDEX};
 use crate::storage::catalog::transaction::coordinator::LINEAGE;
-use crate::storage::catalog::transaction::lineage::{PastHistory, put_lineage};
+use crate::storage::catalog::transaction::lineage::PastHistory;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
@@ -315,7 +315,7 @@ impl<S: Store> State<S> {
         let mut lineage = self.catalog.lineage();
         let history = self.catalog.own_history(token.cluster_id);
         lineage.push(PastHistory { history, last_number: self.catalog.transaction_number_at(token.index) });
-        self.set_entry(Table::Transactions, &[LINEAGE], Some(write(|out| put_lineage(out, &lineage))));
+        self.set_entry(Table::Transactions, &[LINEAGE], Some(lineage.to_bytes()));
     }
 
     fn record_origin(&mut self, cluster_id: u64) {

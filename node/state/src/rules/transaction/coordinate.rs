@@ -12,13 +12,14 @@ use crate::model::cluster_version::Feature;
 use crate::model::codec::put_u64;
 use crate::model::error::StateError;
 use crate::model::guard::Fence;
+use crate::model::layout::StoredField;
 use crate::model::quota::Resource;
-use crate::model::transaction::codec::{get_fence, put_fence, put_record, read, write};
+use crate::model::transaction::codec::{put_record, read, write};
 use crate::model::transaction::{BeginTransaction, made_ms};
 use crate::storage::catalog::Table;
 use crate::storage::catalog::tenants::HoldingKind;
 use crate::storage::catalog::transaction::coordinator::{ABANDONED, FENCE, FORGOTTEN, OPEN, OVER, USAGE, client_key};
-use crate::storage::catalog::transaction::{put_usage, table_key};
+use crate::storage::catalog::transaction::table_key;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
@@ -73,7 +74,7 @@ impl<S: Store> State<S> {
         self.forget_old(begin.now_ms);
         self.insert_record(number, &record, value);
         if let Some(fence) = fence {
-            self.set_entry(Table::Transactions, &table_key(FENCE, [number]), Some(write(|out| put_fence(out, fence))));
+            self.set_entry(Table::Transactions, &table_key(FENCE, [number]), Some(fence.to_bytes()));
         }
         Ok(number)
     }
@@ -95,7 +96,7 @@ impl<S: Store> State<S> {
         };
         if matches!(step, CoordinatorStep::Decide { .. })
             && let Some(fence) = self.catalog.get(Table::Transactions, &table_key(FENCE, [number]))
-            && let Err(lost) = self.check_fence_ignoring(&read(fence, get_fence), is_own)
+            && let Err(lost) = self.check_fence_ignoring(&read(fence, Fence::get), is_own)
         {
             let kind = if matches!(lost, StateError::KeyLocked(_)) { AbortKind::Conflict } else { AbortKind::LockLost };
             return CoordinatorStep::Abort { why: AbortReason::new(kind, lost.to_string()) };
@@ -150,7 +151,7 @@ impl<S: Store> State<S> {
             self.release(HoldingKind::Transaction, &number.to_be_bytes());
         }
         self.set_entry(Table::Transactions, &key, value);
-        let usage = write(|out| put_usage(out, usage));
+        let usage = usage.to_bytes();
         self.set_entry(Table::Transactions, &table_key(USAGE, [u64::from(kind)]), Some(usage));
     }
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_patterns::{ClusterHistory, CoordinatorNote, ParticipantState, ParticipantTables, TransactionId};
 
+use crate::model::layout::StoredField;
 use crate::model::transaction::codec::{put_record, write};
 use crate::storage::catalog::transaction::coordinator::{LINEAGE, OPEN, REPLACED_OUTCOME};
 use crate::storage::catalog::transaction::export::{ExportedTransactions, get_whole};
-use crate::storage::catalog::transaction::lineage::put_lineage;
 use crate::storage::catalog::transaction::participant::id_key;
 use crate::storage::catalog::{Catalog, Table};
 use crate::storage::state::State;
@@ -69,7 +69,7 @@ impl<S: Store> State<S> {
         if exported.lineage.is_empty() {
             return;
         }
-        self.set_entry(Table::Transactions, &[LINEAGE], Some(write(|out| put_lineage(out, &exported.lineage))));
+        self.set_entry(Table::Transactions, &[LINEAGE], Some(exported.lineage.to_bytes()));
         self.expire_client_ids(exported.forgotten_ms);
         self.keep_replaced_outcomes(&exported, &replaced);
         for (number, (record, request_hash)) in exported.records {

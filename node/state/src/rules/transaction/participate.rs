@@ -9,11 +9,10 @@ use quorate_patterns::{
 
 use crate::model::auth::Caller;
 use crate::model::cluster_version::Feature;
-use crate::model::codec::TXN_DEPTH_MAX;
-use crate::model::kv::codec::{get_txn, put_txn};
 use crate::model::kv::{Txn, TxnOp};
+use crate::model::layout::StoredField;
 use crate::model::response::Event;
-use crate::model::transaction::codec::{get_note, put_holder, put_note, put_participation, read, write};
+use crate::model::transaction::codec::{get_note, put_note, read, write};
 use crate::model::transaction::share_keys;
 use crate::model::version::KeyValue;
 use crate::rules::holdings::TableFill;
@@ -24,7 +23,7 @@ use crate::storage::catalog::tenants::{HoldingKind, Tenant};
 use crate::storage::catalog::transaction::participant::{
     COORDINATOR, IN_DOUBT, SILENT, TOMBSTONE, USAGE, WAITING, coordinator_key, coordinator_of, id_key, id_of,
 };
-use crate::storage::catalog::transaction::{put_usage, table_key};
+use crate::storage::catalog::transaction::table_key;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
@@ -49,7 +48,7 @@ impl<S: Store> State<S> {
         let refuse = |kind, message: String| NoVote::Refused(AbortReason::new(kind, message));
         self.require(Feature::Transactions).map_err(|error| refuse(AbortKind::Unavailable, error.to_string()))?;
         let keys = share_keys(share).map_err(|message| refuse(AbortKind::InvalidShare, message))?;
-        let operations = write(|out| put_txn(out, share));
+        let operations = share.to_bytes();
         if self.require(Feature::CombinedGuarantees).is_ok()
             && self.catalog.prepared(message.id).is_some_and(|prepared| prepared.operations != operations)
         {
@@ -192,7 +191,7 @@ impl<S: Store> State<S> {
 
     pub(super) fn commit(&mut self, message: Addressed, events: &mut Vec<Event>) -> Result<i64, Unresolvable> {
         participant::commit(self, message, |state, prepared| {
-            let share = read(&prepared.operations, |input| get_txn(input, TXN_DEPTH_MAX));
+            let share = read(&prepared.operations, Txn::get);
             let mut writer = RevisionWriter::new(state);
             for op in &share.success {
                 match op {
@@ -218,7 +217,7 @@ impl<S: Store> State<S> {
         }
         value.iter().for_each(|value| usage.add(value));
         self.set_entry(Table::Prepared, key, value);
-        let usage = write(|out| put_usage(out, usage));
+        let usage = usage.to_bytes();
         self.set_entry(Table::Prepared, &table_key(USAGE, [u64::from(kind)]), Some(usage));
     }
 }
@@ -244,7 +243,7 @@ impl<S: Store> ParticipantTables for State<S> {
             ParticipantState::Prepared => IN_DOUBT,
             ParticipantState::Committed | ParticipantState::Aborted => TOMBSTONE,
         });
-        let value = participation.map(|one| write(|out| put_participation(out, &one)));
+        let value = participation.map(|one| one.to_bytes());
         for other in [WAITING, IN_DOUBT, TOMBSTONE] {
             let key = id_key(other, id);
             let value = value.clone().filter(|_| kind == Some(other));
@@ -283,6 +282,6 @@ impl<S: Store> ParticipantTables for State<S> {
     }
 
     fn set_lock(&mut self, key: &[u8], holder: Option<TransactionId>) {
-        self.set_entry(Table::TransactionLocks, key, holder.map(|id| write(|out| put_holder(out, &id))));
+        self.set_entry(Table::TransactionLocks, key, holder.map(|id| id.to_bytes()));
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{Catalog, Table};
 use crate::model::codec::get_u64;
 use crate::model::command::pending_write::PendingWrite;
+use crate::model::layout::StoredField;
 
 /// The key of the entry that holds the number and total size of all pending writes. It cannot collide with the other keys, which are
 /// eight bytes long.

@@ -2,9 +2,10 @@
 
 use quorate_patterns::TransactionRecord;
 
-use super::{Usage, get_usage, table_key};
+use super::{Usage, table_key};
 use crate::model::codec::get_u64;
 use crate::model::error::StateError;
+use crate::model::layout::StoredField;
 use crate::model::transaction::codec::{get_record, read};
 use crate::model::transaction::made_ms;
 use crate::storage::catalog::{Catalog, Table};
@@ -120,6 +121,6 @@ impl Catalog {
 
     pub(crate) fn coordinated(&self, kind: u8) -> Usage {
         let value = self.get(Table::Transactions, &table_key(USAGE, [u64::from(kind)]));
-        value.map_or(Usage::default(), |value| read(value, get_usage))
+        value.map_or(Usage::default(), |value| read(value, Usage::get))
     }
 }

@@ -9,14 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_patterns::{ClusterHistory, ParticipantState, Participation, TransactionId, TransactionRecord};
 
-use super::lineage::{PastHistory, get_lineage, issuer, put_lineage};
-use crate::model::codec::{DecodeError, TXN_DEPTH_MAX, get_bytes, get_u8, get_u64, put_bytes, put_u64};
-use crate::model::kv::codec::get_txn;
+use super::lineage::{PastHistory, issuer};
+use crate::model::codec::{DecodeError, get_bytes, get_u8, get_u64, put_bytes, put_u64};
+use crate::model::kv::Txn;
 use crate::model::kv::validate::Limits;
-use crate::model::transaction::codec::{
-    get_history, get_holder, get_participation, get_record, put_history, put_holder, put_participation, put_record,
-    write,
-};
+use crate::model::layout::{StoredField, bounded};
+use crate::model::transaction::codec::{get_record, put_record, write};
 use crate::model::transaction::{PARTICIPANTS_MAX, share_keys};
 use crate::storage::catalog::Catalog;
 
@@ -70,18 +68,18 @@ fn get_map<K: Ord, V>(
 impl ExportedTransactions {
     fn put(&self, out: &mut BytesMut) {
         out.put_u8(FORMAT);
-        put_lineage(out, &self.lineage);
+        self.lineage.put(out);
         put_u64(out, self.forgotten_ms);
         put_map(out, &self.records, |out, number, (record, request_hash)| {
             put_u64(out, *number);
             put_record(out, record, *request_hash);
         });
         put_map(out, &self.shares, |out, id, share| {
-            put_holder(out, id);
-            put_participation(out, share);
+            id.put(out);
+            share.put(out);
         });
         put_map(out, &self.coordinators, |out, coordinator, forgotten| {
-            put_history(out, coordinator);
+            coordinator.put(out);
             put_u64(out, *forgotten);
         });
     }
@@ -95,12 +93,12 @@ impl ExportedTransactions {
             got => return Err(DecodeError::Version { got }),
         }
         let exported = ExportedTransactions {
-            lineage: get_lineage(input)?,
+            lineage: bounded::get(input, "histories")?,
             forgotten_ms: get_u64(input, "time")?,
             records: get_map(input, "records", |input| Ok((get_u64(input, "transaction")?, get_record(input)?)))?,
-            shares: get_map(input, "shares", |input| Ok((get_holder(input)?, get_participation(input)?)))?,
+            shares: get_map(input, "shares", |input| Ok((TransactionId::get(input)?, Participation::get(input)?)))?,
             coordinators: get_map(input, "coordinators", |input| {
-                Ok((get_history(input)?, get_u64(input, "forgotten")?))
+                Ok((ClusterHistory::get(input)?, get_u64(input, "forgotten")?))
             })?,
         };
         exported.check_records()?;
@@ -134,7 +132,7 @@ impl ExportedTransactions {
         let mut locked = BTreeSet::new();
         for (id, noted) in &self.shares {
             if noted.state == ParticipantState::Prepared {
-                let share = get_whole(noted.operations.clone(), |input| get_txn(input, TXN_DEPTH_MAX))?;
+                let share = get_whole(noted.operations.clone(), Txn::get)?;
                 ensure(share_keys(&share).is_ok_and(|keys| keys == noted.keys), "keys of a prepared transaction")?;
                 ensure(share.validate(Limits::APPLY).is_ok(), "prepared share")?;
                 ensure(noted.keys.iter().all(|key| locked.insert(key)), "locked keys")?;

@@ -4,14 +4,13 @@
 //! numbers was therefore issued under one cluster identity, which consists of a cluster ID and an incarnation. The list of these ranges
 //! is called the lineage.
 
-use bytes::{Bytes, BytesMut};
 use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
 use quorate_patterns::{ClusterHistory, ParticipantState, TransactionId, TransactionRecord};
 
 use super::coordinator::{LINEAGE, REPLACED_OUTCOME};
 use super::participant::id_key;
-use crate::model::codec::{DecodeError, get_u64, put_u64};
-use crate::model::transaction::codec::{get_history, get_list, put_history, put_list, read};
+use crate::model::layout::{bounded, layout};
+use crate::model::transaction::codec::read;
 use crate::storage::catalog::{Catalog, Table};
 
 /// The identity of a cluster that this cluster was restored from. That cluster issued the transaction numbers up to `last_number`,
@@ -22,18 +21,7 @@ pub(crate) struct PastHistory {
     pub last_number: u64,
 }
 
-pub(crate) fn put_lineage(out: &mut BytesMut, lineage: &[PastHistory]) {
-    put_list(out, lineage, |out, past| {
-        put_history(out, &past.history);
-        put_u64(out, past.last_number);
-    });
-}
-
-pub(super) fn get_lineage(input: &mut Bytes) -> Result<Vec<PastHistory>, DecodeError> {
-    get_list(input, "histories", |input| {
-        Ok(PastHistory { history: get_history(input)?, last_number: get_u64(input, "transaction")? })
-    })
-}
+layout!(struct PastHistory { history, last_number });
 
 /// Returns the earlier cluster identity under which the transaction with this number began, or `None` if it began under the current
 /// identity.
@@ -44,7 +32,8 @@ pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHist
 impl Catalog {
     /// The identities of the clusters that this cluster was restored from or took over from, oldest first.
     pub(crate) fn lineage(&self) -> Vec<PastHistory> {
-        self.get(Table::Transactions, &[LINEAGE]).map_or_else(Vec::new, |value| read(value, get_lineage))
+        self.get(Table::Transactions, &[LINEAGE])
+            .map_or_else(Vec::new, |value| read(value, |input| bounded::get(input, "histories")))
     }
 
     pub(super) fn last_restored_number(&self) -> u64 {

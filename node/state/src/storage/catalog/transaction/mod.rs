@@ -6,9 +6,9 @@ pub(crate) mod lineage;
 pub(crate) mod participant;
 mod visibility;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
-use crate::model::codec::{Result, get_u64, put_u64};
+use crate::model::layout::layout;
 use crate::model::transaction::{TRANSACTION_BYTES_MAX, TRANSACTIONS_MAX};
 
 /// Builds a table key from a kind and big-endian numbers, so that keys sort numerically.
@@ -42,11 +42,4 @@ impl Usage {
     }
 }
 
-pub(crate) fn put_usage(out: &mut BytesMut, usage: Usage) {
-    put_u64(out, usage.count);
-    put_u64(out, usage.bytes);
-}
-
-pub(super) fn get_usage(input: &mut Bytes) -> Result<Usage> {
-    Ok(Usage { count: get_u64(input, "count")?, bytes: get_u64(input, "bytes")? })
-}
+layout!(struct Usage { count, bytes });

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use quorate_patterns::{ClusterHistory, CoordinatorNote, LockTables, Participation, TransactionId};
 
-use super::{Usage, get_usage, table_key};
+use super::{Usage, table_key};
 use crate::model::kv::{FROM_KEY, KeyRange};
-use crate::model::transaction::codec::{get_holder, get_note, get_participation, read};
+use crate::model::layout::StoredField;
+use crate::model::transaction::codec::{get_note, read};
 use crate::storage::catalog::{Catalog, Table};
 
 pub(crate) const USAGE: u8 = 0;
@@ -59,19 +60,19 @@ impl Catalog {
 
     fn participations(&self, kind: u8, from: TransactionId) -> impl Iterator<Item = (TransactionId, Participation)> {
         let entries = self.scan(Table::Prepared, &id_key(kind, from)).take_while(move |(key, _)| key[0] == kind);
-        entries.map(|(key, value)| (id_of(key), read(value, get_participation)))
+        entries.map(|(key, value)| (id_of(key), read(value, Participation::get)))
     }
 
     /// Returns what this cluster has recorded about a transaction as its participant. Returns `None` if no record was written or the
     /// record was evicted.
     pub fn participation(&self, id: TransactionId) -> Option<Participation> {
         let get = |kind| self.get(Table::Prepared, &id_key(kind, id));
-        get(IN_DOUBT).or_else(|| get(TOMBSTONE)).or_else(|| get(WAITING)).map(|value| read(value, get_participation))
+        get(IN_DOUBT).or_else(|| get(TOMBSTONE)).or_else(|| get(WAITING)).map(|value| read(value, Participation::get))
     }
 
     /// The transaction that has locked a key of the range.
     pub(crate) fn locked_by(&self, range: &KeyRange) -> Option<TransactionId> {
-        let holder = |value: &Bytes| read(value, get_holder);
+        let holder = |value: &Bytes| read(value, TransactionId::get);
         if self.is_empty() || range.is_empty() {
             return None;
         }
@@ -84,7 +85,7 @@ impl Catalog {
 
     /// The participant record of a transaction that is prepared here and has no known outcome.
     pub fn prepared(&self, id: TransactionId) -> Option<Participation> {
-        self.get(Table::Prepared, &id_key(IN_DOUBT, id)).map(|value| read(value, get_participation))
+        self.get(Table::Prepared, &id_key(IN_DOUBT, id)).map(|value| read(value, Participation::get))
     }
 
     pub(super) fn tombstones(&self) -> impl Iterator<Item = (TransactionId, Participation)> {
@@ -103,7 +104,7 @@ impl Catalog {
 
     pub(crate) fn usage(&self, kind: u8) -> Usage {
         let value = self.get(Table::Prepared, &table_key(USAGE, [u64::from(kind)]));
-        value.map_or(Usage::default(), |value| read(value, get_usage))
+        value.map_or(Usage::default(), |value| read(value, Usage::get))
     }
 }
 
@@ -117,6 +118,6 @@ impl LockTables for Catalog {
     }
 
     fn lock_holder(&self, key: &[u8]) -> Option<TransactionId> {
-        self.get(Table::TransactionLocks, key).map(|value| read(value, get_holder))
+        self.get(Table::TransactionLocks, key).map(|value| read(value, TransactionId::get))
     }
 }

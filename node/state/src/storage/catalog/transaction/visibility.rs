@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_patterns::TransactionId;
 
-use crate::model::codec::TXN_DEPTH_MAX;
-use crate::model::kv::codec::get_txn;
 use crate::model::kv::{KeyRange, Range, Txn, TxnOp};
-use crate::model::transaction::codec::{get_holder, read};
+use crate::model::layout::StoredField;
+use crate::model::transaction::codec::read;
 use crate::model::transaction::written_keys;
 use crate::storage::catalog::{Catalog, Table};
 
@@ -29,7 +28,7 @@ impl PreparedWriters<'_> {
     fn keys(&mut self, range: &KeyRange) {
         let locks = self.catalog.scan(Table::TransactionLocks, &range.key);
         for (key, holder) in locks.take_while(|(key, _)| range.contains(key)) {
-            let id = read(holder, get_holder);
+            let id = read(holder, TransactionId::get);
             if self.written.entry(id).or_insert_with(|| self.catalog.prepared_writes(id)).contains(key) {
                 self.found.insert(id);
             }
@@ -39,7 +38,7 @@ impl PreparedWriters<'_> {
 
 impl Catalog {
     fn prepared_share(&self, id: TransactionId) -> Option<Txn> {
-        Some(read(&self.prepared(id)?.operations, |input| get_txn(input, TXN_DEPTH_MAX)))
+        Some(read(&self.prepared(id)?.operations, Txn::get))
     }
 
     /// The keys that a prepared transaction puts or deletes. Empty if the transaction is not prepared.
@@ -49,7 +48,7 @@ impl Catalog {
 
     /// The prepared transaction that deletes `key`.
     pub(crate) fn prepared_deleter(&self, key: &[u8]) -> Option<TransactionId> {
-        let id = read(self.get(Table::TransactionLocks, key)?, get_holder);
+        let id = read(self.get(Table::TransactionLocks, key)?, TransactionId::get);
         let deletes = |op: &TxnOp| matches!(op, TxnOp::DeleteRange(delete) if delete.range.key == key);
         self.prepared_share(id)?.success.iter().any(deletes).then_some(id)
     }
