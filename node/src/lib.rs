@@ -11,7 +11,7 @@ pub mod auth;
 pub mod config;
 pub mod engine;
 pub mod features;
-#[doc(hidden)]
+#[cfg(any(test, feature = "test-support"))]
 pub mod fuzzing;
 mod mailbox;
 mod recovery;

@@ -29,7 +29,7 @@ pub use users::{permission_from_wire, permission_to_wire};
 ///
 /// # Panics
 /// Panics if the restored state cannot be reloaded.
-#[doc(hidden)]
+#[cfg(feature = "test-support")]
 pub fn fuzz(bytes: &[u8]) {
     use quorate_state::{Machine, RestorePlan};
     let Ok(file) = BackupFile::read(Box::new(bytes.to_vec()), bytes.len() as u64, true) else { return };

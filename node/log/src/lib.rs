@@ -1,11 +1,12 @@
 //! The write-ahead log of one member.
 //!
 //! `FORMAT.md` describes the on-disk format. [`Log`] is generic over [`Disk`], so production ([`RealDisk`]) and the simulator
-//! ([`FaultyDisk`]) run the same code. This crate must not use the network or the clock, or interpret entries. Segment files are
+//! (`FaultyDisk`) run the same code. This crate must not use the network or the clock, or interpret entries. Segment files are
 //! not recycled.
 
 mod disk;
 mod error;
+#[cfg(feature = "test-support")]
 pub mod faulty;
 pub mod format;
 mod identity;
@@ -19,6 +20,7 @@ mod segment;
 
 pub use disk::{Disk, FileId};
 pub use error::{DirectoryOwner, ErrorVerdict, LogError, is_shortage};
+#[cfg(feature = "test-support")]
 pub use faulty::FaultyDisk;
 pub use identity::{Boot, LINEAGE_MAX, Lineage};
 pub use log::{Log, META_NAME, Options, SEGMENT_BYTES_DEFAULT, VolumeSpace};

@@ -109,6 +109,7 @@ impl Durable {
 
     /// For exhaustive search: renumbers the writes relative to the last durable write, and returns the amount that was subtracted from
     /// their sequence numbers.
+    #[cfg(feature = "test-support")]
     pub(crate) fn rebase(&mut self) -> u64 {
         let base = self.written.0;
         self.issued.0 -= base;

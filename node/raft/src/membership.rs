@@ -63,6 +63,7 @@ impl ConfigHistory {
     }
 
     /// Maps every configuration with `rename`.
+    #[cfg(feature = "test-support")]
     pub(crate) fn rewrite(&mut self, rename: impl Fn(&Membership) -> Membership) {
         for placed in &mut self.0 {
             placed.config = Arc::new(rename(&placed.config));

@@ -199,6 +199,7 @@ impl RegisterRecord {
 }
 
 /// Returns one request, reply and record of each type, for tests and as fuzzing seeds.
+#[cfg(any(test, feature = "test-support"))]
 pub fn samples() -> (Vec<Asked>, Vec<Reply>, Vec<RegisterRecord>) {
     let key = Bytes::from_static(b"key");
     let members = [quorate_raft::types::MemberId(7)];

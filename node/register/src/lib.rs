@@ -89,7 +89,9 @@ mod operation;
 pub mod quorum;
 mod replica;
 
-pub use codec::{CodecError, KEY_BYTES_MAX, VALUE_BYTES_MAX, samples};
+#[cfg(feature = "test-support")]
+pub use codec::samples;
+pub use codec::{CodecError, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use durable_replica::{DurableReplica, RegisterFileState, read_registers};
 pub use epoch::Epoch;
 pub use file::{RegisterError, RegisterOwner};

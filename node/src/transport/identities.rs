@@ -214,7 +214,7 @@ impl Identities {
 
 /// A fuzzing entry point. It parses the text twice, first unchanged and then with a corrected checksum, and checks that the result
 /// survives a round trip.
-#[doc(hidden)]
+#[cfg(any(test, feature = "test-support"))]
 pub(crate) fn reread_identities(text: &str) {
     let _ = parse(text);
     let body = text.rsplit_once('\n').map_or("", |(body, _)| body);

@@ -45,10 +45,14 @@ use frame::FRAME_HEADER_BYTES;
 pub use frame::{ConnectionPurpose, Frame, Hello};
 pub(crate) use handlers::PeerHandlers;
 pub(crate) use holds::HoldLinks;
+pub(crate) use identities::Identities;
 pub use identities::Refused;
-pub(crate) use identities::{Identities, reread_identities};
+#[cfg(any(test, feature = "test-support"))]
+pub(crate) use identities::reread_identities;
 pub(crate) use leases::LeaderLink;
-pub(crate) use link::{addresses, ask_members, read_frame};
+#[cfg(any(test, feature = "test-support"))]
+pub(crate) use link::read_frame;
+pub(crate) use link::{addresses, ask_members};
 pub(crate) use listener::serve;
 pub(crate) use load::LoadLinks;
 pub(crate) use peer_restarts::PeerRestarts;

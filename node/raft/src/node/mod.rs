@@ -6,6 +6,7 @@ mod change;
 mod election;
 mod follower;
 mod leader;
+#[cfg(feature = "test-support")]
 mod model_checking;
 mod reads;
 mod sealed;

@@ -218,6 +218,7 @@ impl Inbound {
 
 /// Passes `bytes` through the rewriter in chunks of `part_bytes`. Returns the bytes that the server would read, and whether any were
 /// rewritten.
+#[cfg(any(test, feature = "test-support"))]
 pub(crate) fn rewrite(bytes: &[u8], part_bytes: usize) -> (Vec<u8>, bool) {
     let mut inbound = Inbound::default();
     bytes.chunks(part_bytes).for_each(|part| inbound.take(part));

@@ -11,6 +11,7 @@ mod identity;
 mod lease;
 mod member;
 mod membership;
+#[cfg(any(test, feature = "test-support"))]
 mod samples;
 mod snapshot;
 
@@ -32,6 +33,7 @@ use handshake::PROTOCOL;
 pub use handshake::{ConnectionPurpose, Hello};
 pub use identity::IdentityMessage;
 pub use lease::{LeaseAnswer, LeaseQuestion};
+#[cfg(any(test, feature = "test-support"))]
 pub(crate) use samples::samples;
 
 /// The maximum frame size. It is larger than the largest Raft append message, which can exceed its byte limit by one entry of the
