@@ -11,7 +11,7 @@ use quorate_raft::types::{
     Entry, HardState, MemberId, MemberInfo, Membership, Payload, Record, Recovered, SnapshotMeta, WriteSeq,
 };
 use quorate_raft::wire;
-use quorate_register::{Asked, DurableReplica, Epoch, RegisterOwner, RegisterQuestion, RegisterRecord, Stamped, Tag};
+use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, RegisterQuestion, RegisterRecord, Stamped, Tag};
 use quorate_state::{Command, Machine};
 
 use crate::mem::MemDisk;
@@ -158,25 +158,25 @@ fn register_records(data: &[u8]) {
 
 const REGISTER_OWNER: RegisterOwner = RegisterOwner { cluster_id: 1, member_id: 2, salt: 3 };
 
-/// Builds the directory of a register replica that stores two registers. Returns the disk and the number of registers.
+/// Builds the directory of a register copy that stores two registers. Returns the disk and the number of registers.
 fn registers() -> (MemDisk, usize) {
-    let mut durable_replica = DurableReplica::open(MemDisk::default(), REGISTER_OWNER, 1 << 20, true)
-        .expect("the in-memory disk does not fail");
+    let mut durable_copy =
+        DurableCopy::open(MemDisk::default(), REGISTER_OWNER, 1 << 20, true).expect("the in-memory disk does not fail");
     for key in ["a", "b"] {
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: Bytes::from_static(b"value") };
         let epoch = std::sync::Arc::new(Epoch { number: 1, ..Epoch::default() });
         let asked = Asked { epoch, question: RegisterQuestion::Store { key: key.into(), stamped } };
-        durable_replica.answer(&[asked]).expect("the in-memory disk does not fail");
+        durable_copy.answer(&[asked]).expect("the in-memory disk does not fail");
     }
-    let count = durable_replica.replica().len();
-    (MemDisk::of(durable_replica.into_disk().files), count)
+    let count = durable_copy.state().len();
+    (MemDisk::of(durable_copy.into_disk().files), count)
 }
 
 /// Corrupts the register file without fixing checksums. If it still opens, it must not contain more registers than before.
 fn register_file(data: &[u8]) {
     let (disk, count) = registers();
-    if let Ok(durable_replica) = DurableReplica::open(damaged(&disk, data), REGISTER_OWNER, 1 << 20, false) {
-        assert!(durable_replica.replica().len() <= count);
+    if let Ok(durable_copy) = DurableCopy::open(damaged(&disk, data), REGISTER_OWNER, 1 << 20, false) {
+        assert!(durable_copy.state().len() <= count);
     }
 }
 

@@ -16,7 +16,7 @@ use crate::locks::LOCKERS;
 use crate::machine::{self, AppliedCommand};
 use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
-use crate::replicas::UnreportedWrites;
+use crate::replication::UnreportedWrites;
 use crate::rng::Rng;
 use crate::transactions::FederationAnswer;
 use crate::world::{World, WorldEvent};

@@ -26,7 +26,7 @@ mod process;
 pub mod promises;
 mod recovery;
 mod registers;
-mod replicas;
+mod replication;
 pub mod rng;
 pub mod run;
 pub mod shrink;

@@ -66,8 +66,8 @@ pub(crate) enum TokenPurpose {
     Transaction(u64),
     /// The log entry that stages the pending write with this token. A later entry commits the write or rolls it back.
     Kept(Token),
-    /// A query for the replicas that hold this entry.
-    Replicas(Index),
+    /// A query for the members that hold this entry.
+    Replication(Index),
     Change,
     Transfer,
 }
@@ -483,7 +483,7 @@ impl World {
         self.answer_reads(id)?;
         let Some(overview) = overview else { return Ok(()) };
         self.input(id, MemberInput::Applied { overview, answered })?;
-        self.ask_replicas(id, written)
+        self.ask_replication(id, written)
     }
 
     /// Checks that a committed entry is durable on a quorum. The check runs when the first member reports the entry as committed.
@@ -918,7 +918,7 @@ impl World {
             | TokenPurpose::RegisterEpoch
             | TokenPurpose::Compaction => true,
             TokenPurpose::Read(..)
-            | TokenPurpose::Replicas(_)
+            | TokenPurpose::Replication(_)
             | TokenPurpose::Leader(_)
             | TokenPurpose::Change
             | TokenPurpose::Transfer => false,
@@ -936,7 +936,7 @@ impl World {
                 | TokenPurpose::Leader(_)
                 | TokenPurpose::Transaction(_)
                 | TokenPurpose::RegisterEpoch
-                | TokenPurpose::Replicas(_),
+                | TokenPurpose::Replication(_),
             )) => {}
             Some((_, TokenPurpose::Compaction | TokenPurpose::Change | TokenPurpose::Transfer)) => {}
             Some((_, TokenPurpose::Remainders)) => drop(self.renewals.remove(&token)),

@@ -1,5 +1,5 @@
-//! Simulates quorum registers alongside Raft. Each member stores its register replica on a separate disk, and clients read and write
-//! through any member. Each register epoch, which defines the set of replicas, is an entry in the Raft log.
+//! Simulates quorum registers alongside Raft. Each member stores its register copy on a separate disk, and clients read and write
+//! through any member. Each register epoch, which defines the set of members with a copy, is an entry in the Raft log.
 //!
 //! The code under test is `quorate_register`. This module drives it as the node's `registers` module does, with a separate random
 //! generator. At the end, the history must be linearizable (I2) and every register must be readable (I18).
@@ -15,7 +15,7 @@ use quorate_member::{MemberInput, Proposal, decode_proposal, encode_proposal};
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, Payload, Time};
 use quorate_register::{
-    Ask, Asked, Done, DurableReplica, Epoch, Handover, Operation, RegisterOwner, RegisterQuestion, Reply, Tag, Task,
+    Ask, Asked, Done, DurableCopy, Epoch, Handover, Operation, RegisterOwner, RegisterQuestion, Reply, Tag, Task,
     Unreached, epoch,
 };
 use quorate_state::{Command, Feature, View};
@@ -52,7 +52,7 @@ pub(crate) enum RegisterEvent {
     Wake { call: u64, member: MemberId },
 }
 
-/// An in-flight request to a register replica, sent by the member that coordinates the call.
+/// An in-flight request to a register copy, sent by the member that coordinates the call.
 #[derive(Clone, Debug)]
 pub(crate) struct AskUnderway {
     call: u64,
@@ -61,17 +61,17 @@ pub(crate) struct AskUnderway {
     ask: Ask,
 }
 
-/// The register replica of one member.
+/// The register copy of one member.
 #[derive(Debug)]
 struct SimRegisterWorker {
     disk: FaultyDisk,
     /// `None` while the member is down. It stays `None` permanently once the member's volume has been replaced.
-    durable_replica: Option<DurableReplica<FaultyDisk>>,
-    /// Whether the replica's file exists. If it does, the replica may have acknowledged requests.
+    durable_copy: Option<DurableCopy<FaultyDisk>>,
+    /// Whether the copy's file exists. If it does, the copy may have acknowledged requests.
     has_file: bool,
     /// The newest register epoch that this member knows.
     epoch: Arc<Epoch>,
-    /// The newest register epoch from the Raft log that this replica has stored durably.
+    /// The newest register epoch from the Raft log that this copy has stored durably.
     durable_epoch: u64,
     waiting: Vec<AskUnderway>,
     flushing: Vec<AskUnderway>,
@@ -160,7 +160,7 @@ impl SimRegisters {
         let (disk_seed, salt) = (self.rng.next_u64(), self.rng.next_u64());
         let worker = self.workers.entry(id).or_insert_with(|| SimRegisterWorker {
             disk: FaultyDisk::new(disk_seed),
-            durable_replica: None,
+            durable_copy: None,
             has_file: false,
             epoch: Arc::default(),
             durable_epoch: 0,
@@ -169,22 +169,21 @@ impl SimRegisters {
             handover: None,
         });
         let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
-        let durable_replica = DurableReplica::open(worker.disk.clone(), owner, BYTES_MAX, !worker.has_file);
-        let durable_replica =
-            durable_replica.map_err(|error| SimViolation(format!("I1 {id} does not find {error}")))?;
+        let durable_copy = DurableCopy::open(worker.disk.clone(), owner, BYTES_MAX, !worker.has_file);
+        let durable_copy = durable_copy.map_err(|error| SimViolation(format!("I1 {id} does not find {error}")))?;
         // Until it receives a message from a leader, the member knows only the register epoch stored on its disk.
-        (worker.has_file, worker.durable_epoch, worker.epoch) = (true, 0, durable_replica.replica().epoch().clone());
-        worker.durable_replica = Some(durable_replica);
+        (worker.has_file, worker.durable_epoch, worker.epoch) = (true, 0, durable_copy.state().epoch().clone());
+        worker.durable_copy = Some(durable_copy);
         Ok(())
     }
 
-    /// Crashes a replica. A write in flight stops at a random disk operation and is not acknowledged.
+    /// Crashes a copy. A write in flight stops at a random disk operation and is not acknowledged.
     fn close(&mut self, id: MemberId, power: bool) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let under_way: Vec<Asked> = worker.flushing.drain(..).map(|question| question.ask.asked).collect();
-        if let Some(mut durable_replica) = worker.durable_replica.take().filter(|_| !under_way.is_empty()) {
+        if let Some(mut durable_copy) = worker.durable_copy.take().filter(|_| !under_way.is_empty()) {
             worker.disk.crash_at(worker.disk.op_count() + 1 + self.rng.below(3));
-            let _ = durable_replica.answer(&under_way);
+            let _ = durable_copy.answer(&under_way);
         }
         worker.waiting.clear();
         worker.handover = None;
@@ -223,7 +222,7 @@ impl SimRegisters {
 }
 
 impl World {
-    // Starting members and their register replicas.
+    // Starting members and their register copies.
 
     pub(crate) fn start_register_clients(&mut self) {
         if self.registers.is_some() {
@@ -235,7 +234,7 @@ impl World {
         self.at(self.now + after_us, WorldEvent::Register(Box::new(event)));
     }
 
-    /// Opens the replica of a newly started member. A member whose volume was replaced serves no registers.
+    /// Opens the copy of a newly started member. A member whose volume was replaced serves no registers.
     pub(crate) fn open_registers(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id).filter(|member| !member.is_gone()) else { return Ok(()) };
         let life = member.life;
@@ -287,7 +286,7 @@ impl World {
     fn register_asked(&mut self, question: AskUnderway) {
         let id = question.ask.to;
         let Some(registers) = self.registers.as_mut() else { return };
-        let Some(worker) = registers.workers.get_mut(&id).filter(|worker| worker.durable_replica.is_some()) else {
+        let Some(worker) = registers.workers.get_mut(&id).filter(|worker| worker.durable_copy.is_some()) else {
             return;
         };
         worker.waiting.push(question);
@@ -308,16 +307,16 @@ impl World {
     fn registers_flushed(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let Some(boot) = self.alive(id, life).map(|process| process.boot) else { return Ok(()) };
         let worker = self.registers.as_mut().and_then(|registers| registers.workers.get_mut(&id));
-        let Some((worker, mut durable_replica)) =
-            worker.and_then(|worker| worker.durable_replica.take().map(|durable_replica| (worker, durable_replica)))
+        let Some((worker, mut durable_copy)) =
+            worker.and_then(|worker| worker.durable_copy.take().map(|durable_copy| (worker, durable_copy)))
         else {
             return Ok(());
         };
         let questions = std::mem::take(&mut worker.flushing);
         let asked: Vec<Asked> = questions.iter().map(|question| question.ask.asked.clone()).collect();
-        let replies = durable_replica.answer(&asked);
-        worker.learn(durable_replica.replica().epoch());
-        worker.durable_replica = Some(durable_replica);
+        let replies = durable_copy.answer(&asked);
+        worker.learn(durable_copy.state().epoch());
+        worker.durable_copy = Some(durable_copy);
         let replies = replies.map_err(|error| SimViolation(format!("I18 {id} cannot write {error}")))?;
         for (AskUnderway { call, from, ask, .. }, reply) in questions.into_iter().zip(replies) {
             self.post(id, from, &RegisterEvent::Replied { call, from: id, to: from, boot, round: ask.round, reply });
@@ -352,7 +351,7 @@ impl World {
     }
 
     /// Returns the expected configuration to send with a membership change. Returns `None` if the change must wait, because the
-    /// remaining voters would not include enough replicas of the newest register epoch.
+    /// remaining voters would not include enough copies of the newest register epoch.
     pub(crate) fn after_registers(
         &self,
         leader: MemberId,
@@ -431,7 +430,7 @@ impl World {
         let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
         let Some((epoch, handover)) = worker.handover.as_mut() else { return Ok(()) };
         let Ok(done) = outcome else {
-            // The copy of the registers to the new replicas has failed. The next epoch check restarts it.
+            // The transfer of the registers to the new members has failed. The next epoch check restarts it.
             worker.handover = None;
             registers.calls.retain(|_, call| call.at != id || call.purpose != CallPurpose::Handover);
             return Ok(());

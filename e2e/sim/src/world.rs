@@ -793,7 +793,7 @@ impl World {
     ) -> Result<(), SimViolation> {
         let is_wrong = self.must_refuse.contains(&token);
         let Some(expect) = self.after_registers(id, expect, &change).or(is_wrong.then_some(expect)) else {
-            self.count("membership changes delayed to keep enough register replicas");
+            self.count("membership changes delayed to keep enough register copies");
             return Ok(());
         };
         self.say(|| format!("change {token:?} at {id} expecting {expect:?}: {change:?}"));

@@ -7,7 +7,7 @@
 //! - Committed entries are applied in order. The shell publishes the new state, passes `Applied` with the tokens of the
 //!   applied writes, and then responds to those writes.
 //! - Each client request ends exactly once. It can end with [`MemberEffect::Fail`]. Otherwise a write ends when it is
-//!   applied, a read with [`MemberEffect::ReadAt`], a wait for replicas with [`MemberEffect::Replicated`], and a change
+//!   applied, a read with [`MemberEffect::ReadAt`], a wait for replication with [`MemberEffect::Replicated`], and a change
 //!   or transfer with its own effect.
 //! - Snapshots follow the contract of `quorate_raft::io`.
 
@@ -51,14 +51,14 @@ pub enum MemberInput {
         to: MemberId,
     },
     /// Waits up to `within_us` for the locally applied entry at `index` to meet its replication requirement.
-    AwaitReplicas {
+    AwaitReplication {
         token: Token,
         index: Index,
         demand: Arc<ReplicationDemand>,
         within_us: u64,
     },
     /// Waits up to `within_us` for a pending write to be executed or discarded. A pending write is logged first, and is executed only
-    /// after enough replicas have stored it. `kept` is the token of the write request that logs the pending write, and that request's
+    /// after enough members have stored it. `kept` is the token of the write request that logs the pending write, and that request's
     /// command contains `token`. The caller must pass this input before it passes that write request. If the write request fails, no
     /// separate response is sent for `token`.
     AwaitDecision {
@@ -169,8 +169,8 @@ pub enum MemberEffect {
     Transferred {
         token: Token,
     },
-    /// The result of [`MemberInput::AwaitReplicas`]. `None` means that the entry is committed, but no leader reported in time which
-    /// replicas have it.
+    /// The result of [`MemberInput::AwaitReplication`]. `None` means that the entry is committed, but no leader reported in time which
+    /// members have it.
     Replicated {
         token: Token,
         report: Option<ReplicationReport>,
@@ -221,13 +221,13 @@ pub enum PeerMessage {
     },
     /// Asks the leader to send a replication report as soon as this entry meets its replication requirement, or after `within_us` at
     /// the latest. The request is repeated until it is answered.
-    ReplicasAsked {
+    ReplicationAsked {
         number: u64,
         index: Index,
         demand: Arc<ReplicationDemand>,
         within_us: u64,
     },
-    ReplicasAnswer {
+    ReplicationAnswer {
         number: u64,
         report: ReplicationReport,
     },

@@ -57,7 +57,7 @@
 //! - [`Lessor`] decides when leases expire.
 //! - [`replication`] delays the acknowledgement of writes that need more than a majority.
 //! - [`PushPlan`] turns a follower's request into the commands of a replica cluster.
-//! - [`monitoring`] measures replica lag and the election rate.
+//! - [`monitoring`] measures the lag of members and the election rate.
 //! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
 //! - [`check_identity`] and `sealed` detect members that run on a copied or older data directory.
 //!

@@ -11,7 +11,7 @@ use crate::batches::{BatchLimits, BatchSizes, Batches};
 use crate::disk_space::{OwnSpace, Space};
 use crate::io::{MemberEffect, MemberInput, PeerMessage};
 use crate::reads::Reads;
-use crate::replication::{ReplicaQuestions, Watching};
+use crate::replication::{ReplicationQuestions, Watching};
 use crate::requests::{OpenRequests, Request, Retry};
 use crate::sealed::SealedReport;
 use crate::stopping::Stopping;
@@ -113,7 +113,7 @@ pub struct Member {
     pub(crate) space: Space,
     pub(crate) stopping: Stopping,
     pub(crate) sealed_report: SealedReport,
-    pub(crate) asking: ReplicaQuestions,
+    pub(crate) asking: ReplicationQuestions,
     /// The leader's state for requests that wait for replication.
     pub(crate) watching: Watching,
     /// The leader that asked for this member's applied index, and the index that ends the request. This member keeps reporting its
@@ -147,7 +147,7 @@ impl Member {
             space: Space::new(settings.space),
             stopping: Stopping::default(),
             sealed_report: SealedReport::default(),
-            asking: ReplicaQuestions::default(),
+            asking: ReplicationQuestions::default(),
             watching: Watching::default(),
             applied_asked: None,
             serving: None,
@@ -166,8 +166,8 @@ impl Member {
             MemberInput::Read { token, level } => self.on_read(now, token, level, out),
             MemberInput::Change { token, expect, change } => self.on_change(now, token, expect, change, out),
             MemberInput::Transfer { token, to } => self.on_transfer(now, token, to, out),
-            MemberInput::AwaitReplicas { token, index, demand, within_us } => {
-                self.on_await_replicas(now, token, (index, demand), within_us);
+            MemberInput::AwaitReplication { token, index, demand, within_us } => {
+                self.on_await_replication(now, token, (index, demand), within_us);
             }
             MemberInput::AwaitDecision { token, kept, within_us } => {
                 self.on_await_decision(now, token, kept, within_us)
@@ -239,7 +239,7 @@ impl Member {
         self.retry_waiting(now, out);
         self.send_batch(now, out);
         self.report_sealed_indexes(now, out);
-        // Re-evaluate the requests that wait for replication, because a replica may have become unreachable since the last tick.
+        // Re-evaluate the requests that wait for replication, because a member may have become unreachable since the last tick.
         self.watching.note_change();
         if self.end_due().is_some_and(|due| now >= due) {
             out.push(MemberEffect::End);
@@ -257,10 +257,10 @@ impl Member {
                 self.on_forwarded_change(now, (from, number), expect, change, out);
             }
             PeerMessage::ChangeAnswer { number, answer } => self.on_change_answer(Token(number), answer, out),
-            PeerMessage::ReplicasAsked { number, index, demand, within_us } => {
-                self.on_replicas_asked(now, (from, number), (index, demand), within_us);
+            PeerMessage::ReplicationAsked { number, index, demand, within_us } => {
+                self.on_replication_asked(now, (from, number), (index, demand), within_us);
             }
-            PeerMessage::ReplicasAnswer { number, report } => self.on_replicas_answer(Token(number), report, out),
+            PeerMessage::ReplicationAnswer { number, report } => self.on_replication_answer(Token(number), report, out),
             PeerMessage::AppliedAsked { upto } => self.on_applied_asked(from, upto, out),
             PeerMessage::ApplyReported { index } => self.watching.note_applied(now, from, index),
             PeerMessage::SealedIndexes(indexes) => self.step_core(now, core::Input::SealedIndexes { indexes }, out),

@@ -1,4 +1,4 @@
-//! Metrics on replica lag and elections. They are sampled from the core's status and affect no decision.
+//! Metrics on member lag and elections. They are sampled from the core's status and affect no decision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,26 +16,26 @@ const INSTANTS_MAX: usize = 512;
 /// The minimum time between samples.
 const APART_US: u64 = 100_000;
 
-/// The lag of one replica.
+/// The lag of one member.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ReplicaLag {
-    /// The age of the oldest entry that the replica lacks, or 0 if it has every entry.
+pub struct MemberLag {
+    /// The age of the oldest entry that the member lacks, or 0 if it has every entry.
     pub behind_us: u64,
     /// For each threshold in [`LAG_LIMITS_US`], the number of times that the lag has exceeded it in this term.
     pub alerts: [u64; LAG_LIMITS_US.len()],
 }
 
-/// Measures replica lag on the leader. A new leader measures from the start of its term.
+/// Measures member lag on the leader. A new leader measures from the start of its term.
 #[derive(Debug, Default)]
-pub struct ReplicaLags {
+pub struct MemberLags {
     term: Term,
     /// Samples of the leader's last log index, each with the time at which that index was first seen, in ascending order.
     ends: VecDeque<(Index, Time)>,
     /// The lag of each peer. Empty unless this member is the leader.
-    replicas: BTreeMap<MemberId, ReplicaLag>,
+    members: BTreeMap<MemberId, MemberLag>,
 }
 
-impl ReplicaLags {
+impl MemberLags {
     /// Updates the lags from the Raft status. `status.progress` is empty unless this member is the leader.
     pub fn observe(&mut self, now: Time, status: &Status) {
         self.examine(now, (status.term, status.last_index), &status.progress);
@@ -43,9 +43,9 @@ impl ReplicaLags {
 
     fn examine(&mut self, now: Time, (term, end): (Term, Index), peers: &[PeerStatus]) {
         if term != std::mem::replace(&mut self.term, term) || peers.is_empty() {
-            *self = ReplicaLags { term, ..ReplicaLags::default() };
+            *self = MemberLags { term, ..MemberLags::default() };
         }
-        self.replicas.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        self.members.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
         self.note_end(now, end);
         let furthest_behind = peers.iter().map(|peer| peer.matched).min().unwrap_or(end);
         while self.ends.front().is_some_and(|(end, _)| *end <= furthest_behind) {
@@ -54,7 +54,7 @@ impl ReplicaLags {
         for PeerStatus { id, matched, .. } in peers {
             let lacks = self.ends.get(self.ends.partition_point(|(end, _)| end <= matched));
             let behind_us = lacks.map_or(0, |(_, since)| now.since(*since));
-            let lag = self.replicas.entry(*id).or_default();
+            let lag = self.members.entry(*id).or_default();
             for ((_, limit_us), alerts) in LAG_LIMITS_US.iter().zip(&mut lag.alerts) {
                 *alerts += u64::from(lag.behind_us <= *limit_us && behind_us > *limit_us);
             }
@@ -71,7 +71,7 @@ impl ReplicaLags {
         if self.ends.len() > INSTANTS_MAX {
             let at = |at: usize| self.ends[at].1;
             let gap = |one: &usize| at(one + 1).since(at(one - 1)).saturating_mul(1_000) / now.since(at(*one)).max(1);
-            // Never drop the first sample, because the lag of the slowest replica is computed from it.
+            // Never drop the first sample, because the lag of the slowest member is computed from it.
             let least = (1..self.ends.len() - 1).min_by_key(gap);
             least.map(|one| self.ends.remove(one));
         }
@@ -114,16 +114,12 @@ impl Elections {
 pub struct Monitored {
     pub elections: u64,
     pub election_storms: u64,
-    pub replicas: BTreeMap<MemberId, ReplicaLag>,
+    pub lags: BTreeMap<MemberId, MemberLag>,
 }
 
 impl Monitored {
-    pub fn of(elections: &Elections, lags: &ReplicaLags) -> Monitored {
-        Monitored {
-            elections: elections.count,
-            election_storms: elections.storm_count,
-            replicas: lags.replicas.clone(),
-        }
+    pub fn of(elections: &Elections, lags: &MemberLags) -> Monitored {
+        Monitored { elections: elections.count, election_storms: elections.storm_count, lags: lags.members.clone() }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Recovers as much state as possible from one member's checkpoint and log, after all of its peers are lost.
 //!
 //! A member does not know how much of its log was committed. It also does not know whether its pending writes (writes that wait for
-//! replicas) were executed or discarded. Any of these entries and writes may have been acknowledged, so the recovery applies all of
+//! members) were executed or discarded. Any of these entries and writes may have been acknowledged, so the recovery applies all of
 //! them. The result can therefore include writes whose clients saw an error. Decisions to commit a cross-cluster transaction are an
 //! exception: see [`unconfirmed_decisions`].
 

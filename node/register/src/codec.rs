@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::copy::{Asked, RegisterQuestion, RegisterRecord, Reply, Stamped, Tag};
 use crate::epoch::Epoch;
-use crate::replica::{Asked, RegisterQuestion, RegisterRecord, Reply, Stamped, Tag};
 
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;

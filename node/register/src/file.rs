@@ -1,4 +1,4 @@
-//! The file of a register replica: an append-only sequence of records in checksummed batches.
+//! The file of a register copy: an append-only sequence of records in checksummed batches.
 //!
 //! ```text
 //! header, 64 bytes       magic, format, salt, cluster, member, checksum
@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_log::{Disk, FileId, is_shortage};
 
 use crate::codec::CodecError;
-use crate::replica::RegisterRecord;
+use crate::copy::RegisterRecord;
 
 const NAME: &str = "registers";
 /// The temporary name of a file that is being written. The file is renamed to `NAME` when it is complete.

@@ -1,6 +1,6 @@
 //! Leaderless atomic registers: one value per key, read and written through quorums of members.
 //!
-//! The crate does no I/O except through a disk that the caller provides. A [`Replica`] is one member's state, and a [`DurableReplica`]
+//! The crate does no I/O except through a disk that the caller provides. A [`RegisterCopy`] is one member's state, and a [`DurableCopy`]
 //! persists that state. An [`Operation`] is the state of one call on the member that coordinates the call. An [`Epoch`] specifies which
 //! members store the registers.
 //!
@@ -73,29 +73,29 @@
 //!
 //! # A lost disk
 //!
-//! A replica that has lost its state must not reply as an empty replica, because acknowledged writes could then disappear. The register
+//! A copy that has lost its state must not reply as an empty copy, because acknowledged writes could then disappear. The register
 //! file is therefore created only by a member that cannot have acknowledged anything yet, such as a member with a new ID. Any other
-//! member whose file is missing serves no registers; see [`DurableReplica::open`].
+//! member whose file is missing serves no registers; see [`DurableCopy::open`].
 //!
 //! Registers cannot support compare-and-set, because two concurrent calls could both find the expected value on a quorum and both
 //! succeed. Choosing between the calls requires consensus, so use a transaction instead.
 
 mod codec;
-mod durable_replica;
+mod copy;
+mod durable_copy;
 pub mod epoch;
 mod file;
 mod handover;
 mod operation;
 pub mod quorum;
-mod replica;
 
 #[cfg(feature = "test-support")]
 pub use codec::samples;
 pub use codec::{CodecError, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-pub use durable_replica::{DurableReplica, RegisterFileState, read_registers};
+pub use copy::{Asked, RegisterCopy, RegisterQuestion, RegisterRecord, Reply, Stamped, Tag, check_key, register_bytes};
+pub use durable_copy::{DurableCopy, RegisterFileState, read_registers};
 pub use epoch::Epoch;
 pub use file::{RegisterError, RegisterOwner};
 pub use handover::Handover;
 pub use operation::{Ask, Count, Done, Operation, Task, Unreached};
 pub use quorum::FixedQuorum;
-pub use replica::{Asked, RegisterQuestion, RegisterRecord, Replica, Reply, Stamped, Tag, check_key, register_bytes};

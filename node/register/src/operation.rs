@@ -8,9 +8,9 @@ use bytes::Bytes;
 use quorate_raft::quorum::majority;
 use quorate_raft::types::{MemberId, Time};
 
+use crate::copy::{Asked, RegisterQuestion, Reply, Stamped, Tag};
 use crate::epoch::{Epoch, blocking};
 use crate::quorum::quorums_of;
-use crate::replica::{Asked, RegisterQuestion, Reply, Stamped, Tag};
 
 /// The initial delay before a request is resent to members that have not replied. It doubles after each attempt.
 const RESEND_US: u64 = 200_000;

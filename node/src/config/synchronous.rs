@@ -17,13 +17,13 @@ pub(crate) const OVERRIDES: &str = "replication-overrides";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The minimum and maximum replication timeout. No disk responds faster than the minimum. With a timeout above the maximum, writes that
-/// wait for their replicas would stay in memory for too long.
+/// wait for replication would stay in memory for too long.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(600));
 
 /// What happens to a write whose replication policy is not met before the timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum UnmetPolicy {
-    /// The write stays committed, and the response lists the replicas that lack it.
+    /// The write stays committed, and the response lists the members that lack it.
     #[default]
     Report,
     /// The write takes effect only if the policy is met, and is discarded otherwise.
@@ -71,7 +71,7 @@ pub(crate) fn on_timeout(text: &str) -> Result<UnmetPolicy, String> {
     }
 }
 
-/// Parses `synchronous-commit`. Returns true if a replica counts only after it has applied the write.
+/// Parses `synchronous-commit`. Returns true if a member counts only after it has applied the write.
 ///
 /// # Errors
 /// Fails if the text is neither `on` nor `remote_apply`.
@@ -83,7 +83,7 @@ pub(crate) fn needs_applied(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses `on-unavailable`. Returns true if writes do not wait for unavailable replicas.
+/// Parses `on-unavailable`. Returns true if writes do not wait for unavailable members.
 ///
 /// # Errors
 /// Fails if the text is neither `block` nor `degrade`.
@@ -123,7 +123,7 @@ fn read<T>(catalog: &Catalog, name: &str, value: fn(&str) -> Result<T, String>) 
     value(catalog.setting(name)?).ok()
 }
 
-/// Returns how long a write waits for replicas if its request sets no timeout.
+/// Returns how long a write waits for replication if its request sets no timeout.
 pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
     read(catalog, TIMEOUT, timeout).unwrap_or(TIMEOUT_DEFAULT)
 }
@@ -144,7 +144,7 @@ impl ReplicationHeaders {
             .then(|| "quorate-on-timeout: report is weaker than the cluster's setting, which is rollback".to_owned())
     }
 
-    /// Limits the replication timeout to 90% of the client's own timeout, so that the client still learns which replicas lack its write
+    /// Limits the replication timeout to 90% of the client's own timeout, so that the client still learns which members lack its write
     /// and whether the write was rolled back. Without this limit, `etcdctl` would time out before the response arrives, because both
     /// timeouts default to five seconds.
     fn answered_within(&self, set: Duration) -> Duration {
@@ -170,7 +170,7 @@ pub(crate) enum MeaninglessTerm {
 
 impl WriteTerms {
     /// Combines the settings with a request's overrides. Returns `None` if the write only needs to commit and waits for no further
-    /// replicas.
+    /// members.
     ///
     /// # Errors
     /// Fails if the request has an option that would have no effect.
@@ -208,7 +208,7 @@ mod tests {
         let set =
             catalog(&[(POLICY, "all"), (ON_TIMEOUT, "rollback"), (TIMEOUT, "nonsense"), (ON_UNAVAILABLE, "degrade")]);
         let of = |catalog, requested| WriteTerms::of(catalog, requested).expect("the options are valid");
-        let terms = of(&set, ReplicationHeaders::default()).expect("the write waits for replicas");
+        let terms = of(&set, ReplicationHeaders::default()).expect("the write waits for replication");
         assert_eq!((terms.timeout, terms.on_timeout), (TIMEOUT_DEFAULT, UnmetPolicy::Rollback));
         assert!(
             terms.demand.policy == ReplicationPolicy::All && terms.demand.may_degrade && !terms.demand.needs_applied
@@ -223,7 +223,7 @@ mod tests {
             on_timeout: Some(UnmetPolicy::Report),
             ..ReplicationHeaders::default()
         };
-        let terms = of(&set, requested).expect("the write waits for replicas");
+        let terms = of(&set, requested).expect("the write waits for replication");
         assert_eq!((terms.timeout, terms.on_timeout), (Duration::from_secs(1), UnmetPolicy::Report));
     }
 
@@ -233,7 +233,7 @@ mod tests {
         let timeout = |requested| {
             WriteTerms::of(&set, requested)
                 .expect("the options are valid")
-                .expect("the write waits for replicas")
+                .expect("the write waits for replication")
                 .timeout
         };
         let with_client_timeout =

@@ -196,16 +196,16 @@ impl Handle {
 
     /// Waits until the replication of the applied entry at `index` satisfies `demand`, or until the time limit expires. Returns a
     /// report of the members that have the entry, or `None` if no leader responded in time.
-    pub async fn replicas(
+    pub async fn await_replication(
         &self,
         index: Index,
         demand: ReplicationDemand,
         within: Duration,
     ) -> Result<Option<ReplicationReport>, CallError> {
         let token = self.next_token();
-        let receiver = self.shared.replicas.expect(token)?;
-        let _give_up = GiveUp { waiters: &self.shared.replicas, inbox: &self.inbox, token };
-        self.inbox.send(MemberInput::AwaitReplicas {
+        let receiver = self.shared.replication.expect(token)?;
+        let _give_up = GiveUp { waiters: &self.shared.replication, inbox: &self.inbox, token };
+        self.inbox.send(MemberInput::AwaitReplication {
             token,
             index,
             demand: Arc::new(demand),

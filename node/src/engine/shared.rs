@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     pub transactions: broadcast::Sender<TransactionNotice>,
     pub waiters: Waiters<Applied>,
     /// The callers that wait to learn which members have stored a write. They receive `None` if no leader sent a report.
-    pub replicas: Waiters<Option<ReplicationReport>>,
+    pub replication: Waiters<Option<ReplicationReport>>,
     pub numbers: AtomicU64,
     pub timeouts: RequestTimeouts,
     pub election_timeout: Duration,
@@ -114,7 +114,7 @@ impl Shared {
             published_revision: AtomicI64::new(0),
             transactions: broadcast::channel(1).0,
             waiters: Waiters::default(),
-            replicas: Waiters::default(),
+            replication: Waiters::default(),
             numbers: AtomicU64::new(1),
             timeouts: RequestTimeouts::of(150_000),
             election_timeout: Duration::from_millis(150),

@@ -136,26 +136,24 @@ pub struct LeaseService(Arc<LeaseServiceInner>);
 
 #[derive(Debug)]
 struct LeaseServiceInner {
-    durable_replica: Arc<LeaseManager>,
+    manager: Arc<LeaseManager>,
     leader: LeaderLink,
 }
 
 impl LeaseService {
     pub(crate) fn new(handle: Handle, local: Arc<Local>) -> LeaseService {
-        let durable_replica = Arc::new(LeaseManager { handle, lessor: Mutex::default() });
-        local.handlers.leases.set(durable_replica.clone(), |durable_replica, question| async move {
-            durable_replica.answer(question).await
-        });
-        LeaseService(Arc::new(LeaseServiceInner { durable_replica, leader: LeaderLink::new(local) }))
+        let manager = Arc::new(LeaseManager { handle, lessor: Mutex::default() });
+        local.handlers.leases.set(manager.clone(), |manager, question| async move { manager.answer(question).await });
+        LeaseService(Arc::new(LeaseServiceInner { manager, leader: LeaderLink::new(local) }))
     }
 
-    pub(crate) fn durable_replica(&self) -> &Arc<LeaseManager> {
-        &self.0.durable_replica
+    pub(crate) fn manager(&self) -> &Arc<LeaseManager> {
+        &self.0.manager
     }
 
     /// Asks the current leader. Returns `None` if the lease does not exist or is expiring.
     pub(crate) async fn ask(&self, question: LeaseQuestion) -> Result<Option<LeaseTime>, CallError> {
-        let handle = &self.0.durable_replica.handle;
+        let handle = &self.0.manager.handle;
         // If the local cluster version does not support leases, check again on a current state. A member that has just restarted may
         // not have applied the latest cluster version yet.
         if handle.overview().require(Feature::Leases).is_err()
@@ -170,7 +168,7 @@ impl LeaseService {
         loop {
             let leader = changes.borrow_and_update().leader;
             let answer = match leader.map(|(leader, _)| leader) {
-                Some(leader) if leader == own => self.0.durable_replica.answer(question).await,
+                Some(leader) if leader == own => self.0.manager.answer(question).await,
                 // Stop waiting if the leader changes: a partitioned leader never responds, and a short lease could expire before the
                 // timeout.
                 Some(id) => tokio::select! {

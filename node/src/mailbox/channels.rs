@@ -123,7 +123,7 @@ impl DriverInput {
                 matches!(
                     input,
                     MemberInput::Write { .. }
-                        | MemberInput::AwaitReplicas { .. }
+                        | MemberInput::AwaitReplication { .. }
                         | MemberInput::AwaitDecision { .. }
                         | MemberInput::GiveUp { .. }
                         | MemberInput::Stop

@@ -117,7 +117,7 @@ async fn a_watch_ends_with_an_error_line_when_the_member_stops() {
 }
 
 #[tokio::test]
-async fn a_replication_error_arrives_before_the_deadline_and_names_the_replicas() {
+async fn a_replication_error_arrives_before_the_deadline_and_names_the_members() {
     let cluster = ready().await;
     let headers = [("quorate-ack", "ANY 1 (elsewhere)"), ("grpc-timeout", "4S")];
     let response = until("the cluster version allows replication policies", || async {

@@ -179,7 +179,7 @@ impl GuaranteeCell<'_> {
         assert!(!self.is_written().await);
     }
 
-    async fn reports_replicas(&self) {
+    async fn reports_replication(&self) {
         let dropped = self.send(&[(ACK, "ALL"), ("quorate-on-timeout", "rollback")]).await.failed_with("rolled back");
         assert!(!self.is_written().await);
         let short = self.send(&[(ACK, "ALL")]).await.failed_with("the write is committed");
@@ -245,7 +245,7 @@ async fn every_write_path_honors_or_rejects_each_guarantee() {
                 (header, false) => cell.refuses(header).await,
                 (FENCE, true) => cell.obeys_fence().await,
                 (REQUEST_ID, true) => cell.executes_once().await,
-                (ACK, true) => cell.reports_replicas().await,
+                (ACK, true) => cell.reports_replication().await,
                 (SESSION, true) => cell.advances_token().await,
                 (other, true) => panic!("no check for {other}"),
             }

@@ -1,4 +1,4 @@
-//! Tests synchronous replication on real processes: how a write reports the replicas that did not acknowledge it, and how a write is
+//! Tests synchronous replication on real processes: how a write reports the members that did not acknowledge it, and how a write is
 //! rolled back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,7 +41,7 @@ async fn standing(cluster: &Cluster, is_so: impl Fn(&Replication) -> bool) -> Re
 }
 
 #[tokio::test]
-async fn a_write_reports_acknowledging_and_missing_replicas() {
+async fn a_write_reports_acknowledging_and_missing_members() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     // Retry, because the cluster version is raised only shortly after startup.

@@ -19,13 +19,13 @@ fn at(ms: u64) -> Time {
 }
 
 /// The lag in milliseconds and the alert counts.
-fn lag(lags: &ReplicaLags, id: u64) -> Option<(u64, [u64; 2])> {
-    lags.replicas.get(&MemberId(id)).map(|lag| (lag.behind_us / 1_000, lag.alerts))
+fn lag(lags: &MemberLags, id: u64) -> Option<(u64, [u64; 2])> {
+    lags.members.get(&MemberId(id)).map(|lag| (lag.behind_us / 1_000, lag.alerts))
 }
 
 #[test]
 fn lag_is_the_age_of_the_oldest_missing_entry() {
-    let mut lags = ReplicaLags::default();
+    let mut lags = MemberLags::default();
     lags.examine(at(0), (1, 10), &peers(&[(2, 10), (3, 10)]));
     lags.examine(at(1_000), (1, 20), &peers(&[(2, 20), (3, 10)]));
     lags.examine(at(2_000), (1, 30), &peers(&[(2, 29), (3, 10)]));
@@ -38,7 +38,7 @@ fn lag_is_the_age_of_the_oldest_missing_entry() {
 
 #[test]
 fn each_crossing_of_a_replication_lag_limit_raises_one_alert() {
-    let mut lags = ReplicaLags::default();
+    let mut lags = MemberLags::default();
     let mut observe = |ms: u64, last: Index, matched: Index| {
         lags.examine(at(ms), (1, last), &peers(&[(2, matched)]));
         lag(&lags, 2).map(|(_, alerts)| alerts)
@@ -52,32 +52,32 @@ fn each_crossing_of_a_replication_lag_limit_raises_one_alert() {
 
 #[test]
 fn lag_is_reset_for_removed_members_and_new_terms() {
-    let mut lags = ReplicaLags::default();
+    let mut lags = MemberLags::default();
     lags.examine(at(0), (1, 20), &peers(&[(2, 10), (3, 10)]));
     lags.examine(at(6_000), (1, 20), &peers(&[(2, 10)]));
     assert_eq!((lag(&lags, 2), lag(&lags, 3)), (Some((6_000, [1, 0])), None));
     lags.examine(at(7_000), (3, 21), &peers(&[(2, 10)]));
     assert_eq!(lag(&lags, 2), Some((0, [0, 0])));
     lags.examine(at(8_000), (3, 30), &[]);
-    assert!(lags.replicas.is_empty() && lags.ends.is_empty(), "a follower knows nothing of others");
+    assert!(lags.members.is_empty() && lags.ends.is_empty(), "a follower knows nothing of others");
 }
 
 /// Memory use is bounded under any load, and every lag is accurate to a few percent.
 #[test]
-fn a_long_replica_outage_is_measured_with_bounded_memory() {
-    let mut lags = ReplicaLags::default();
+fn a_long_member_outage_is_measured_with_bounded_memory() {
+    let mut lags = MemberLags::default();
     let hour_ms: u64 = 3_600_000;
     for ms in (0..=hour_ms).step_by(20) {
-        // Append one entry every 20 ms. One replica is down from the start, and the other replica lags by half an hour.
+        // Append one entry every 20 ms. One member is down from the start, and the other member lags by half an hour.
         let last = 10 + ms / 20;
         let late = last.saturating_sub(hour_ms / 2 / 20).max(9);
         lags.examine(at(ms), (1, last), &peers(&[(2, 9), (3, late)]));
         assert!(lags.ends.len() <= INSTANTS_MAX);
     }
     assert_eq!(lag(&lags, 2), Some((hour_ms, [1, 1])));
-    let (late_ms, _) = lag(&lags, 3).expect("a replica");
+    let (late_ms, _) = lag(&lags, 3).expect("a member");
     assert!(late_ms.abs_diff(hour_ms / 2) <= hour_ms / 40, "{late_ms}");
-    // A short, recent lag of one replica must be measured precisely, however long the other replica has been down.
+    // A short, recent lag of one member must be measured precisely, however long the other member has been down.
     let last = 11 + hour_ms / 20;
     for ms in [20, 200, 6_000] {
         lags.examine(at(hour_ms + ms), (1, last + ms), &peers(&[(2, 9), (3, last)]));

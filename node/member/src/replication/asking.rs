@@ -1,4 +1,4 @@
-//! Waits for replication on the member that received a write. The member asks the current leader which replicas have the write, until
+//! Waits for replication on the member that received a write. The member asks the current leader which members have the write, until
 //! it gets a response or times out.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,14 +18,14 @@ const ANSWER_GRACE_US: u64 = 1_000_000;
 /// The event that a client of this member waits for after its write was proposed.
 #[derive(Debug)]
 enum Wanted {
-    /// The client waits for a committed write to reach its replicas.
-    Replicas { index: Index, demand: Arc<ReplicationDemand> },
+    /// The client waits for a committed write to reach the required members.
+    Replication { index: Index, demand: Arc<ReplicationDemand> },
     /// The client waits for the leader to execute or discard a pending write. `kept` is the token of the command that logs the write.
     Decision { kept: Token },
 }
 
 #[derive(Debug)]
-struct ReplicaQuestion {
+struct ReplicationQuestion {
     wanted: Wanted,
     until: Time,
     /// When the request to the leader is next repeated, or abandoned.
@@ -35,14 +35,14 @@ struct ReplicaQuestion {
 /// # Invariants
 /// - Each question has one entry in `due`, and each that waits for a decision has one in `kept`.
 #[derive(Debug, Default)]
-pub(crate) struct ReplicaQuestions {
-    questions: BTreeMap<Token, ReplicaQuestion>,
+pub(crate) struct ReplicationQuestions {
+    questions: BTreeMap<Token, ReplicationQuestion>,
     due: BTreeSet<(Time, Token)>,
     /// Maps the token of each command that logs a pending write to the token of the request that waits for the decision on that write.
     kept: BTreeMap<Token, Token>,
 }
 
-impl ReplicaQuestions {
+impl ReplicationQuestions {
     pub(crate) fn due(&self) -> Option<Time> {
         self.due.first().map(|(due, _)| *due)
     }
@@ -51,7 +51,7 @@ impl ReplicaQuestions {
         self.questions.is_empty()
     }
 
-    fn add(&mut self, token: Token, question: ReplicaQuestion) {
+    fn add(&mut self, token: Token, question: ReplicationQuestion) {
         self.due.insert((question.due, token));
         if let Wanted::Decision { kept } = question.wanted {
             self.kept.insert(kept, token);
@@ -63,7 +63,7 @@ impl ReplicaQuestions {
         self.take(token).is_some()
     }
 
-    fn take(&mut self, token: Token) -> Option<ReplicaQuestion> {
+    fn take(&mut self, token: Token) -> Option<ReplicationQuestion> {
         let question = self.questions.remove(&token)?;
         if let Wanted::Decision { kept } = question.wanted {
             self.kept.remove(&kept);
@@ -81,7 +81,7 @@ impl ReplicaQuestions {
     /// Resends all requests now, because the leader has changed.
     pub(crate) fn retry_now(&mut self, now: Time) {
         for (token, question) in &mut self.questions {
-            if let Wanted::Replicas { .. } = question.wanted {
+            if let Wanted::Replication { .. } = question.wanted {
                 self.due.remove(&(question.due, *token));
                 question.due = now;
                 self.due.insert((now, *token));
@@ -99,14 +99,14 @@ impl ReplicaQuestions {
 impl Wanted {
     fn unanswered(&self, token: Token) -> MemberEffect {
         match self {
-            Wanted::Replicas { .. } => MemberEffect::Replicated { token, report: None },
+            Wanted::Replication { .. } => MemberEffect::Replicated { token, report: None },
             Wanted::Decision { .. } => MemberEffect::Fail { token, error: CallError::Unknown },
         }
     }
 }
 
 impl Member {
-    pub(crate) fn on_await_replicas(
+    pub(crate) fn on_await_replication(
         &mut self,
         now: Time,
         token: Token,
@@ -115,20 +115,24 @@ impl Member {
     ) {
         self.asking.add(
             token,
-            ReplicaQuestion { wanted: Wanted::Replicas { index, demand }, until: now.after(within_us), due: now },
+            ReplicationQuestion {
+                wanted: Wanted::Replication { index, demand },
+                until: now.after(within_us),
+                due: now,
+            },
         );
     }
 
     pub(crate) fn on_await_decision(&mut self, now: Time, token: Token, kept: Token, within_us: u64) {
         let until = now.after(within_us);
-        self.asking.add(token, ReplicaQuestion { wanted: Wanted::Decision { kept }, until, due: until });
+        self.asking.add(token, ReplicationQuestion { wanted: Wanted::Decision { kept }, until, due: until });
     }
 
     /// Sends the leader every request that is due, and abandons the requests that have timed out.
     pub(crate) fn ask_leader(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         while let Some((_, token)) = self.asking.due.first().copied().filter(|(due, _)| *due <= now) {
             let question = self.asking.take(token).expect("every token that is due belongs to a waiting request");
-            let ReplicaQuestion { wanted: Wanted::Replicas { index, demand }, until, .. } = &question else {
+            let ReplicationQuestion { wanted: Wanted::Replication { index, demand }, until, .. } = &question else {
                 out.push(question.wanted.unanswered(token));
                 continue;
             };
@@ -139,7 +143,7 @@ impl Member {
             }
             self.put_question(now, token, (*index, demand.clone()), until.since(now), out);
             let due = given_up.min(now.after(ASK_EVERY_US));
-            self.asking.add(token, ReplicaQuestion { due, ..question });
+            self.asking.add(token, ReplicationQuestion { due, ..question });
         }
     }
 
@@ -153,9 +157,9 @@ impl Member {
     ) {
         let own = self.node().id();
         match self.node().leader() {
-            Some(leader) if leader == own => self.on_replicas_asked(now, (own, token.0), (index, demand), within_us),
+            Some(leader) if leader == own => self.on_replication_asked(now, (own, token.0), (index, demand), within_us),
             Some(to) => {
-                let message = PeerMessage::ReplicasAsked { number: token.0, index, demand, within_us };
+                let message = PeerMessage::ReplicationAsked { number: token.0, index, demand, within_us };
                 out.push(MemberEffect::SendPeerMessage { to, message });
             }
             // The request is resent once a leader is known.
@@ -164,7 +168,7 @@ impl Member {
     }
 
     /// Sends the leader's replication report to the member that requested it, which may be the leader itself.
-    pub(super) fn answer_replicas(
+    pub(super) fn answer_replication(
         &mut self,
         to: MemberId,
         number: u64,
@@ -172,14 +176,19 @@ impl Member {
         out: &mut Vec<MemberEffect>,
     ) {
         if to == self.node().id() {
-            self.on_replicas_answer(Token(number), report, out);
+            self.on_replication_answer(Token(number), report, out);
         } else {
-            out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::ReplicasAnswer { number, report } });
+            out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::ReplicationAnswer { number, report } });
         }
     }
 
     /// Handles the leader's replication report. It is ignored if the client has given up or an earlier leader has already responded.
-    pub(crate) fn on_replicas_answer(&mut self, token: Token, report: ReplicationReport, out: &mut Vec<MemberEffect>) {
+    pub(crate) fn on_replication_answer(
+        &mut self,
+        token: Token,
+        report: ReplicationReport,
+        out: &mut Vec<MemberEffect>,
+    ) {
         if self.asking.remove(token) {
             out.push(MemberEffect::Replicated { token, report: Some(report) });
         }
@@ -195,9 +204,9 @@ impl Member {
         let own = self.node().id().0;
         let writes = self.overview.catalog().pending_writes(0).map(|(_, write)| write);
         let pending: BTreeSet<u64> = writes.filter(|write| write.origin == own).map(|write| write.token).collect();
-        let is_over = |(token, question): &(&Token, &ReplicaQuestion)| match question.wanted {
+        let is_over = |(token, question): &(&Token, &ReplicationQuestion)| match question.wanted {
             Wanted::Decision { kept } => !self.requests.contains_key(&kept) && !pending.contains(&token.0),
-            Wanted::Replicas { .. } => false,
+            Wanted::Replication { .. } => false,
         };
         let over: Vec<Token> = self.asking.questions.iter().filter(is_over).map(|(token, _)| *token).collect();
         for token in over {

@@ -54,7 +54,7 @@ fn txn_of(command: &Command) -> Option<&Txn> {
 }
 
 /// Whether the response includes a put or delete. A delete that found no key also counts, because an earlier delete of that key may not
-/// have reached the replicas yet.
+/// have reached the required members yet.
 fn contains_write(response: &Response) -> bool {
     match response {
         Response::Range(_) => false,

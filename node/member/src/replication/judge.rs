@@ -39,7 +39,7 @@ impl FailureDomains {
 
 /// What the leader knows about the replication of one write to one voter.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ReplicaState {
+pub struct TargetState {
     pub has_it: bool,
     /// See [`is_available`].
     pub is_available: bool,
@@ -47,26 +47,26 @@ pub struct ReplicaState {
     pub after_us: Option<u64>,
 }
 
-/// Whether a replica is available. An available replica responds to the leader, is not receiving a snapshot, and has not lost log
-/// entries. `is_early` is true just after the leader was elected, when every replica is assumed to respond.
+/// Whether a member is available. An available member responds to the leader, is not receiving a snapshot, and has not lost log
+/// entries. `is_early` is true just after the leader was elected, when every member is assumed to respond.
 pub fn is_available(peer: &PeerStatus, is_early: bool) -> bool {
     (peer.is_active || is_early) && !peer.is_snapshotting && !peer.is_reverted
 }
 
-/// One replica in the sense of the policy. It is either a single voter or the group of all voters in one failure domain.
-struct AskedReplica {
+/// One target of a policy. It is either a single voter or the group of all voters in one failure domain.
+struct PolicyTarget {
     name: String,
-    state: ReplicaState,
+    state: TargetState,
 }
 
 impl ReplicationPolicy {
-    /// Evaluates the policy for one write. If `may_degrade` is set, the policy does not wait for unavailable replicas. The write still
+    /// Evaluates the policy for one write. If `may_degrade` is set, the policy does not wait for unavailable targets. The write still
     /// needs a majority to commit.
     pub fn judge(
         &self,
         config: &Membership,
         domains: &FailureDomains,
-        state_of: &dyn Fn(MemberId) -> ReplicaState,
+        state_of: &dyn Fn(MemberId) -> TargetState,
         may_degrade: bool,
     ) -> ReplicationReport {
         let half =
@@ -79,7 +79,7 @@ impl ReplicationPolicy {
         let count = voters.voters.len();
         let (needed, mut asked) = match self {
             ReplicationPolicy::Majority => (majority(count), voters.each()),
-            // Require at least one replica. A joining member may not know any voters yet, and an empty voter set must not satisfy the
+            // Require at least one target. A joining member may not know any voters yet, and an empty voter set must not satisfy the
             // policy.
             ReplicationPolicy::All => (count.max(1), voters.each()),
             ReplicationPolicy::First(choice) => (choice.count, first(choice, voters.domains(choice))),
@@ -87,17 +87,17 @@ impl ReplicationPolicy {
         };
         if asked.len() < needed {
             // The policy requires more domains than exist, so report `*` as missing.
-            asked.push(AskedReplica { name: DomainName::Others.to_string(), state: ReplicaState::default() });
+            asked.push(PolicyTarget { name: DomainName::Others.to_string(), state: TargetState::default() });
         }
         let can_have = asked.iter().filter(|one| one.state.has_it || one.state.is_available).count();
         let is_degraded = may_degrade && *self != ReplicationPolicy::Majority && can_have < needed;
         let mut report =
             ReplicationReport { needed: if is_degraded { can_have } else { needed }, ..Default::default() };
-        for AskedReplica { name, state } in asked {
+        for PolicyTarget { name, state } in asked {
             match state {
-                ReplicaState { has_it: true, after_us, .. } => report.acked.push((name, after_us)),
-                ReplicaState { is_available: false, .. } if is_degraded => report.left_out.push(name),
-                ReplicaState { .. } => report.missing.push(name),
+                TargetState { has_it: true, after_us, .. } => report.acked.push((name, after_us)),
+                TargetState { is_available: false, .. } if is_degraded => report.left_out.push(name),
+                TargetState { .. } => report.missing.push(name),
             }
         }
         report.held = report.acked.len().min(report.needed);
@@ -105,11 +105,11 @@ impl ReplicationPolicy {
     }
 }
 
-/// Selects the replicas for a `FIRST n` policy: the first n available replicas, in list order. If fewer than n are available,
-/// unavailable replicas make up the difference.
-fn first(choice: &DomainChoice, replicas: Vec<AskedReplica>) -> Vec<AskedReplica> {
+/// Selects the targets for a `FIRST n` policy: the first n available targets, in list order. If fewer than n are available,
+/// unavailable targets make up the difference.
+fn first(choice: &DomainChoice, targets: Vec<PolicyTarget>) -> Vec<PolicyTarget> {
     let (there, away): (Vec<_>, Vec<_>) =
-        replicas.into_iter().partition(|replica| replica.state.has_it || replica.state.is_available);
+        targets.into_iter().partition(|target| target.state.has_it || target.state.is_available);
     there.into_iter().chain(away).take(choice.count).collect()
 }
 
@@ -118,13 +118,13 @@ struct Voters<'a> {
     voters: &'a BTreeSet<MemberId>,
     domains: &'a FailureDomains,
     config: &'a Membership,
-    state_of: &'a dyn Fn(MemberId) -> ReplicaState,
+    state_of: &'a dyn Fn(MemberId) -> TargetState,
 }
 
 impl Voters<'_> {
-    /// Returns one replica per voter. Each replica's name is its failure domain, followed by the voter's name if the domain has several
+    /// Returns one target per voter. Each target's name is its failure domain, followed by the voter's name if the domain has several
     /// voters.
-    fn each(&self) -> Vec<AskedReplica> {
+    fn each(&self) -> Vec<PolicyTarget> {
         let domains: Vec<(MemberId, String)> = self.voters.iter().map(|id| (*id, self.domains.domain(*id))).collect();
         let name = |(id, domain): &(MemberId, String)| {
             if domains.iter().filter(|(_, other)| other == domain).count() == 1 {
@@ -133,20 +133,20 @@ impl Voters<'_> {
             let own = self.config.members.get(id).map(|info| info.name.clone()).filter(|name| !name.is_empty());
             format!("{domain}/{}", own.unwrap_or_else(|| id.to_string()))
         };
-        domains.iter().map(|one| AskedReplica { name: name(one), state: (self.state_of)(one.0) }).collect()
+        domains.iter().map(|one| PolicyTarget { name: name(one), state: (self.state_of)(one.0) }).collect()
     }
 
-    /// Returns one replica for each failure domain in the policy's list, in list order. A domain has the write if any of its voters has
+    /// Returns one target for each failure domain in the policy's list, in list order. A domain has the write if any of its voters has
     /// the write.
-    fn domains(&self, choice: &DomainChoice) -> Vec<AskedReplica> {
-        let mut states = BTreeMap::<String, ReplicaState>::new();
+    fn domains(&self, choice: &DomainChoice) -> Vec<PolicyTarget> {
+        let mut states = BTreeMap::<String, TargetState>::new();
         for id in self.voters {
             let (known, new) = (states.entry(self.domains.domain(*id)).or_default(), (self.state_of)(*id));
             known.after_us = known.after_us.into_iter().chain(new.after_us).min();
             known.has_it |= new.has_it;
             known.is_available |= new.is_available;
         }
-        let mut replicas = Vec::new();
+        let mut targets = Vec::new();
         let is_named = |name: &String| choice.domains.contains(&DomainName::Named(name.clone()));
         let others: Vec<String> = states.keys().filter(|name| !is_named(name)).cloned().collect();
         for domain in &choice.domains {
@@ -154,13 +154,13 @@ impl Voters<'_> {
                 DomainName::Named(name) => std::slice::from_ref(name),
                 DomainName::Others => &others,
             };
-            let replica = |name: &String| AskedReplica {
+            let target = |name: &String| PolicyTarget {
                 name: name.clone(),
                 state: states.get(name).copied().unwrap_or_default(),
             };
-            replicas.extend(names.iter().map(replica));
+            targets.extend(names.iter().map(target));
         }
-        replicas
+        targets
     }
 }
 

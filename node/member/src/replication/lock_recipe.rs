@@ -1,7 +1,7 @@
 //! Recognizes the writes of etcd's client-side lock and election recipes.
 //!
 //! Writes for locks and elections wait only for a majority, whatever the synchronous replication policy is. Locks and elections can
-//! therefore still fail over when a replica is down. `etcdctl lock` and the Go client implement these recipes with KV calls on keys
+//! therefore still fail over when a member is down. `etcdctl lock` and the Go client implement these recipes with KV calls on keys
 //! named `<prefix>/<lease ID in hex>`.
 
 use quorate_state::{Command, CompareResult, CompareTarget, DeleteRange, Leases, Txn, TxnOp};

@@ -1,9 +1,9 @@
-//! Synchronous replication, which acknowledges a write only after the replicas that its policy requires have stored it.
+//! Synchronous replication, which acknowledges a write only after the members that its policy requires have stored it.
 //!
 //! Raft commits at a majority, so a write with the `MAJORITY` policy needs no further wait. A stricter policy waits in one of two ways.
 //!
 //! **Report.** The write is committed and applied as usual. The member that received it then asks the leader to respond when the
-//! entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicasAsked`]). The leader answers from the
+//! entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicationAsked`]). The leader answers from the
 //! durable match indexes that it tracks anyway (`watching`). Three rules keep the answer true:
 //!
 //! 1. A leader answers only for entries at or below its commit index. These are the same in every log, so the answer is correct
@@ -18,7 +18,7 @@
 //!
 //! [`after_apply`] turns the results into the client's response.
 //!
-//! [`PeerMessage::ReplicasAsked`]: crate::io::PeerMessage::ReplicasAsked
+//! [`PeerMessage::ReplicationAsked`]: crate::io::PeerMessage::ReplicationAsked
 
 mod asking;
 mod deciding;
@@ -32,9 +32,9 @@ mod watching;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-pub(crate) use asking::ReplicaQuestions;
+pub(crate) use asking::ReplicationQuestions;
 pub use effect::WriteEffect;
-pub use judge::{FAILURE_DOMAIN, FailureDomains, ReplicaState, is_available};
+pub use judge::{FAILURE_DOMAIN, FailureDomains, TargetState, is_available};
 pub use lock_recipe::is_lock_recipe;
 pub use outcome::{ExecutedWrite, WriteOutcome, WriteProgress, after_apply};
 pub use policy::{POLICY_BYTES_MAX, PolicyError, ReplicationPolicy};
@@ -45,9 +45,9 @@ pub(crate) use watching::Watching;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct ReplicationDemand {
     pub policy: ReplicationPolicy,
-    /// Whether a replica counts only after it has applied the write, and not just stored it.
+    /// Whether a member counts only after it has applied the write, and not just stored it.
     pub needs_applied: bool,
-    /// Whether unreachable replicas may be skipped.
+    /// Whether unreachable members may be skipped.
     pub may_degrade: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Decides which response the client of a write receives.
 //!
 //! The caller proposes the write and passes the result to [`after_apply`]. If the write may be rolled back, it is proposed as a pending
-//! write, which a later log entry executes or discards. If [`after_apply`] returns [`WriteProgress::AwaitReplicas`], the caller
-//! requests a replication report from the leader and passes the report to [`ExecutedWrite::after_replicas`].
+//! write, which a later log entry executes or discards. If [`after_apply`] returns [`WriteProgress::AwaitReplication`], the caller
+//! requests a replication report from the leader and passes the report to [`ExecutedWrite::after_replication`].
 
 use quorate_state::{Command, Response, StateError};
 
@@ -27,11 +27,11 @@ pub enum WriteOutcome {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteProgress {
     Finished(WriteOutcome),
-    /// Ask the leader which replicas have the entry that was just applied.
-    AwaitReplicas(ExecutedWrite),
+    /// Ask the leader which members have the entry that was just applied.
+    AwaitReplication(ExecutedWrite),
 }
 
-/// A write that was executed and waits for its replicas.
+/// A write that was executed and waits for replication.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExecutedWrite {
     response: Response,
@@ -59,23 +59,23 @@ pub fn after_apply(
     };
     match (demand, decision) {
         (None, _) => WriteProgress::Finished(write.done(None)),
-        // The decision on a pending write includes a replication report. That report is final unless the policy is met and replicas
+        // The decision on a pending write includes a replication report. That report is final unless the policy is met and members
         // must also apply the write. If the policy is not met, this attempt was discarded, and the response comes from an earlier
         // attempt.
         (Some(demand), Some(report)) if !report.is_met() || !demand.needs_applied => {
-            WriteProgress::Finished(write.after_replicas(Some(report)))
+            WriteProgress::Finished(write.after_replication(Some(report)))
         }
-        (Some(_), _) => WriteProgress::AwaitReplicas(write),
+        (Some(_), _) => WriteProgress::AwaitReplication(write),
     }
 }
 
 impl ExecutedWrite {
     /// Returns the outcome of the write, given the leader's replication report. `report` is `None` if no leader responded in time.
-    pub fn after_replicas(self, report: Option<ReplicationReport>) -> WriteOutcome {
+    pub fn after_replication(self, report: Option<ReplicationReport>) -> WriteOutcome {
         match report {
             Some(report) if report.is_met() => self.done(Some(report)),
             // Return success although the policy is not met. The request wrote nothing, and a replication error would imply that it
-            // wrote something. The report still shows which replicas may lack the data that was read.
+            // wrote something. The report still shows which members may lack the data that was read.
             report if self.effect.has_written == Some(false) => self.done(report.map(ReplicationReport::skip_missing)),
             report => WriteOutcome::NotReplicated { effect: self.effect, report },
         }

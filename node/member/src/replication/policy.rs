@@ -14,7 +14,7 @@ use std::fmt;
 
 /// Maximum length of a policy's text.
 pub const POLICY_BYTES_MAX: usize = 4_096;
-/// Maximum number of names in a list, and of required replicas.
+/// Maximum number of names in a list, and of required targets.
 const NAMES_MAX: usize = 64;
 /// Characters that end an unquoted name.
 const MARKS: &str = "(),\"*";

@@ -1,25 +1,27 @@
-//! The report on the replicas of a write, and its encoding in peer messages and the log.
+//! The report on the replication of a write, and its encoding in peer messages and the log.
+//!
+//! A *target* is a voter or a failure domain that a policy counts. Messages and metrics call it a replica.
 
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The maximum number of replicas in one list.
-const REPLICAS_MAX: usize = 256;
-/// The maximum length of a replica name, which is a failure domain followed by a member name.
+/// The maximum number of targets in one list.
+const TARGETS_MAX: usize = 256;
+/// The maximum length of a target name, which is a failure domain followed by a member name.
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// The leader's report of which replicas have a write, compared with those that the policy requires.
+/// The leader's report of which targets have a write, compared with those that the policy requires.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ReplicationReport {
-    /// `needed` is the number of replicas that the policy waited for. `held` is the number of those replicas that have the write.
+    /// `needed` is the number of targets that the policy waited for. `held` is the number of those targets that have the write.
     pub needed: usize,
     pub held: usize,
-    /// The replicas that count toward the policy and have the write. Each is listed with its latency in microseconds, if known,
-    /// measured from the leader's append to the replica's acknowledgement.
+    /// The targets that count toward the policy and have the write. Each is listed with its latency in microseconds, if known,
+    /// measured from the leader's append to the target's acknowledgement.
     pub acked: Vec<(String, Option<u64>)>,
     pub missing: Vec<String>,
-    /// The replicas that the write did not wait for. If this list is not empty, the policy was degraded.
+    /// The targets that the write did not wait for. If this list is not empty, the policy was degraded.
     pub left_out: Vec<String>,
 }
 
@@ -32,7 +34,7 @@ impl ReplicationReport {
         !self.left_out.is_empty()
     }
 
-    /// Reports the missing replicas as skipped.
+    /// Reports the missing targets as skipped.
     #[must_use]
     pub(super) fn skip_missing(mut self) -> ReplicationReport {
         self.left_out.append(&mut self.missing);
@@ -40,7 +42,7 @@ impl ReplicationReport {
     }
 
     /// Combines the reports for the two voter sets of a joint configuration. If one set does not meet the policy, the result has that
-    /// set's replica counts.
+    /// set's target counts.
     #[must_use]
     pub(super) fn and(self, other: ReplicationReport) -> ReplicationReport {
         let (mut worse, better) = if self.is_met() { (other, self) } else { (self, other) };
@@ -59,7 +61,7 @@ impl ReplicationReport {
         worse
     }
 
-    /// Formats the acknowledging replicas and their latencies, as in `zone-a=1.2ms, zone-b=0.9ms`.
+    /// Formats the acknowledging targets and their latencies, as in `zone-a=1.2ms, zone-b=0.9ms`.
     pub fn acked_text(&self) -> String {
         let one = |(name, after_us): &(String, Option<u64>)| match after_us {
             Some(after_us) => format!("{name}={}.{}ms", after_us / 1_000, after_us % 1_000 / 100),
@@ -77,29 +79,29 @@ impl ReplicationReport {
             out.put_u16_le(short(end));
             out.put_slice(&name.as_bytes()[..end]);
         };
-        out.put_u16_le(short(self.acked.len().min(REPLICAS_MAX)));
-        for (replica, after_us) in self.acked.iter().take(REPLICAS_MAX) {
-            name(out, replica);
+        out.put_u16_le(short(self.acked.len().min(TARGETS_MAX)));
+        for (target, after_us) in self.acked.iter().take(TARGETS_MAX) {
+            name(out, target);
             out.put_u64_le(after_us.unwrap_or(u64::MAX));
         }
         for list in [&self.missing, &self.left_out] {
-            out.put_u16_le(short(list.len().min(REPLICAS_MAX)));
-            list.iter().take(REPLICAS_MAX).for_each(|replica| name(out, replica));
+            out.put_u16_le(short(list.len().min(TARGETS_MAX)));
+            list.iter().take(TARGETS_MAX).for_each(|target| name(out, target));
         }
     }
 
     /// Consumes a report from `input`. Returns `None` if it is malformed.
     pub fn decode(input: &mut Bytes) -> Option<ReplicationReport> {
         let count = |input: &mut Bytes| Some(usize::from(input.try_get_u16_le().ok()?));
-        let length = |input: &mut Bytes| count(input).filter(|length| *length <= REPLICAS_MAX);
+        let length = |input: &mut Bytes| count(input).filter(|length| *length <= TARGETS_MAX);
         let name = |input: &mut Bytes| {
             let bytes = count(input).filter(|bytes| *bytes <= NAME_BYTES_MAX.min(input.len()))?;
             String::from_utf8(input.split_to(bytes).to_vec()).ok()
         };
         let names = |input: &mut Bytes| (0..length(input)?).map(|_| name(input)).collect::<Option<Vec<String>>>();
         let acked = |input: &mut Bytes| {
-            let replica = name(input)?;
-            Some((replica, Some(input.try_get_u64_le().ok()?).filter(|after_us| *after_us != u64::MAX)))
+            let target = name(input)?;
+            Some((target, Some(input.try_get_u64_le().ok()?).filter(|after_us| *after_us != u64::MAX)))
         };
         Some(ReplicationReport {
             needed: count(input)?,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_raft::PeerStatus;
 use quorate_raft::types::{Index, MemberId, Membership, Time};
 
-use super::judge::{FailureDomains, ReplicaState, is_available};
+use super::judge::{FailureDomains, TargetState, is_available};
 use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
@@ -149,7 +149,7 @@ impl Watching {
         }
     }
 
-    /// Returns the highest index among the waiting requests that require replicas to apply an entry, and not only to store it.
+    /// Returns the highest index among the waiting requests that require members to apply an entry, and not only to store it.
     fn last_to_apply(&self) -> Option<Index> {
         let questions = self.by_demand.iter().filter(|(demand, _)| demand.needs_applied);
         questions.filter_map(|(_, questions)| questions.last().map(|(index, _)| *index)).max()
@@ -167,7 +167,7 @@ struct PeerSnapshot {
 
 impl Member {
     /// Registers a request on the leader. It is answered when its requirement is met or its deadline passes.
-    pub(crate) fn on_replicas_asked(
+    pub(crate) fn on_replication_asked(
         &mut self,
         now: Time,
         (member, number): (MemberId, u64),
@@ -192,7 +192,9 @@ impl Member {
         for (awaiter, report) in self.answers(now) {
             self.watching.remove(awaiter);
             match (awaiter, report) {
-                (Awaiter::Client { member, number }, Some(report)) => self.answer_replicas(member, number, report, out),
+                (Awaiter::Client { member, number }, Some(report)) => {
+                    self.answer_replication(member, number, report, out)
+                }
                 (Awaiter::PendingWrite(index), Some(report)) => decided.push((index, report)),
                 (Awaiter::Client { .. } | Awaiter::PendingWrite(_), None) => {}
             }
@@ -240,7 +242,7 @@ impl Member {
             let course = if demand.needs_applied { watching.applied.get(&id) } else { watching.held.get(&id) };
             let is_applied = !demand.needs_applied || course.is_some_and(|applied| applied.last() >= index);
             let reached = course.and_then(|course| course.reached(index));
-            ReplicaState {
+            TargetState {
                 has_it: index <= node.commit() && durable >= index && is_applied,
                 is_available,
                 after_us: reached.and_then(|at| Some(at.since(watching.appended.reached(index)?))),

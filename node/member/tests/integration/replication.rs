@@ -18,7 +18,7 @@ fn demand(policy: &str) -> ReplicationDemand {
 }
 
 fn ask(bench: &mut Bench, index: Index, demand: ReplicationDemand, within_us: u64) -> StepOutput {
-    bench.step(MemberInput::AwaitReplicas { token: QUESTION, index, demand: Arc::new(demand), within_us })
+    bench.step(MemberInput::AwaitReplication { token: QUESTION, index, demand: Arc::new(demand), within_us })
 }
 
 /// Returns the text of the replication report in `output`, if there is one. `output` contains at most one report.
@@ -49,8 +49,7 @@ fn a_leader_sends_a_replication_report_when_the_policy_is_met_or_the_wait_times_
     let output = bench.acknowledge(LEADER, term, index);
     let Some((_, Some(report))) = output.replicated.first() else { return Err(format!("now all have it: {output:?}")) };
     assert!(report.is_met() && report.acked.len() == 3, "{report:?}");
-    let took =
-        |name: &str| report.acked.iter().find(|(replica, _)| replica == name).and_then(|(_, after_us)| *after_us);
+    let took = |name: &str| report.acked.iter().find(|(target, _)| target == name).and_then(|(_, after_us)| *after_us);
     assert!(took("2") >= Some(200_000) && took("3") < Some(200_000), "each took its own time: {report:?}");
 
     let (mut bench, term, index) = written();
@@ -77,7 +76,7 @@ fn an_uncommitted_member_removal_does_not_weaken_a_policy() {
 }
 
 #[test]
-fn the_report_names_skipped_replicas() -> Result<(), String> {
+fn the_report_names_skipped_members() -> Result<(), String> {
     assert_eq!(OWN.to_string(), "1", "members without a name are called by their id");
     let (mut bench, term, index) = written();
     let degrading = ReplicationDemand { may_degrade: true, ..demand("ALL") };
@@ -96,7 +95,7 @@ fn the_report_names_skipped_replicas() -> Result<(), String> {
 /// Returns the recipient and the request number of each request for a replication report.
 fn asked_of(output: &StepOutput) -> Vec<(u64, u64)> {
     let asked = output.messages.iter().filter_map(|(to, message)| match message {
-        PeerMessage::ReplicasAsked { number, .. } => Some((to.0, *number)),
+        PeerMessage::ReplicationAsked { number, .. } => Some((to.0, *number)),
         _ => None,
     });
     asked.collect()
@@ -110,7 +109,7 @@ fn a_high_latency_follower_still_receives_the_report_that_the_leader_sends_on_ti
     ask(&mut bench, 3, demand("ALL"), SECOND_US);
     bench.pass(SECOND_US + 400_000);
     let report = ReplicationReport { needed: 3, held: 2, ..ReplicationReport::default() };
-    let output = bench.hear(LEADER, PeerMessage::ReplicasAnswer { number: QUESTION.0, report });
+    let output = bench.hear(LEADER, PeerMessage::ReplicationAnswer { number: QUESTION.0, report });
     assert_eq!(report_text(&output).as_deref(), Some("2/3 replicas acknowledged"));
 }
 
@@ -124,7 +123,7 @@ fn a_replication_request_is_resent_to_a_new_leader() {
     let output = bench.follow(OTHER, 2);
     assert!(asked_of(&output) == [(OTHER.0, QUESTION.0)], "another one leads: {output:?}");
     let report = ReplicationReport { needed: 3, held: 3, ..ReplicationReport::default() };
-    let answer = PeerMessage::ReplicasAnswer { number: QUESTION.0, report };
+    let answer = PeerMessage::ReplicationAnswer { number: QUESTION.0, report };
     let output = bench.hear(OTHER, answer.clone());
     assert!(report_text(&output).as_deref() == Some("3/3 replicas acknowledged"), "{output:?}");
     assert!(bench.hear(LEADER, answer).replicated.is_empty(), "the former leader comes too late");
@@ -137,7 +136,7 @@ fn a_replication_request_is_resent_to_a_new_leader() {
 }
 
 #[test]
-fn a_leader_polls_a_replica_until_it_has_applied_a_write_that_requires_remote_apply() {
+fn a_leader_polls_a_member_until_it_has_applied_a_write_that_requires_remote_apply() {
     let (mut bench, _, index) = written();
     let serving = ReplicationDemand { needs_applied: true, ..demand("ANY 2 (1, 3)") };
     let output = ask(&mut bench, index, serving, SECOND_US);
@@ -164,11 +163,10 @@ fn a_leader_sends_replication_reports_only_for_committed_entries() {
     bench.write(WRITE, "key", 1);
     let index = bench.member.node().status().last_index;
     let demand = Arc::new(demand("ANY 1 (1)"));
-    let output = bench.hear(OTHER, PeerMessage::ReplicasAsked { number: 5, index, demand, within_us: SECOND_US });
+    let output = bench.hear(OTHER, PeerMessage::ReplicationAsked { number: 5, index, demand, within_us: SECOND_US });
     assert!(output.messages.is_empty(), "it holds an entry there, but perhaps not the one that is meant: {output:?}");
     let output = bench.acknowledge(OTHER, bench.member.node().term(), index);
-    let is_answer =
-        |message: &PeerMessage| matches!(message, PeerMessage::ReplicasAnswer { number: 5, report } if report.is_met());
+    let is_answer = |message: &PeerMessage| matches!(message, PeerMessage::ReplicationAnswer { number: 5, report } if report.is_met());
     assert!(output.messages.iter().any(|(to, message)| *to == OTHER && is_answer(message)), "{output:?}");
 }
 
@@ -205,7 +203,7 @@ fn kept(policy: &str) -> (Bench, Term, Index) {
 }
 
 #[test]
-fn a_pending_write_is_executed_once_its_replicas_have_stored_it() {
+fn a_pending_write_is_executed_once_its_members_have_stored_it() {
     let (mut bench, term, index) = kept("ALL");
     assert!(bench.read("pending").is_none(), "one lacks it, so it is not executed");
     let output = bench.acknowledge(LEADER, term, index);

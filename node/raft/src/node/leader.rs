@@ -1,7 +1,7 @@
 //! The leader: proposals, replication, commit, heartbeats and check-quorum.
 //!
 //! The leader's own disk counts toward the majority like a follower's, so the leader can commit an entry that it has not flushed
-//! itself. Only entries of its own term are committed by counting replicas, and earlier entries are committed with them.
+//! itself. Only entries of its own term are committed by counting acknowledgements, and earlier entries are committed with them.
 //!
 //! Source: Ongaro, thesis §3.5, §3.6.2 and §6.2.
 

@@ -1,4 +1,4 @@
-//! Checks that acknowledged state survives a power loss at any point, and that a replica that has lost state refuses to serve.
+//! Checks that acknowledged state survives a power loss at any point, and that a copy that has lost state refuses to serve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,15 +7,15 @@ use bytes::Bytes;
 use quorate_log::FaultyDisk;
 use quorate_log::faulty::Survival;
 use quorate_register::{
-    Asked, DurableReplica, Epoch, RegisterError, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag,
+    Asked, DurableCopy, Epoch, RegisterError, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag,
 };
 
 const OWNER: RegisterOwner = RegisterOwner { cluster_id: 1, member_id: 2, salt: 3 };
 const BYTES_MAX: u64 = 16 << 20;
 const FILE: &str = "registers";
 
-fn open(disk: &FaultyDisk, is_new: bool) -> Result<DurableReplica<FaultyDisk>, RegisterError> {
-    DurableReplica::open(disk.clone(), OWNER, BYTES_MAX, is_new)
+fn open(disk: &FaultyDisk, is_new: bool) -> Result<DurableCopy<FaultyDisk>, RegisterError> {
+    DurableCopy::open(disk.clone(), OWNER, BYTES_MAX, is_new)
 }
 
 fn store(epoch: u64, key: &str, counter: u64, bytes: usize) -> Asked {
@@ -38,10 +38,10 @@ fn questions(life: u64) -> Vec<Vec<Asked>> {
 type Acknowledged = (BTreeMap<Bytes, u64>, u64);
 
 /// Sends requests until the disk crashes, and returns the acknowledged state.
-fn run(durable_replica: &mut DurableReplica<FaultyDisk>, life: u64) -> Acknowledged {
+fn run(durable_copy: &mut DurableCopy<FaultyDisk>, life: u64) -> Acknowledged {
     let mut acknowledged = Acknowledged::default();
     for asked in questions(life) {
-        let Ok(replies) = durable_replica.answer(&asked) else { break };
+        let Ok(replies) = durable_copy.answer(&asked) else { break };
         for (asked, reply) in asked.iter().zip(replies) {
             assert_eq!(reply, Reply::Done);
             let RegisterQuestion::Store { key, stamped } = &asked.question else { continue };
@@ -52,12 +52,12 @@ fn run(durable_replica: &mut DurableReplica<FaultyDisk>, life: u64) -> Acknowled
     acknowledged
 }
 
-fn check(durable_replica: &mut DurableReplica<FaultyDisk>, (counters, epoch): &Acknowledged, when: &str) {
-    assert!(durable_replica.replica().epoch().number >= *epoch, "{when}: acknowledged epoch {epoch} was lost");
-    let newest = durable_replica.replica().epoch().clone();
+fn check(durable_copy: &mut DurableCopy<FaultyDisk>, (counters, epoch): &Acknowledged, when: &str) {
+    assert!(durable_copy.state().epoch().number >= *epoch, "{when}: acknowledged epoch {epoch} was lost");
+    let newest = durable_copy.state().epoch().clone();
     for (key, counter) in counters {
         let asked = Asked { epoch: newest.clone(), question: RegisterQuestion::Value { key: key.clone() } };
-        let replies = durable_replica.answer(&[asked]).expect("the read succeeds");
+        let replies = durable_copy.answer(&[asked]).expect("the read succeeds");
         let [Reply::Holds(Stamped { tag, value })] = &replies[..] else { panic!("{when}: {replies:?}") };
         assert!(tag.counter >= *counter, "{when}: counter {counter} of {key:?} was acknowledged, but found {tag:?}");
         assert!(
@@ -70,9 +70,9 @@ fn check(durable_replica: &mut DurableReplica<FaultyDisk>, (counters, epoch): &A
 #[test]
 fn acknowledged_writes_survive_a_power_loss_at_any_point() {
     let disk = FaultyDisk::new(1);
-    let mut durable_replica = open(&disk, true).expect("a new file is created");
+    let mut durable_copy = open(&disk, true).expect("a new file is created");
     let before = disk.op_count();
-    let all = run(&mut durable_replica, 0);
+    let all = run(&mut durable_copy, 0);
     assert_eq!(all.0.len(), 3);
     let written: u64 = questions(0).iter().flatten().map(|asked| asked.size_bytes() as u64).sum();
     assert!(disk.used_bytes() < written, "the file should have been rewritten");
@@ -80,15 +80,15 @@ fn acknowledged_writes_survive_a_power_loss_at_any_point() {
     for op in before + 1..=last {
         for survival in [Survival::Nothing, Survival::Subset, Survival::Everything] {
             let disk = FaultyDisk::new(op);
-            let mut durable_replica = open(&disk, true).expect("a new file is created");
+            let mut durable_copy = open(&disk, true).expect("a new file is created");
             disk.crash_at(op);
-            let acknowledged = run(&mut durable_replica, 0);
+            let acknowledged = run(&mut durable_copy, 0);
             disk.power_loss(survival);
             let when = format!("power lost in operation {op}, {survival:?}");
-            let mut durable_replica = open(&disk, false).unwrap_or_else(|error| panic!("{when}: {error}"));
-            check(&mut durable_replica, &acknowledged, &when);
+            let mut durable_copy = open(&disk, false).unwrap_or_else(|error| panic!("{when}: {error}"));
+            check(&mut durable_copy, &acknowledged, &when);
             // Writes after the recovery must survive a second power loss.
-            let acknowledged = run(&mut durable_replica, 1);
+            let acknowledged = run(&mut durable_copy, 1);
             disk.power_loss(Survival::Nothing);
             check(&mut open(&disk, false).expect("the file opens"), &acknowledged, &when);
         }
@@ -99,13 +99,13 @@ fn acknowledged_writes_survive_a_power_loss_at_any_point() {
 fn a_register_file_is_rejected_if_it_is_missing_or_damaged_or_belongs_to_another_member() {
     let disk = FaultyDisk::new(1);
     assert!(matches!(open(&disk, false), Err(RegisterError::Missing)));
-    let mut durable_replica = open(&disk, true).expect("a new file is created");
+    let mut durable_copy = open(&disk, true).expect("a new file is created");
     for counter in 1..=3 {
-        durable_replica.answer(&[store(1, "a", counter, 100)]).expect("the write succeeds");
+        durable_copy.answer(&[store(1, "a", counter, 100)]).expect("the write succeeds");
     }
     let other_owner = RegisterOwner { member_id: 7, ..OWNER };
     assert!(matches!(
-        DurableReplica::open(disk.clone(), other_owner, BYTES_MAX, false),
+        DurableCopy::open(disk.clone(), other_owner, BYTES_MAX, false),
         Err(RegisterError::Foreign { member_id: 2, .. })
     ));
     // Corrupt only the first two batches, because a damaged last batch is indistinguishable from a batch that was never flushed.
@@ -126,11 +126,11 @@ fn a_register_file_is_rejected_if_it_is_missing_or_damaged_or_belongs_to_another
 #[test]
 fn a_failed_flush_blocks_all_replies_until_restart() {
     let disk = FaultyDisk::new(4);
-    let mut durable_replica = open(&disk, true).expect("a new file is created");
-    durable_replica.answer(&[store(1, "a", 1, 10)]).expect("the write succeeds");
+    let mut durable_copy = open(&disk, true).expect("a new file is created");
+    durable_copy.answer(&[store(1, "a", 1, 10)]).expect("the write succeeds");
     disk.fail_next_sync();
-    assert!(matches!(durable_replica.answer(&[store(1, "a", 2, 10)]), Err(RegisterError::Io(_))));
-    assert!(matches!(durable_replica.answer(&[store(1, "a", 3, 10)]), Err(RegisterError::Failed)));
+    assert!(matches!(durable_copy.answer(&[store(1, "a", 2, 10)]), Err(RegisterError::Io(_))));
+    assert!(matches!(durable_copy.answer(&[store(1, "a", 3, 10)]), Err(RegisterError::Failed)));
     disk.process_crash();
     check(
         &mut open(&disk, false).expect("the file opens"),
@@ -142,9 +142,9 @@ fn a_failed_flush_blocks_all_replies_until_restart() {
 #[test]
 fn a_full_volume_accepts_only_writes_that_add_no_data() {
     let disk = FaultyDisk::new(5);
-    let mut durable_replica = open(&disk, true).expect("a new file is created");
-    durable_replica.answer(&[store(1, "a", 1, 1_000)]).expect("the write succeeds");
+    let mut durable_copy = open(&disk, true).expect("a new file is created");
+    durable_copy.answer(&[store(1, "a", 1, 1_000)]).expect("the write succeeds");
     disk.set_capacity(Some(disk.used_bytes() + (1 << 20)));
-    let replies = durable_replica.answer(&[store(1, "b", 1, 10), store(1, "a", 2, 0)]).expect("the batch is handled");
+    let replies = durable_copy.answer(&[store(1, "b", 1, 10), store(1, "a", 2, 0)]).expect("the batch is handled");
     assert_eq!(replies, [Reply::Full, Reply::Done]);
 }

@@ -85,7 +85,7 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         "Leader changes seen by this process.",
         status.leader_changes,
     );
-    replicas(&mut page, &status, now_us);
+    replication(&mut page, &status, now_us);
     super::quotas::add(&mut page, api, &view);
     super::role::add(&mut page, &view);
     membership(&mut page, &status, view.catalog());
@@ -252,7 +252,7 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
 }
 
 /// Adds the election counters, and each follower's lag as seen by the leader.
-fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
+fn replication(page: &mut Page, status: &NodeStatus, now_us: u64) {
     let (monitored, peers) = (&status.monitored, &status.raft.progress);
     page.counter(
         &["quorate_elections_total"],
@@ -265,7 +265,7 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
         monitored.election_storms,
     );
     let members = &status.raft.newest_config.config.members;
-    let name = |id: MemberId| replica_name(members, id);
+    let name = |id: MemberId| member_label(members, id);
     let family = page.gauges("quorate_replication_lag_bytes", "Bytes of this leader's log that a replica lacks.");
     for peer in peers {
         family.add(&[("member", &name(peer.id))], peer.behind_bytes);
@@ -273,17 +273,17 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     let family =
         page.gauges("quorate_replica_heartbeat_age_seconds", "Time since a replica last answered this leader.");
     for peer in peers {
-        // If the replica has never responded, measure the age from the time at which this leader was elected.
+        // If the member has never responded, measure the age from the time at which this leader was elected.
         let heard_us = peer.last_ack.map_or(status.led_since_us, |at| at.0);
         family.add(&[("member", &name(peer.id))], seconds(now_us.saturating_sub(heard_us)));
     }
     let family = page.gauges("quorate_replication_lag_seconds", "Age of the oldest entry that a replica lacks.");
-    for (id, lag) in &monitored.replicas {
+    for (id, lag) in &monitored.lags {
         family.add(&[("member", &name(*id))], seconds(lag.behind_us));
     }
     let family =
         page.counters("quorate_replication_lag_alerts_total", "Times that a replica's lag exceeded 5 s or 60 s.");
-    for (id, lag) in &monitored.replicas {
+    for (id, lag) in &monitored.lags {
         for ((severity, _), alerts) in LAG_LIMITS_US.iter().zip(&lag.alerts) {
             family.add(&[("member", &name(*id)), ("severity", severity)], *alerts);
         }
@@ -299,13 +299,13 @@ fn membership(page: &mut Page, status: &NodeStatus, catalog: &Catalog) {
         let voter = if status.raft.leader == Some(id) { "leader" } else { "voter" };
         let role = if config.learners.contains(&id) { "learner" } else { voter };
         let domain = catalog.setting(&format!("{FAILURE_DOMAIN}{id}")).unwrap_or_default();
-        let (name, id) = (replica_name(&config.members, id), format!("{:x}", id.0));
+        let (name, id) = (member_label(&config.members, id), format!("{:x}", id.0));
         family.add(&[("failure_domain", domain), ("member", &name), ("member_id", &id), ("role", role)], 1);
     }
 }
 
-/// The label for a replica: its name, or its ID if the name is empty or ambiguous. Duplicate labels would invalidate the scrape.
-fn replica_name(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> String {
+/// The label for a member: its name, or its ID if the name is empty or ambiguous. Duplicate labels would invalidate the scrape.
+fn member_label(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> String {
     let name = members.get(&id).map_or("", |member| &member.name);
     let is_taken = |other: MemberId, theirs: &str| other != id && (theirs == name || format!("{:x}", other.0) == name);
     let is_shared = members.iter().any(|(other, member)| is_taken(*other, &member.name));
@@ -506,11 +506,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replica_names_in_metric_labels_are_unique() {
+    fn member_names_in_metric_labels_are_unique() {
         let names = ["a", "default", "default", "", "b\"\\\n"];
         let member = |name: &&str| MemberInfo { name: (*name).to_owned(), ..MemberInfo::default() };
         let members = (10..).map(MemberId).zip(names.iter().map(member)).collect();
-        let labels: Vec<String> = (10..15).map(|id| replica_name(&members, MemberId(id))).collect();
+        let labels: Vec<String> = (10..15).map(|id| member_label(&members, MemberId(id))).collect();
         assert_eq!(labels, ["a", "b", "c", "d", names[4]]);
     }
 }

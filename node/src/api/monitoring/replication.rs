@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_member::monitoring::ReplicaLag;
-use quorate_member::replication::{FailureDomains, ReplicaState, is_available};
+use quorate_member::monitoring::MemberLag;
+use quorate_member::replication::{FailureDomains, TargetState, is_available};
 use quorate_proto::admin::v1 as pb;
 use quorate_raft::RoleName;
 use quorate_raft::types::MemberId;
@@ -30,9 +30,9 @@ pub(crate) fn policy_status(handle: &Handle, election_timeout: Duration) -> Opti
             id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_available(peer, is_early));
         // Also treat a member as unavailable if it lags by more than the replication timeout. A member with a stalled disk still
         // responds, but makes writes time out.
-        let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > allowed_us;
-        let has_it = is_available && !status.monitored.replicas.get(&id).is_some_and(is_late);
-        ReplicaState { has_it, is_available, after_us: None }
+        let is_late = |lag: &MemberLag| u128::from(lag.behind_us) > allowed_us;
+        let has_it = is_available && !status.monitored.lags.get(&id).is_some_and(is_late);
+        TargetState { has_it, is_available, after_us: None }
     };
     let domains = FailureDomains::of(config, overview.catalog());
     let report = demand.policy.judge(config, &domains, &state_of, demand.may_degrade);

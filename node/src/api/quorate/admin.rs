@@ -78,7 +78,7 @@ fn progress(status: &NodeStatus, now_us: u64) -> Vec<pb::Progress> {
         active: peer.is_active,
         snapshotting: peer.is_snapshotting,
         behind_bytes: Some(peer.behind_bytes),
-        behind_ms: status.monitored.replicas.get(&peer.id).map(|lag| lag.behind_us / 1_000),
+        behind_ms: status.monitored.lags.get(&peer.id).map(|lag| lag.behind_us / 1_000),
     };
     status.raft.progress.iter().map(progress).collect()
 }

@@ -33,8 +33,8 @@ pub(crate) const ACK: &str = "quorate-ack";
 pub(crate) const ACK_TIMEOUT: &str = "quorate-ack-timeout";
 pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
 
-/// `ACKED` lists the replicas that acknowledged a write, each with the time between the leader's append and its acknowledgement.
-/// `DEGRADED` lists the replicas that the write did not wait for.
+/// `ACKED` lists the members that acknowledged a write, each with the time between the leader's append and its acknowledgement.
+/// `DEGRADED` lists the members that the write did not wait for.
 pub(crate) const ACKED: &str = "quorate-acked";
 pub(crate) const DEGRADED: &str = "quorate-degraded";
 

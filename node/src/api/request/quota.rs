@@ -26,8 +26,8 @@ fn refusal_pause(resource: Resource) -> Duration {
     }
 }
 
-/// Returns the quota refusal in the outcome of a log entry, if there is one. If the entry executes a write that was waiting for its
-/// replicas, the outcome of that write is examined.
+/// Returns the quota refusal in the outcome of a log entry, if there is one. If the entry executes a write that was waiting for
+/// replication, the outcome of that write is examined.
 fn refusal_in(outcome: &Result<Response, StateError>) -> Option<QuotaRefusal> {
     match outcome {
         Err(StateError::Quota(refusal)) => Some(*refusal),

@@ -1,4 +1,4 @@
-//! Runs a client's write and waits for the replicas that its replication policy requires. `quorate_member::replication` decides the
+//! Runs a client's write and waits for the members that its replication policy requires. `quorate_member::replication` decides the
 //! outcome.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use crate::api::request::writes::WritePath;
 use crate::api::request::{guards, status};
 use crate::config::synchronous::{self, MeaninglessTerm, ReplicationHeaders, UnmetPolicy, WriteTerms};
 
-/// The result of a write. If the write has a replication policy, it includes the replicas that acknowledged the write.
+/// The result of a write. If the write has a replication policy, it includes the members that acknowledged the write.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub answer: Answer,
@@ -23,7 +23,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// Builds the response. Its trailers list the replicas that acknowledged the write.
+    /// Builds the response. Its trailers list the members that acknowledged the write.
     pub(crate) fn respond<T>(self, message: T) -> Response<T> {
         let mut response = Response::new(message);
         if let Some(report) = self.report {
@@ -96,7 +96,7 @@ fn write_terms(overview: &Overview, requested: ReplicationHeaders) -> Result<Opt
 }
 
 impl WritePath {
-    /// Commits a write and waits for the replicas that its headers or the settings require.
+    /// Commits a write and waits for the members that its headers or the settings require.
     pub(crate) async fn write(
         &self,
         requester: &Requester,
@@ -148,14 +148,15 @@ impl WritePath {
         };
         Ok(match (after_apply(command, terms.as_ref().map(|terms| &terms.demand), applied.outcome), terms) {
             (WriteProgress::Finished(outcome), _) => outcome,
-            (WriteProgress::AwaitReplicas(write), Some(WriteTerms { demand, timeout, .. })) => {
-                write.after_replicas(self.handle.replicas(applied.index, demand, timeout).await.ok().flatten())
+            (WriteProgress::AwaitReplication(write), Some(WriteTerms { demand, timeout, .. })) => write
+                .after_replication(self.handle.await_replication(applied.index, demand, timeout).await.ok().flatten()),
+            (WriteProgress::AwaitReplication(_), None) => {
+                unreachable!("only a write with a policy waits for replication")
             }
-            (WriteProgress::AwaitReplicas(_), None) => unreachable!("only a write with a policy waits for replicas"),
         })
     }
 
-    /// Proposes a write that is executed only if enough replicas store it in time. Returns the result of the later log entry that
+    /// Proposes a write that is executed only if enough members store it in time. Returns the result of the later log entry that
     /// executes or discards the write.
     async fn write_or_roll_back(
         &self,
@@ -164,7 +165,7 @@ impl WritePath {
         terms: &WriteTerms,
     ) -> Result<Applied, Status> {
         command.validate(self.limits).map_err(status::of_state)?;
-        // At this stage, wait only until the replicas have stored the write. They can apply it only after the decision to execute it,
+        // At this stage, wait only until the members have stored the write. They can apply it only after the decision to execute it,
         // so the wait for that happens later.
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
         loop {

@@ -199,7 +199,7 @@ pub(crate) fn invalid_header(header: &str, error: &CarriedError) -> Status {
     Status::new(code, format!("{header}: {error}")).not_applied(reason)
 }
 
-/// The error for a write that is committed but has not reached all replicas that its policy requires.
+/// The error for a write that is committed but has not reached all members that its policy requires.
 ///
 /// The code is `Unknown` because the result is neither a success nor a failure. `Unavailable` and `DeadlineExceeded` are avoided,
 /// because some clients, including etcd's Go client, treat them as a lost connection and would repeat the write until their deadline.

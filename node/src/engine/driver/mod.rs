@@ -120,13 +120,13 @@ impl Driver {
         for effect in last {
             match effect {
                 MemberEffect::Fail { token, error } => self.fail(token, error),
-                MemberEffect::Replicated { token, report } => self.out.shared.replicas.answer(token, Ok(report)),
+                MemberEffect::Replicated { token, report } => self.out.shared.replication.answer(token, Ok(report)),
                 _ => {}
             }
         }
         // The remaining requests were never passed to the `Member`, so they were not executed.
         self.out.shared.waiters.end();
-        self.out.shared.replicas.end();
+        self.out.shared.replication.end();
         result
     }
 
@@ -327,7 +327,7 @@ impl Driver {
                     let _ = sender.send(Ok(()));
                 }
             }
-            MemberEffect::Replicated { token, report } => self.out.shared.replicas.answer(token, Ok(report)),
+            MemberEffect::Replicated { token, report } => self.out.shared.replication.answer(token, Ok(report)),
             MemberEffect::Fail { token, error } => self.fail(token, error),
             MemberEffect::Limits(limits) => {
                 self.out.shared.disk.refuse_growth(limits.is_disk_short);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_member::monitoring::{Elections, Monitored, ReplicaLags};
+use quorate_member::monitoring::{Elections, MemberLags, Monitored};
 use quorate_raft::io::RaftEvent;
 use quorate_raft::types::Time;
 
@@ -23,7 +23,7 @@ pub(super) struct Counts {
     published_inputs: u64,
     leader_changes: u64,
     elections: Elections,
-    lags: ReplicaLags,
+    lags: MemberLags,
     led_since: Time,
     failovers: u64,
     last_failover_ms: u64,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_register::{Asked, RegisterQuestion, Replica};
+use quorate_register::{Asked, RegisterCopy, RegisterQuestion};
 use quorate_state::KeyRange;
 
 /// The maximum number of key ranges whose size is cached. The limit exists because every write must check every cached range. The whole
@@ -18,13 +18,13 @@ pub(super) struct RangeSizes(BTreeMap<(Bytes, Bytes), (KeyRange, u64)>);
 
 impl RangeSizes {
     /// Returns the total size of the registers in `ranges`, which must not overlap.
-    pub fn measure(&mut self, replica: &Replica, ranges: Vec<KeyRange>) -> u64 {
+    pub fn measure(&mut self, copy: &RegisterCopy, ranges: Vec<KeyRange>) -> u64 {
         if self.0.len() > SUMS_MAX {
             self.0.clear();
         }
         let size_of_range = |range: KeyRange| {
             let sum = self.0.entry((range.key.clone(), range.range_end.clone())).or_insert_with(|| {
-                let sizes = replica.sizes_from(&range.key).take_while(|(key, _)| range.contains(key));
+                let sizes = copy.sizes_from(&range.key).take_while(|(key, _)| range.contains(key));
                 let bytes = sizes.map(|(_, bytes)| bytes).sum();
                 (range, bytes)
             });
@@ -35,17 +35,17 @@ impl RangeSizes {
 
     /// Returns the current size of each register that the requests may change. Pass the result to [`RangeSizes::update`] after the
     /// requests have been handled.
-    pub fn sizes_before(&self, replica: &Replica, requests: &[Asked]) -> BTreeMap<Bytes, u64> {
+    pub fn sizes_before(&self, copy: &RegisterCopy, requests: &[Asked]) -> BTreeMap<Bytes, u64> {
         let sizes = requests.iter().filter_map(|asked| match &asked.question {
-            RegisterQuestion::Store { key, .. } if !self.0.is_empty() => Some((key.clone(), replica.size_of(key))),
+            RegisterQuestion::Store { key, .. } if !self.0.is_empty() => Some((key.clone(), copy.size_of(key))),
             _ => None,
         });
         sizes.collect()
     }
 
-    pub fn update(&mut self, replica: &Replica, before: BTreeMap<Bytes, u64>) {
+    pub fn update(&mut self, copy: &RegisterCopy, before: BTreeMap<Bytes, u64>) {
         for (key, old) in before {
-            let new = replica.size_of(&key);
+            let new = copy.size_of(&key);
             let sums = self.0.values_mut().filter(|(range, _)| range.contains(&key));
             sums.for_each(|(_, sum)| *sum = *sum + new - old);
         }
@@ -62,18 +62,18 @@ mod tests {
 
     #[test]
     fn the_size_of_a_measured_range_is_updated_by_later_writes() {
-        let (mut replica, mut sizes) = (Replica::default(), RangeSizes::default());
+        let (mut copy, mut sizes) = (RegisterCopy::default(), RangeSizes::default());
         let writes = [("a/1", "123"), ("b/1", "1"), ("a/2", "12"), ("a/1", ""), ("a0", "1")];
         for (counter, (key, value)) in (1..).zip(writes) {
             let stamped = Stamped { tag: Tag { counter, nonce: 1 }, value: value.into() };
             let asked = Asked { epoch: Arc::default(), question: RegisterQuestion::Store { key: key.into(), stamped } };
-            let before = sizes.sizes_before(&replica, &[asked.clone(), asked.clone()]);
-            replica.take(&asked, u64::MAX, &mut Vec::new());
-            sizes.update(&replica, before);
+            let before = sizes.sizes_before(&copy, &[asked.clone(), asked.clone()]);
+            copy.take(&asked, u64::MAX, &mut Vec::new());
+            sizes.update(&copy, before);
             let ranges = vec![KeyRange::prefix("a/")];
-            assert_eq!(sizes.measure(&replica, ranges.clone()), RangeSizes::default().measure(&replica, ranges));
+            assert_eq!(sizes.measure(&copy, ranges.clone()), RangeSizes::default().measure(&copy, ranges));
         }
         let expected = register_bytes(b"a/1", b"") + register_bytes(b"a/2", b"12");
-        assert_eq!(sizes.measure(&replica, vec![KeyRange::prefix("a/")]), expected);
+        assert_eq!(sizes.measure(&copy, vec![KeyRange::prefix("a/")]), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! The worker thread for this member's register replica. Queued requests share one flush.
+//! The worker thread for this member's register copy. Queued requests share one flush.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{HAS_REGISTERS, REGISTERS};
 use quorate_log::RealDisk;
-use quorate_register::{Asked, DurableReplica, Epoch, RegisterOwner, Reply};
+use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, Reply};
 use quorate_state::KeyRange;
 use tokio::sync::oneshot;
 
@@ -41,15 +41,15 @@ impl RegisterPaths {
         RegisterPaths { dir: data_dir.join(REGISTERS), mark: data_dir.join(HAS_REGISTERS) }
     }
 
-    fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<DurableReplica<RealDisk>> {
+    fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<DurableCopy<RealDisk>> {
         let is_marked =
             self.mark.try_exists().with_context(|| format!("cannot check whether {} exists", self.mark.display()))?;
         let disk = RealDisk::open_dir(&self.dir).with_context(|| format!("cannot use {}", self.dir.display()))?;
-        let durable_replica = DurableReplica::open(disk, owner, bytes_max, !is_marked)?;
+        let durable_copy = DurableCopy::open(disk, owner, bytes_max, !is_marked)?;
         if !is_marked {
             write_durably(&self.mark, b"yes\n").with_context(|| format!("cannot write {}", self.mark.display()))?;
         }
-        Ok(durable_replica)
+        Ok(durable_copy)
     }
 }
 
@@ -100,20 +100,20 @@ impl RegisterWorker {
         });
         let worker = RegisterWorker { questions, status: status.clone() };
         crate::system::threads::spawn("registers", move || match files.open(owner, bytes_max) {
-            Ok(durable_replica) => status.serve(durable_replica, &waiting),
+            Ok(durable_copy) => status.serve(durable_copy, &waiting),
             Err(error) => status.stop_serving(&format!("{error:#}")),
         })?;
         Ok(worker)
     }
 
-    /// Sends a request to this member's register replica. Returns `None` if the replica has stopped serving.
+    /// Sends a request to this member's register copy. Returns `None` if the copy has stopped serving.
     pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
         self.questions.send(WorkerRequest::Question(asked, sender)).ok()?;
         reply.await.ok()
     }
 
-    /// Returns the total size of this member's registers in `ranges`, which must not overlap. Returns `None` if the replica has stopped
+    /// Returns the total size of this member's registers in `ranges`, which must not overlap. Returns `None` if the copy has stopped
     /// serving.
     pub(crate) async fn measure(&self, ranges: Vec<KeyRange>) -> Option<u64> {
         let (sender, bytes) = oneshot::channel();
@@ -174,20 +174,20 @@ impl WorkerStatus {
         let _ = self.stop_reason.set(why.to_owned());
     }
 
-    fn serve(&self, mut durable_replica: DurableReplica<RealDisk>, waiting: &Receiver<WorkerRequest>) {
-        self.publish_status(&durable_replica);
+    fn serve(&self, mut durable_copy: DurableCopy<RealDisk>, waiting: &Receiver<WorkerRequest>) {
+        self.publish_status(&durable_copy);
         let mut sizes = RangeSizes::default();
         while let Ok(first) = waiting.recv() {
             let Batch { asked, senders, measurements } = batch(first, waiting);
-            let before = sizes.sizes_before(durable_replica.replica(), &asked);
-            match durable_replica.answer(&asked) {
+            let before = sizes.sizes_before(durable_copy.state(), &asked);
+            match durable_copy.answer(&asked) {
                 Ok(replies) => {
                     // Ignore send errors, because a caller may have stopped waiting.
                     senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
-                    self.publish_status(&durable_replica);
-                    sizes.update(durable_replica.replica(), before);
+                    self.publish_status(&durable_copy);
+                    sizes.update(durable_copy.state(), before);
                     for (ranges, sender) in measurements {
-                        let _ = sender.send(sizes.measure(durable_replica.replica(), ranges));
+                        let _ = sender.send(sizes.measure(durable_copy.state(), ranges));
                     }
                 }
                 Err(error) => return self.stop_serving(&error.to_string()),
@@ -195,11 +195,11 @@ impl WorkerStatus {
         }
     }
 
-    fn publish_status(&self, durable_replica: &DurableReplica<RealDisk>) {
-        let replica = durable_replica.replica();
-        self.learn(replica.epoch());
-        self.count.store(replica.len(), Ordering::Relaxed);
-        self.bytes.store(replica.size_bytes(), Ordering::Relaxed);
+    fn publish_status(&self, durable_copy: &DurableCopy<RealDisk>) {
+        let copy = durable_copy.state();
+        self.learn(copy.epoch());
+        self.count.store(copy.len(), Ordering::Relaxed);
+        self.bytes.store(copy.size_bytes(), Ordering::Relaxed);
     }
 }
 

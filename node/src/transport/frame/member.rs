@@ -50,12 +50,12 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u8(16);
             out.put_u8(u8::from(*is_low) | u8::from(*is_full) << 1);
         }
-        PeerMessage::ReplicasAsked { number, index, demand, within_us } => {
+        PeerMessage::ReplicationAsked { number, index, demand, within_us } => {
             out.put_u8(19);
             [number, index, within_us].into_iter().for_each(|word| out.put_u64_le(*word));
             demand.encode(out);
         }
-        PeerMessage::ReplicasAnswer { number, report } => {
+        PeerMessage::ReplicationAnswer { number, report } => {
             out.put_u8(20);
             out.put_u64_le(*number);
             report.encode(out);
@@ -90,13 +90,13 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
             let bits = u8_of(body)?;
             PeerMessage::DiskSpace { is_low: bits & 1 != 0, is_full: bits & 2 != 0 }
         }
-        19 => PeerMessage::ReplicasAsked {
+        19 => PeerMessage::ReplicationAsked {
             number: u64_of(body)?,
             index: u64_of(body)?,
             within_us: u64_of(body)?,
             demand: Arc::new(ReplicationDemand::decode(body).ok_or(PeerFrameError::Text)?),
         },
-        20 => PeerMessage::ReplicasAnswer {
+        20 => PeerMessage::ReplicationAnswer {
             number: u64_of(body)?,
             report: ReplicationReport::decode(body).ok_or(PeerFrameError::Text)?,
         },

@@ -77,7 +77,7 @@ pub(crate) fn samples() -> Vec<Frame> {
             meta: SnapshotMeta::default(),
             runs: vec![RunFile { kind: RunKind::Changes, end: RunEnd { index: 1, crc: 2 }, chunks: 3, bytes: 4 }],
         },
-        Frame::Peer(PeerMessage::ReplicasAsked {
+        Frame::Peer(PeerMessage::ReplicationAsked {
             number: 1,
             index: 2,
             demand: Arc::new(ReplicationDemand {
@@ -87,7 +87,7 @@ pub(crate) fn samples() -> Vec<Frame> {
             }),
             within_us: 3,
         }),
-        Frame::Peer(PeerMessage::ReplicasAnswer {
+        Frame::Peer(PeerMessage::ReplicationAnswer {
             number: 1,
             report: ReplicationReport {
                 needed: 2,

@@ -50,7 +50,7 @@ impl Drawn {
     fn judge(&self, policy: &str, may_degrade: bool) -> ReplicationReport {
         let policy: ReplicationPolicy = policy.parse().expect("a policy");
         let domains = FailureDomains(self.domains.iter().map(|(id, domain)| (*id, (*domain).to_owned())).collect());
-        let state = |id: MemberId| ReplicaState {
+        let state = |id: MemberId| TargetState {
             has_it: self.has.contains(&id),
             is_available: self.there.contains(&id),
             after_us: None,
@@ -104,7 +104,7 @@ fn policies_match_the_reference_model() {
                 drawn.config,
                 drawn.has
             );
-            assert!(report.left_out.is_empty(), "replicas are skipped only with may_degrade");
+            assert!(report.left_out.is_empty(), "members are skipped only with may_degrade");
             met[usize::from(expected)] += 1;
             let degraded = drawn.judge(&policy, true);
             let may_be_less = policy != "MAJORITY" && !degraded.left_out.is_empty();
@@ -129,7 +129,7 @@ fn three(has: &[u64], there: &[u64]) -> Drawn {
 }
 
 #[test]
-fn the_replication_report_names_missing_replicas() {
+fn the_replication_report_names_missing_members() {
     let one_down = three(&[1, 2], &[1, 2]);
     assert_eq!(one_down.judge("all", false).to_string(), "2/3 replicas acknowledged; missing: c");
     assert_eq!(one_down.judge("any 2 (b, c)", false).to_string(), "1/2 replicas acknowledged; missing: c");
@@ -144,7 +144,7 @@ fn the_replication_report_names_missing_replicas() {
 }
 
 #[test]
-fn a_degraded_policy_skips_and_reports_only_unavailable_replicas() {
+fn a_degraded_policy_skips_and_reports_only_unavailable_members() {
     let one_down = three(&[1, 2], &[1, 2]);
     let degraded = one_down.judge("all", true);
     assert_eq!((degraded.is_met(), degraded.left_out), (true, vec!["c".to_owned()]));

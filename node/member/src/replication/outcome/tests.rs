@@ -52,12 +52,12 @@ fn decided(outcome: Result<Response, StateError>, report: &ReplicationReport) ->
 /// that is rolled back.
 fn unreplicated(txn: Txn, response: &Response) -> [WriteOutcome; 3] {
     let (command, demand) = (guarded(txn), all(false));
-    let WriteProgress::AwaitReplicas(write) = after_apply(&command, Some(&demand), Ok(response.clone())) else {
-        panic!("the write must wait for its replicas")
+    let WriteProgress::AwaitReplication(write) = after_apply(&command, Some(&demand), Ok(response.clone())) else {
+        panic!("the write must wait for replication")
     };
     let retry = after_apply(&command, Some(&demand), Ok(decided(Ok(response.clone()), &report(2))));
     let WriteProgress::Finished(retry) = retry else { panic!("the decision contains the report") };
-    [write.clone().after_replicas(Some(report(2))), write.after_replicas(None), retry]
+    [write.clone().after_replication(Some(report(2))), write.after_replication(None), retry]
 }
 
 #[test]
@@ -121,14 +121,14 @@ fn a_txn_can_be_repeated_at_its_original_revision_only_if_the_executed_branch_is
 }
 
 #[test]
-fn a_pending_write_finishes_with_its_decision_unless_replicas_must_also_apply_it() {
+fn a_pending_write_finishes_with_its_decision_unless_members_must_also_apply_it() {
     let command = Command::from(Put::default());
     let after = |outcome, held, needs_applied| {
         after_apply(&command, Some(&all(needs_applied)), Ok(decided(outcome, &report(held))))
     };
     let done = WriteOutcome::Done { response: put_response(), report: Some(report(3)) };
     assert_eq!(after(Ok(put_response()), 3, false), WriteProgress::Finished(done));
-    assert!(matches!(after(Ok(put_response()), 3, true), WriteProgress::AwaitReplicas(_)));
+    assert!(matches!(after(Ok(put_response()), 3, true), WriteProgress::AwaitReplication(_)));
     let rolled_back = WriteOutcome::RolledBack(report(2));
     assert_eq!(after(Err(StateError::RolledBack), 2, true), WriteProgress::Finished(rolled_back));
     let pending = WriteOutcome::Refused(StateError::AttemptPending);

@@ -12,7 +12,7 @@ use quorate_log::faulty::Survival;
 use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{MemberId, Time};
 use quorate_register::{
-    Ask, Asked, Done, DurableReplica, Epoch, FixedQuorum, Handover, Operation, RegisterOwner, RegisterQuestion, Reply,
+    Ask, Asked, Done, DurableCopy, Epoch, FixedQuorum, Handover, Operation, RegisterOwner, RegisterQuestion, Reply,
     Stamped, Tag, Task, Unreached,
 };
 
@@ -27,7 +27,7 @@ const SKEW_US: u64 = 3_000_000;
 struct Machine {
     disk: FaultyDisk,
     /// `None` while the member is down.
-    durable_replica: Option<DurableReplica<FaultyDisk>>,
+    durable_copy: Option<DurableCopy<FaultyDisk>>,
     /// The latest epoch that the member's process knows.
     epoch: Arc<Epoch>,
     skew_us: u64,
@@ -110,9 +110,9 @@ pub struct World {
     is_calm: bool,
 }
 
-fn open(disk: &FaultyDisk, id: MemberId, salt: u64, is_new: bool) -> Option<DurableReplica<FaultyDisk>> {
+fn open(disk: &FaultyDisk, id: MemberId, salt: u64, is_new: bool) -> Option<DurableCopy<FaultyDisk>> {
     let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
-    Some(DurableReplica::open(disk.clone(), owner, 1 << 20, is_new).expect("the file opens after any crash"))
+    Some(DurableCopy::open(disk.clone(), owner, 1 << 20, is_new).expect("the file opens after any crash"))
 }
 
 impl World {
@@ -151,10 +151,10 @@ impl World {
     fn add_voter(&mut self) {
         let id = MemberId(self.members.len() as u64 + 1);
         let disk = FaultyDisk::new(self.rng.next_u64());
-        let durable_replica = open(&disk, id, self.rng.next_u64(), true);
+        let durable_copy = open(&disk, id, self.rng.next_u64(), true);
         let skew_us = self.rng.below(SKEW_US);
         self.members
-            .insert(id, Machine { disk, durable_replica, epoch: Arc::default(), skew_us, group: 0, is_gone: false });
+            .insert(id, Machine { disk, durable_copy, epoch: Arc::default(), skew_us, group: 0, is_gone: false });
         self.voters.insert(id);
     }
 
@@ -182,7 +182,7 @@ impl World {
     }
 
     fn up(&self) -> Vec<MemberId> {
-        self.members.iter().filter(|(_, machine)| machine.durable_replica.is_some()).map(|(id, _)| *id).collect()
+        self.members.iter().filter(|(_, machine)| machine.durable_copy.is_some()).map(|(id, _)| *id).collect()
     }
 
     fn clock(&self, at: MemberId) -> Time {
@@ -309,12 +309,12 @@ impl World {
     fn answer(&mut self, call: u64, from: MemberId, Ask { to, round, asked }: Ask) {
         let group = self.members[&from].group;
         let Some(machine) = self.members.get_mut(&to).filter(|machine| machine.group == group) else { return };
-        let Some(durable_replica) = &mut machine.durable_replica else { return };
+        let Some(durable_copy) = &mut machine.durable_copy else { return };
         // Sometimes crash the machine during a write or flush.
         if !self.is_calm && self.rng.chance(5) {
             machine.disk.crash_at(machine.disk.op_count() + 1 + self.rng.below(3));
         }
-        match durable_replica.answer(std::slice::from_ref(&asked)) {
+        match durable_copy.answer(std::slice::from_ref(&asked)) {
             Ok(replies) => {
                 let replies = replies.into_iter();
                 self.net.extend(replies.map(|reply| Packet::Reply { call, from: to, to: from, round, reply }));
@@ -325,7 +325,7 @@ impl World {
 
     fn take_down(&mut self, id: MemberId, survival: Survival) {
         let machine = self.members.get_mut(&id).expect("the member exists");
-        machine.durable_replica = None;
+        machine.durable_copy = None;
         machine.epoch = Arc::default();
         machine.disk.power_loss(survival);
         let lost: Vec<u64> = self.calls.iter().filter(|(_, call)| call.at == id).map(|(number, _)| *number).collect();
@@ -349,20 +349,17 @@ impl World {
 
     /// Returns the members that are down but can restart.
     fn down(&self) -> Vec<MemberId> {
-        let down = self.members.iter().filter(|(_, machine)| machine.durable_replica.is_none() && !machine.is_gone);
+        let down = self.members.iter().filter(|(_, machine)| machine.durable_copy.is_none() && !machine.is_gone);
         down.map(|(id, _)| *id).collect()
     }
 
     fn start(&mut self, id: MemberId) {
         let salt = self.rng.next_u64();
         let machine = self.members.get_mut(&id).expect("the member exists");
-        machine.durable_replica = open(&machine.disk, id, salt, false);
+        machine.durable_copy = open(&machine.disk, id, salt, false);
         // Until it learns more from the log, a restarted member knows only the epoch on its disk.
-        machine.epoch = machine
-            .durable_replica
-            .as_ref()
-            .map(|durable_replica| durable_replica.replica().epoch().clone())
-            .unwrap_or_default();
+        machine.epoch =
+            machine.durable_copy.as_ref().map(|durable_copy| durable_copy.state().epoch().clone()).unwrap_or_default();
     }
 
     /// Lets a random member apply the log up to a random entry.
@@ -517,13 +514,10 @@ impl World {
 
     /// Returns the tag that member `id` stores for `key`.
     fn held(&mut self, id: MemberId, epoch: &Arc<Epoch>, key: &'static str) -> Tag {
-        let durable_replica = self
-            .members
-            .get_mut(&id)
-            .and_then(|machine| machine.durable_replica.as_mut())
-            .expect("the member is running");
+        let durable_copy =
+            self.members.get_mut(&id).and_then(|machine| machine.durable_copy.as_mut()).expect("the member is running");
         let asked = Asked { epoch: epoch.clone(), question: RegisterQuestion::Value { key: key.into() } };
-        let replies = durable_replica.answer(&[asked]).expect("fault injection has stopped");
+        let replies = durable_copy.answer(&[asked]).expect("fault injection has stopped");
         let [Reply::Holds(Stamped { tag, .. })] = &replies[..] else { panic!("{replies:?}") };
         *tag
     }

@@ -26,9 +26,9 @@ use crate::features::transactions::wire::{
 };
 use crate::features::transactions::{aborts, unix_ms};
 
-/// The maximum time for which a participant waits for its synchronous replicas. It is shorter than the coordinator's timeout for the
-/// vote, so that the participant can still report the missing replicas.
-const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
+/// The maximum time for which a participant waits for synchronous replication. It is shorter than the coordinator's timeout for the
+/// vote, so that the participant can still report the missing members.
+const REPLICATION_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
 
 impl Call<TransactionsApi> {
     async fn addressed(&self, text: &str, to: Option<pb::ClusterHistory>) -> Result<Addressed, Status> {
@@ -60,8 +60,8 @@ impl Call<TransactionsApi> {
         if demand.is_plain() {
             return Ok(None);
         }
-        let timeout = synchronous::set_timeout(overview.catalog()).min(REPLICAS_TIMEOUT_MAX);
-        match self.handle().replicas(overview.applied_index(), demand, timeout).await {
+        let timeout = synchronous::set_timeout(overview.catalog()).min(REPLICATION_TIMEOUT_MAX);
+        match self.handle().await_replication(overview.applied_index(), demand, timeout).await {
             Ok(Some(report)) => Ok((!report.is_met()).then(|| format!("replication: {report}"))),
             Ok(None) | Err(_) => {
                 Err(Status::unavailable("replication: no leader confirmed in time which replicas have the write"))

@@ -29,10 +29,10 @@ pub struct Stamped {
     pub value: Bytes,
 }
 
-/// A request from a coordinator to a replica, which may be on the same member.
+/// A request from a coordinator to a copy, which may be on the same member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterQuestion {
-    /// Only announces the request's epoch to the replica. No register is accessed.
+    /// Only announces the request's epoch to the copy. No register is accessed.
     Epoch,
     /// Reads the register's tag without its value.
     Tag {
@@ -73,7 +73,7 @@ impl Asked {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// The request is rejected, because the replica has already accepted a later epoch.
+    /// The request is rejected, because the copy has already accepted a later epoch.
     Refused {
         epoch: Arc<Epoch>,
     },
@@ -100,7 +100,7 @@ impl Reply {
     }
 }
 
-/// A record in a replica's file.
+/// A record in a copy's file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterRecord {
     /// From this record on, requests from earlier epochs are rejected.
@@ -116,7 +116,7 @@ pub enum RegisterRecord {
 /// # Invariants
 /// - `bytes` is the total size of `registers`.
 #[derive(Clone, Default, Debug)]
-pub struct Replica {
+pub struct RegisterCopy {
     epoch: Arc<Epoch>,
     registers: BTreeMap<Bytes, Stamped>,
     bytes: u64,
@@ -135,7 +135,7 @@ pub fn register_bytes(key: &[u8], value: &[u8]) -> u64 {
     key.len() as u64 + value.len() as u64 + OVERHEAD_BYTES
 }
 
-impl Replica {
+impl RegisterCopy {
     pub fn epoch(&self) -> &Arc<Epoch> {
         &self.epoch
     }
@@ -267,31 +267,31 @@ mod tests {
         RegisterQuestion::Store { key: key.into(), stamped }
     }
 
-    fn take(replica: &mut Replica, asked: &Asked, bytes_max: u64) -> (Reply, usize) {
+    fn take(copy: &mut RegisterCopy, asked: &Asked, bytes_max: u64) -> (Reply, usize) {
         let mut records = Vec::new();
-        (replica.take(asked, bytes_max, &mut records), records.len())
+        (copy.take(asked, bytes_max, &mut records), records.len())
     }
 
     #[test]
-    fn a_replica_keeps_the_highest_tag_and_rejects_earlier_epochs() {
-        let mut replica = Replica::default();
-        assert_eq!(take(&mut replica, &asked(2, store("k", 5, "new")), 1 << 20), (Reply::Done, 2));
-        assert_eq!(take(&mut replica, &asked(2, store("k", 4, "old")), 1 << 20), (Reply::Done, 0));
-        let (held, _) = take(&mut replica, &asked(2, RegisterQuestion::Value { key: "k".into() }), 0);
+    fn a_copy_keeps_the_highest_tag_and_rejects_earlier_epochs() {
+        let mut copy = RegisterCopy::default();
+        assert_eq!(take(&mut copy, &asked(2, store("k", 5, "new")), 1 << 20), (Reply::Done, 2));
+        assert_eq!(take(&mut copy, &asked(2, store("k", 4, "old")), 1 << 20), (Reply::Done, 0));
+        let (held, _) = take(&mut copy, &asked(2, RegisterQuestion::Value { key: "k".into() }), 0);
         assert_eq!(held, Reply::Holds(Stamped { tag: Tag { counter: 5, nonce: 1 }, value: "new".into() }));
-        let (refused, _) = take(&mut replica, &asked(1, RegisterQuestion::Value { key: "k".into() }), 0);
-        assert!(matches!(refused, Reply::Refused { epoch } if epoch.number == 2), "the replica has accepted epoch 2");
+        let (refused, _) = take(&mut copy, &asked(1, RegisterQuestion::Value { key: "k".into() }), 0);
+        assert!(matches!(refused, Reply::Refused { epoch } if epoch.number == 2), "the copy has accepted epoch 2");
     }
 
     #[test]
-    fn a_full_replica_rejects_writes_that_add_data_but_accepts_smaller_values() {
-        let mut replica = Replica::default();
+    fn a_full_copy_rejects_writes_that_add_data_but_accepts_smaller_values() {
+        let mut copy = RegisterCopy::default();
         let quota_bytes = register_bytes(b"k", b"1234");
-        assert_eq!(take(&mut replica, &asked(1, store("k", 1, "1234")), quota_bytes).0, Reply::Done);
-        assert_eq!(take(&mut replica, &asked(1, store("k", 2, "12345")), quota_bytes), (Reply::Full, 0));
-        assert_eq!(take(&mut replica, &asked(1, store("j", 1, "")), quota_bytes).0, Reply::Full);
-        assert_eq!(take(&mut replica, &asked(1, store("k", 2, "")), 0).0, Reply::Done);
-        assert_eq!(replica.size_bytes(), quota_bytes - 4);
+        assert_eq!(take(&mut copy, &asked(1, store("k", 1, "1234")), quota_bytes).0, Reply::Done);
+        assert_eq!(take(&mut copy, &asked(1, store("k", 2, "12345")), quota_bytes), (Reply::Full, 0));
+        assert_eq!(take(&mut copy, &asked(1, store("j", 1, "")), quota_bytes).0, Reply::Full);
+        assert_eq!(take(&mut copy, &asked(1, store("k", 2, "")), 0).0, Reply::Done);
+        assert_eq!(copy.size_bytes(), quota_bytes - 4);
         let held = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: "1234".into() };
         assert!(held.has_capacity_for(b"") && held.has_capacity_for(b"4321") && !held.has_capacity_for(b"12345"));
         assert!(!Stamped::default().has_capacity_for(b""), "a new key needs space even for an empty value");
@@ -299,13 +299,13 @@ mod tests {
 
     #[test]
     fn key_listing_continues_after_the_last_key() {
-        let mut replica = Replica::default();
+        let mut copy = RegisterCopy::default();
         for number in 0..=PAGE_KEYS_MAX {
             let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: Bytes::new() };
-            replica.restore(RegisterRecord::Stored { key: format!("{number:05}").into(), stamped });
+            copy.restore(RegisterRecord::Stored { key: format!("{number:05}").into(), stamped });
         }
-        let Reply::Keys { keys, is_last: false } = replica.keys(&Bytes::new()) else { panic!("expected another page") };
+        let Reply::Keys { keys, is_last: false } = copy.keys(&Bytes::new()) else { panic!("expected another page") };
         let last = keys.last().expect("a full page");
-        assert_eq!(replica.keys(last), Reply::Keys { keys: vec![format!("{PAGE_KEYS_MAX:05}").into()], is_last: true });
+        assert_eq!(copy.keys(last), Reply::Keys { keys: vec![format!("{PAGE_KEYS_MAX:05}").into()], is_last: true });
     }
 }

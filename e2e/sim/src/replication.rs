@@ -17,9 +17,9 @@ use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::world::{SimMember, World};
 
-/// One write in this many is proposed as a pending write, which takes effect only after the required replicas acknowledge it.
+/// One write in this many is proposed as a pending write, which takes effect only after the required members acknowledge it.
 const PENDING_EVERY: u64 = 5;
-/// After applying an entry, a member queries which replicas have it. This happens for one entry in this many.
+/// After applying an entry, a member queries which members have it. This happens for one entry in this many.
 const ASKED_EVERY: u64 = 4;
 /// The replication timeout. Many injected faults last longer than this timeout.
 const WITHIN_US: u64 = 400_000;
@@ -148,25 +148,25 @@ impl World {
         let demand = ReplicationDemand { needs_applied: false, ..demand(applied.token.0) };
         match after_apply(command, Some(&demand), applied.outcome().clone()) {
             WriteProgress::Finished(outcome) => check_outcome(&outcome, result, is_met),
-            WriteProgress::AwaitReplicas(write) => {
+            WriteProgress::AwaitReplication(write) => {
                 self.calls.unreported.0.insert((id, index), (write, result));
                 Ok(())
             }
         }
     }
 
-    /// Selects some of the entries that were just applied, and queries which replicas have them.
-    pub(crate) fn ask_replicas(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), SimViolation> {
+    /// Selects some of the entries that were just applied, and queries which members have them.
+    pub(crate) fn ask_replication(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), SimViolation> {
         for index in entries.into_iter().filter(|index| index.is_multiple_of(ASKED_EVERY)) {
             let token = self.token();
-            self.ask(id, token, TokenPurpose::Replicas(index));
+            self.ask(id, token, TokenPurpose::Replication(index));
             let demand = Arc::new(demand(token.0));
-            self.input(id, MemberInput::AwaitReplicas { token, index, demand, within_us: WITHIN_US })?;
+            self.input(id, MemberInput::AwaitReplication { token, index, demand, within_us: WITHIN_US })?;
         }
         Ok(())
     }
 
-    /// Checks invariant I10: every replica named in a replication report has the entry, and a report that meets the `ALL` policy names
+    /// Checks invariant I10: every member named in a replication report has the entry, and a report that meets the `ALL` policy names
     /// every voter.
     pub(crate) fn replicated(
         &mut self,
@@ -175,15 +175,15 @@ impl World {
         report: Option<ReplicationReport>,
     ) -> Result<(), SimViolation> {
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
-        let Some((_, TokenPurpose::Replicas(index))) = asked else {
-            return Err(SimViolation(format!("I2 {id} answers {token:?} twice: replicas")));
+        let Some((_, TokenPurpose::Replication(index))) = asked else {
+            return Err(SimViolation(format!("I2 {id} answers {token:?} twice: replication")));
         };
         if let Some((write, result)) = self.calls.unreported.0.remove(&(id, index)) {
             let is_met = report.as_ref().is_some_and(ReplicationReport::is_met);
-            check_outcome(&write.after_replicas(report.clone()), result, is_met)?;
+            check_outcome(&write.after_replication(report.clone()), result, is_met)?;
         }
         let Some(report) = report else {
-            self.count("replicas unknown");
+            self.count("replication unknown");
             return Ok(());
         };
         self.count(if report.is_met() { "policies met" } else { "policies missed" });
@@ -195,7 +195,7 @@ impl World {
             let holds = self.members.get(holder).is_some_and(|member| member.holds(index, term));
             hold!(
                 holds,
-                "I10 {id} reports that {holder} acknowledged entry {index} of term {term}, but that replica lacks the entry"
+                "I10 {id} reports that {holder} acknowledged entry {index} of term {term}, but that member lacks the entry"
             );
         }
         let is_all = demand(token.0).policy == ReplicationPolicy::All;

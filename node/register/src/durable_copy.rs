@@ -1,19 +1,19 @@
-//! A register replica together with its file. Replies are returned only after the state that they report is durable.
+//! A register copy together with its file. Replies are returned only after the state that they report is durable.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_log::Disk;
 
+use crate::copy::{Asked, RegisterCopy, Reply};
 use crate::file::{RegisterError, RegisterFile, RegisterOwner};
-use crate::replica::{Asked, Replica, Reply};
 
 /// The file is rewritten once its size exceeds twice the size of the live data plus this many bytes.
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug)]
-pub struct DurableReplica<D: Disk> {
-    replica: Replica,
+pub struct DurableCopy<D: Disk> {
+    copy: RegisterCopy,
     file: RegisterFile<D>,
     /// The quota for all registers.
     bytes_max: u64,
@@ -21,29 +21,24 @@ pub struct DurableReplica<D: Disk> {
     has_failed: bool,
 }
 
-impl<D: Disk> DurableReplica<D> {
+impl<D: Disk> DurableCopy<D> {
     /// Loads the member's epoch and registers. `is_new` means that the member is new and therefore cannot have acknowledged any request
     /// yet.
     ///
     /// # Errors
     /// Fails if the register file cannot be loaded. The member must then not serve registers, because it may have lost acknowledged
     /// state.
-    pub fn open(
-        disk: D,
-        owner: RegisterOwner,
-        bytes_max: u64,
-        is_new: bool,
-    ) -> Result<DurableReplica<D>, RegisterError> {
-        let mut replica = Replica::default();
-        let mut file = RegisterFile::open(disk, owner, is_new, &mut |record| replica.restore(record))?;
+    pub fn open(disk: D, owner: RegisterOwner, bytes_max: u64, is_new: bool) -> Result<DurableCopy<D>, RegisterError> {
+        let mut copy = RegisterCopy::default();
+        let mut file = RegisterFile::open(disk, owner, is_new, &mut |record| copy.restore(record))?;
         if file.is_torn() {
-            file.rewrite(replica.records())?;
+            file.rewrite(copy.records())?;
         }
-        Ok(DurableReplica { replica, file, bytes_max, has_failed: false })
+        Ok(DurableCopy { copy, file, bytes_max, has_failed: false })
     }
 
-    pub fn replica(&self) -> &Replica {
-        &self.replica
+    pub fn state(&self) -> &RegisterCopy {
+        &self.copy
     }
 
     /// Handles the requests in order, with one flush for all of them.
@@ -64,12 +59,12 @@ impl<D: Disk> DurableReplica<D> {
         // On a full volume, reject writes that add data. Epoch records are still written, because they are small and fit in the
         // reserved space.
         let has_capacity = self.file.has_capacity()?;
-        if has_capacity && self.file.len_bytes() > 2 * self.replica.size_bytes() + REWRITE_BYTES_MIN {
-            self.file.rewrite(self.replica.records())?;
+        if has_capacity && self.file.len_bytes() > 2 * self.copy.size_bytes() + REWRITE_BYTES_MIN {
+            self.file.rewrite(self.copy.records())?;
         }
         let bytes_max = if has_capacity { self.bytes_max } else { 0 };
         let mut records = Vec::new();
-        let replies = asked.iter().map(|asked| self.replica.take(asked, bytes_max, &mut records)).collect();
+        let replies = asked.iter().map(|asked| self.copy.take(asked, bytes_max, &mut records)).collect();
         if !records.is_empty() {
             self.file.append(&records)?;
             self.file.flush()?;
@@ -94,11 +89,11 @@ pub enum RegisterFileState {
 
 /// Reads the latest value of each register from a member's disk, up to any damage, without modifying the file.
 pub fn read_registers<D: Disk>(disk: D, owner: RegisterOwner) -> (BTreeMap<Bytes, Bytes>, RegisterFileState) {
-    let mut replica = Replica::default();
-    let state = match RegisterFile::load(disk, owner, &mut |record| replica.restore(record)) {
+    let mut copy = RegisterCopy::default();
+    let state = match RegisterFile::load(disk, owner, &mut |record| copy.restore(record)) {
         Ok(file) if file.is_torn() => RegisterFileState::TornTail,
         Ok(_) => RegisterFileState::Intact,
         Err(error) => RegisterFileState::Unreadable(error),
     };
-    (replica.into_values(), state)
+    (copy.into_values(), state)
 }
