@@ -42,7 +42,7 @@ fn request(command: &Command) -> Result<Value> {
         | Command::SetQuotas(_)
         | Command::Replica(_)
         | Command::RegisterEpoch { .. }
-        | Command::Audit { .. }
+        | Command::ConsistencyCheck { .. }
         | Command::LeaseRemainders(_) => json!({}),
         other => bail!("etcd has no equivalent of {other:?}"),
     })

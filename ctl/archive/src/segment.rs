@@ -46,7 +46,7 @@ impl LogSegment {
                 Command::Replica(command) => {
                     matches!(**command, ReplicaCommand::Report { .. } | ReplicaCommand::Entry { .. })
                 }
-                command => matches!(command, Command::Audit { .. }),
+                command => matches!(command, Command::ConsistencyCheck { .. }),
             })
         };
         self.entries.iter().any(|entry| !entry.proposal.is_empty() && !is_probe(entry))

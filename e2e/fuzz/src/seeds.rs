@@ -209,7 +209,7 @@ fn commands() -> Vec<Command> {
             },
             write: Box::new(Command::Put(Put { key: Bytes::from_static(b"key"), ..Put::default() })),
         },
-        Command::Audit { round: 7 },
+        Command::ConsistencyCheck { round: 7 },
         Command::Restore(quorate_state::RestoreCommand::Open { upload: 7, ttl: 60 }),
         Command::SetQuotas(vec![quorate_state::SettingChange::new("shop", Some("prefix=shop/ bytes=1024"))]),
         Command::Configure(vec![quorate_state::SettingChange::new("failure-domain/7", Some("zone-a"))]),

@@ -19,7 +19,7 @@ use crate::scenario::ScenarioReport;
 const ALL: [usize; 3] = [0, 1, 2];
 const AUDIT_INTERVAL: &str = "--audit-interval=200ms";
 /// Enables debug logging for the auditor, because only at that level does the auditor report members that it could not check.
-const LOG_LEVEL: &str = "--log-level=info,quorate_node::auditor=debug,quorate_node::features::auditor=debug";
+const LOG_LEVEL: &str = "--log-level=info,quorate_node::auditor=debug,quorate_node::features::auditor=debug,quorate_node::features::consistency_check=debug";
 
 #[derive(Args, Debug)]
 pub struct RollingArgs {

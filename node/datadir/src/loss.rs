@@ -153,7 +153,7 @@ fn collect_keys(command: &Command, keys: &mut BTreeSet<String>) {
         | Command::SetQuotas(_)
         | Command::Transaction(_)
         | Command::RegisterEpoch { .. }
-        | Command::Audit { .. }
+        | Command::ConsistencyCheck { .. }
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. }
         | Command::LeaseExpire { .. }

@@ -139,7 +139,7 @@ impl Authenticator {
                 | Command::SetQuotas(_)
                 | Command::Transaction(_)
                 | Command::RegisterEpoch { .. }
-                | Command::Audit { .. }
+                | Command::ConsistencyCheck { .. }
                 | Command::LeaseGrant { .. }
                 | Command::LeaseRevoke { .. }
                 | Command::LeaseExpire { .. }

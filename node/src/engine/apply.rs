@@ -252,8 +252,8 @@ impl Applier {
                     self.was_restored = true;
                     pending_replies.transactions.push(TransactionNotice::Jumped);
                 }
-                if let Command::Audit { .. } = command {
-                    self.shared.audit.note_hash(index, turn.machine().state_hash());
+                if let Command::ConsistencyCheck { .. } = command {
+                    self.shared.findings.note_hash(index, turn.machine().state_hash());
                 }
                 if !applied.events.is_empty() {
                     self.shared.journal.lock().timeline.record_author(applied.revision, &author);

@@ -1,4 +1,4 @@
-//! Audit results, and the state hashes that the apply thread records for the auditor.
+//! The results of consistency checks, and the state hashes that the apply thread records for them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -10,11 +10,11 @@ use crate::system::clock;
 /// How long the latest violation is reported in the status.
 const REPORTED_FOR_US: u64 = 600_000_000;
 
-/// The number of state hashes that are kept, one for each recent probe write of the auditor. A few are enough, because the auditor
+/// The number of state hashes that are kept, one for each recent probe write of the consistency check. A few are enough, because the consistency check
 /// reads each hash immediately after its probe write.
 const HASHES_KEPT: usize = 8;
 
-/// A consistency violation that an audit can detect.
+/// A consistency violation that a consistency check can detect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ViolationKind {
     Linearizability,
@@ -37,14 +37,14 @@ impl ViolationKind {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct AuditViolation {
+pub(crate) struct CheckViolation {
     pub kind: ViolationKind,
     pub text: String,
 }
 
-/// The results of this member's audits since it started.
+/// The results of this member's consistency checks since it started.
 #[derive(Debug, Default)]
-pub struct AuditFindings {
+pub struct CheckFindings {
     pub checks: AtomicU64,
     last_check: Mutex<Option<Time>>,
     violations: [AtomicU64; ViolationKind::ALL.len()],
@@ -53,7 +53,7 @@ pub struct AuditFindings {
     hashes: Mutex<Vec<(Index, u64)>>,
 }
 
-impl AuditFindings {
+impl CheckFindings {
     pub fn violations(&self, kind: ViolationKind) -> u64 {
         self.violations[kind as usize].load(Ordering::Relaxed)
     }
@@ -67,7 +67,7 @@ impl AuditFindings {
             .unwrap_or_default()
     }
 
-    /// Time since the last audit, or [`u64::MAX`] if there was none.
+    /// Time since the last check, or [`u64::MAX`] if there was none.
     pub(crate) fn age_ms(&self, now: Time) -> u64 {
         let last = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
         last.map_or(u64::MAX, |at| now.since(at) / 1_000)
@@ -78,7 +78,7 @@ impl AuditFindings {
         *self.last_check.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
     }
 
-    pub(crate) fn note(&self, violation: &AuditViolation) {
+    pub(crate) fn note(&self, violation: &CheckViolation) {
         tracing::error!(kind = violation.kind.name(), "the auditor found a violation: {}", violation.text);
         self.violations[violation.kind as usize].fetch_add(1, Ordering::Relaxed);
         let latest = Some((clock::now(), violation.text.clone()));
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_state_hashes_are_kept() {
-        let findings = AuditFindings::default();
+        let findings = CheckFindings::default();
         (1..=20).for_each(|index| findings.note_hash(index, index * 10));
         assert_eq!((findings.hash_at(20), findings.hash_at(1)), (Some(200), None));
     }

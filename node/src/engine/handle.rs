@@ -17,7 +17,7 @@ use quorate_raft::types::{ConfigId, Index, MemberId, Term, Token};
 use quorate_state::{Applied, Command, Overview, PendingWrite, View};
 use tokio::sync::{broadcast, oneshot};
 
-use super::findings::AuditFindings;
+use super::findings::CheckFindings;
 use super::status::KeyChanges;
 use super::waiters::{Answered, GiveUp};
 use crate::engine::disk::{DiskHealth, Fullness};
@@ -98,9 +98,9 @@ impl Handle {
         self.shared.snapshots.chunks_taken()
     }
 
-    /// The results of the consistency audits that this member ran while it was the leader.
-    pub(crate) fn audit_findings(&self) -> &AuditFindings {
-        &self.shared.audit
+    /// The results of the consistency checks that this member ran while it was the leader.
+    pub(crate) fn check_findings(&self) -> &CheckFindings {
+        &self.shared.findings
     }
 
     pub(crate) fn key_changes(&self) -> &KeyChanges {

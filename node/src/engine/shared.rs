@@ -11,7 +11,7 @@ use quorate_member::{CallError, ReplicationReport, RequestTimeouts};
 use quorate_state::{Applied, StateReader};
 use tokio::sync::broadcast;
 
-use super::findings::AuditFindings;
+use super::findings::CheckFindings;
 use super::journal::SharedJournal;
 use super::leader_watch::LeaderWatch;
 use super::status::{Identity, KeyChanges, NodeStatus};
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     /// When the most recent successful linearizable read began, or 0 if there has been none.
     pub current_at_us: AtomicU64,
     pub snapshots: Arc<Snapshots>,
-    pub audit: AuditFindings,
+    pub findings: CheckFindings,
     pub key_changes: KeyChanges,
     pub journal: SharedJournal,
 }
@@ -130,7 +130,7 @@ impl Shared {
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
             snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,
-            audit: AuditFindings::default(),
+            findings: CheckFindings::default(),
             key_changes: KeyChanges::default(),
             journal: SharedJournal::default(),
         }

@@ -1,8 +1,8 @@
-//! Features that run in the background on top of the replicated state: leases, watches, registers, transactions, compaction, audits and
+//! Features that run in the background on top of the replicated state: leases, watches, registers, transactions, compaction, consistency checks and
 //! load accounting.
 
-pub(crate) mod auditor;
 pub mod compaction;
+pub(crate) mod consistency_check;
 pub(crate) mod leases;
 pub(crate) mod load;
 pub(crate) mod publish;

@@ -32,7 +32,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::engine::disk;
-use crate::engine::findings::AuditFindings;
+use crate::engine::findings::CheckFindings;
 use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared};
 use crate::engine::leader_watch::LeaderWatch;
 use crate::engine::status::KeyChanges;
@@ -43,7 +43,7 @@ use crate::features::load::LoadService;
 use crate::features::publish::publish;
 use crate::features::registers::{RegisterPaths, RegisterWorker, Registers};
 use crate::features::transactions::VoteHoldService;
-use crate::features::{auditor, compaction};
+use crate::features::{compaction, consistency_check};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox;
 use crate::mailbox::inbox::Inbox;
@@ -346,7 +346,7 @@ impl Origin<'_> {
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
             snapshots: snapshots.clone(),
-            audit: AuditFindings::default(),
+            findings: CheckFindings::default(),
             key_changes: KeyChanges::default(),
             journal: Default::default(),
         })
@@ -448,9 +448,9 @@ fn start_services(
     tasks::spawn(compaction::finish(handle.clone()));
     tasks::spawn(leases.durable_replica().clone().end_expired());
     tasks::spawn(registers.clone().follow());
-    local.handlers.audits.set(handle.clone(), auditor::answer);
+    local.handlers.checks.set(handle.clone(), consistency_check::answer);
     if !args.audit_interval.is_zero() {
-        tasks::spawn(auditor::run(handle.clone(), local.clone(), args.audit_interval));
+        tasks::spawn(consistency_check::run(handle.clone(), local.clone(), args.audit_interval));
     }
     if let Some(retention) = args.compaction.retention()? {
         tasks::spawn(compaction::run_automatic(handle.clone(), retention));

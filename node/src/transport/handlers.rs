@@ -9,14 +9,14 @@ use futures::future::BoxFuture;
 use quorate_register::{Asked, Reply};
 use quorate_state::request::holds::HoldUpdate;
 
-use super::frame::{AuditAnswer, AuditQuestion, LeaseAnswer, LeaseQuestion};
+use super::frame::{CheckAnswer, CheckQuestion, LeaseAnswer, LeaseQuestion};
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerHandlers {
     pub leases: PeerHandler<LeaseQuestion, LeaseAnswer>,
     /// Answers a register request. The handler returns `None` if this member has lost its registers.
     pub registers: PeerHandler<Asked, Option<Reply>>,
-    pub audits: PeerHandler<AuditQuestion, AuditAnswer>,
+    pub checks: PeerHandler<CheckQuestion, CheckAnswer>,
     pub holds: PeerHandler<HoldUpdate, ()>,
     /// Takes a window in seconds, and returns an encoded load summary.
     pub load: PeerHandler<u32, Bytes>,

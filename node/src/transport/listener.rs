@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::link::{read_frame, tune, write_frame};
-use super::{Local, NO_TOKEN, Refused, audits, holds, leases, load, registers, repairs, snapshots};
+use super::{Local, NO_TOKEN, Refused, checks, holds, leases, load, registers, repairs, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
 use crate::system::connections::ConnectionSlots;
 use crate::system::tasks;
@@ -99,7 +99,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
         ConnectionPurpose::Repair => repairs::answer(&mut stream, local).await,
         ConnectionPurpose::Leases => leases::answer(stream, local).await,
         ConnectionPurpose::Registers => registers::answer(stream, local, hello.member).await,
-        ConnectionPurpose::Audit => audits::answer(&mut stream, local).await,
+        ConnectionPurpose::ConsistencyCheck => checks::answer(&mut stream, local).await,
         ConnectionPurpose::VoteHolds => holds::answer(stream, local).await,
         ConnectionPurpose::Load => load::answer(stream, local).await,
         ConnectionPurpose::Snapshot => {

@@ -7,7 +7,7 @@
 //!
 //! This module must not make consensus decisions, and must not block the driver.
 
-mod audits;
+mod checks;
 pub mod frame;
 mod handlers;
 mod holds;
@@ -40,7 +40,7 @@ use quorate_raft::wire::Msg;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-pub(crate) use audits::ask_auditor;
+pub(crate) use checks::ask_check;
 use frame::FRAME_HEADER_BYTES;
 pub use frame::{ConnectionPurpose, Frame, Hello};
 pub(crate) use handlers::PeerHandlers;

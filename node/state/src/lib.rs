@@ -124,7 +124,7 @@ pub use model::transaction::{BeginTransaction, TransactionAnswer, TransactionCom
 pub use model::version::{KeyValue, KeyValueFields};
 pub use snapshot::{RestoreError, Restorer, RunEnd, SnapshotChunks};
 pub use storage::catalog::Catalog;
-pub use storage::catalog::records::AuditMark;
+pub use storage::catalog::records::CheckMark;
 pub use storage::leases::Leases;
 pub use view::{Events, HashKv, Overview, View};
 

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 mod audit_log;
-mod audits;
 mod backups;
+mod consistency_check;
 mod credentials;
 mod permissions;
 mod quotas;

@@ -1,12 +1,12 @@
 //! The integration tests of this crate, linked as one binary.
 
 mod api;
-mod auditor;
 mod auth;
 mod backups;
 mod clients;
 mod cluster;
 mod common;
+mod consistency_check;
 mod corruption;
 mod disk;
 mod fencing;

@@ -55,11 +55,11 @@ async fn the_admin_status_agrees_with_the_metrics() {
         })
         .await;
     }
-    until("the leader says how old its last audit is, and how far the others are", || async {
+    until("the leader says how old its last consistency check is, and how far the others are", || async {
         let status = cluster.members[cluster.leader().await].status().await?;
-        let is_audited = status.audit_age_ms.is_some_and(|age| age < 10_000);
+        let is_checked = status.audit_age_ms.is_some_and(|age| age < 10_000);
         let is_known = |peer: &Progress| peer.behind_bytes.is_some() && peer.behind_ms.is_some();
-        (is_audited && status.progress.len() == 2 && status.progress.iter().all(is_known)).then_some(())
+        (is_checked && status.progress.len() == 2 && status.progress.iter().all(is_known)).then_some(())
     })
     .await;
 }

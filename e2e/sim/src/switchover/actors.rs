@@ -85,7 +85,7 @@ impl Sites {
             13 => Command::Configure(vec![SettingChange { name: "name".into(), value: Some(key) }]),
             14 => Command::Auth(AuthCommand::AddTokenKey { public_key: key }),
             15 => Command::Auth(AuthCommand::AddRole { role: key }),
-            16 => Command::Audit { round: self.step },
+            16 => Command::ConsistencyCheck { round: self.step },
             17 => {
                 let (demand, write) = (Bytes::new(), Box::new(put(0)));
                 Command::KeepWrite(PendingWrite { origin: 1, token: 1, incarnation: 1, demand, timeout_us: 1, write })

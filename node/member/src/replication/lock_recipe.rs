@@ -24,7 +24,7 @@ pub fn is_lock_recipe(write: &Command, leases: &Leases) -> bool {
         | Command::SetQuotas(_)
         | Command::Transaction(_)
         | Command::RegisterEpoch { .. }
-        | Command::Audit { .. }
+        | Command::ConsistencyCheck { .. }
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. }
         | Command::LeaseExpire { .. }

@@ -19,7 +19,7 @@ use crate::api::monitoring::replication::policy_status;
 use crate::api::request::call::Call;
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
 use crate::engine::disk::DiskHealth;
-use crate::engine::findings::{AuditFindings, ViolationKind};
+use crate::engine::findings::{CheckFindings, ViolationKind};
 use crate::engine::handle::NodeStatus;
 use crate::features::registers::Registers;
 use crate::features::transactions::unix_ms;
@@ -186,7 +186,7 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         "Watchers that read history to catch up.",
         behind,
     );
-    audits(&mut page, api.handle().audit_findings());
+    checks(&mut page, api.handle().check_findings());
     let sizes = &status.batch_sizes;
     let family = page.histograms("quorate_batch_size", "Writes that this member, as the leader, proposed together.", 0);
     family.add_buckets(&[], BATCH_SIZE_BUCKETS.into_iter().zip(sizes.buckets), sizes.sum, sizes.count);
@@ -374,7 +374,7 @@ fn tls(page: &mut Page, api: &Call<MonitoringApi>) {
     of_each(family, &|group| count(&group.refused));
 }
 
-fn audits(page: &mut Page, findings: &AuditFindings) {
+fn checks(page: &mut Page, findings: &CheckFindings) {
     let checks = findings.checks.load(Ordering::Relaxed);
     page.counter(
         &["quorate_consistency_checks_total"],

@@ -49,7 +49,7 @@ const NO_BBOLT: &str = "there is no bbolt file";
 const NO_V2: &str = "there is no v2 API";
 const NO_TRACING: &str = "there is no tracing";
 const HASHES: &str = "data from disks and peers is always verified by checksums";
-const AUDITS: &str = "members compare their data every --audit-interval";
+const COMPARED_PERIODICALLY: &str = "members compare their data every --audit-interval";
 const ONE_CERTIFICATE: &str =
     "--peer-cert-file is used in both directions: issue it for server and client authentication";
 const REVOCATION: &str = "PEM or DER; also closes open connections";
@@ -173,9 +173,9 @@ pub(super) const FLAGS: &[Flag] = &[
     no_effect("proxy-read-timeout", "0", "proxy mode is not supported"),
     no_effect("feature-gates", "InitialCorruptCheck=true|CompactHashCheck=true", "there are no feature gates"),
     switch(no_effect("initial-corrupt-check", "true|false", HASHES)),
-    no_effect("corrupt-check-time", "0s", AUDITS),
+    no_effect("corrupt-check-time", "0s", COMPARED_PERIODICALLY),
     switch(no_effect("compact-hash-check-enabled", "true|false", HASHES)),
-    no_effect("compact-hash-check-time", "1m|1m0s", AUDITS),
+    no_effect("compact-hash-check-time", "1m|1m0s", COMPARED_PERIODICALLY),
     switch(no_effect(
         "enable-lease-checkpoint",
         "false",

@@ -28,9 +28,9 @@ pub enum ConnectionPurpose {
     Leases,
     /// Reads and writes registers.
     Registers,
-    /// Carries the test reads and writes of the consistency auditor. The receiving member performs them in the same way as client
+    /// Carries the test reads and writes of the consistency check. The receiving member performs them in the same way as client
     /// requests.
-    Audit,
+    ConsistencyCheck,
     /// Carries the requests with which reads start and stop delaying the votes on cross-cluster transactions.
     VoteHolds,
     /// Requests the counts of the member's recent client requests.
@@ -88,7 +88,7 @@ pub(super) fn put_hello(hello: &Hello, out: &mut BytesMut) {
         ConnectionPurpose::Repair => 4,
         ConnectionPurpose::Leases => 5,
         ConnectionPurpose::Registers => 6,
-        ConnectionPurpose::Audit => 8,
+        ConnectionPurpose::ConsistencyCheck => 8,
         ConnectionPurpose::VoteHolds => 9,
         ConnectionPurpose::Load => 10,
     });
@@ -125,7 +125,7 @@ pub(super) fn hello(body: &mut Bytes) -> Result<Hello, PeerFrameError> {
         4 => ConnectionPurpose::Repair,
         5 => ConnectionPurpose::Leases,
         6 => ConnectionPurpose::Registers,
-        8 => ConnectionPurpose::Audit,
+        8 => ConnectionPurpose::ConsistencyCheck,
         9 => ConnectionPurpose::VoteHolds,
         10 => ConnectionPurpose::Load,
         other => return Err(PeerFrameError::Kind(other)),

@@ -3,7 +3,7 @@
 //!
 //! This module maps frame kinds to bodies. Each protocol's codec is in a submodule.
 
-mod audit;
+mod check;
 mod fields;
 mod handshake;
 mod hold;
@@ -27,7 +27,7 @@ use quorate_state::request::holds::HoldUpdate;
 
 use super::Refused;
 
-pub use audit::{AuditAnswer, AuditQuestion};
+pub use check::{CheckAnswer, CheckQuestion};
 use fields::{u8_of, u64_of};
 use handshake::PROTOCOL;
 pub use handshake::{ConnectionPurpose, Hello};
@@ -78,8 +78,8 @@ pub enum Frame {
         number: u64,
         reply: Reply,
     },
-    AuditAsked(AuditQuestion),
-    AuditAnswer(AuditAnswer),
+    CheckAsked(CheckQuestion),
+    CheckAnswer(CheckAnswer),
     HoldSent {
         number: u64,
         update: HoldUpdate,
@@ -252,13 +252,13 @@ impl Frame {
                 out.put_u64_le(*number);
                 reply.encode(out);
             }
-            Frame::AuditAsked(question) => {
+            Frame::CheckAsked(question) => {
                 out.put_u8(31);
-                audit::put_question(question, out);
+                check::put_question(question, out);
             }
-            Frame::AuditAnswer(answer) => {
+            Frame::CheckAnswer(answer) => {
                 out.put_u8(32);
-                audit::put_answer(answer, out);
+                check::put_answer(answer, out);
             }
             Frame::HoldSent { number, update } => {
                 out.put_u8(40);
@@ -329,8 +329,8 @@ impl Frame {
             }
             13 => Frame::SnapshotFrom { chunk: u64_of(&mut body)? },
             17 => Frame::LeaseAsked { number: u64_of(&mut body)?, question: lease::question(&mut body)? },
-            31 => Frame::AuditAsked(audit::question(&mut body)?),
-            32 => Frame::AuditAnswer(audit::answer(&mut body)?),
+            31 => Frame::CheckAsked(check::question(&mut body)?),
+            32 => Frame::CheckAnswer(check::answer(&mut body)?),
             18 => Frame::LeaseAnswer { number: u64_of(&mut body)?, answer: lease::answer(&mut body)? },
             23 => {
                 let number = u64_of(&mut body)?;

@@ -10,9 +10,9 @@ use quorate_raft::io::{Change, Refusal};
 use quorate_raft::types::{ConfigId, Entry, MemberId, MemberInfo, Membership, Payload, SnapshotMeta};
 use quorate_raft::wire::Msg;
 use quorate_state::request::holds::HoldUpdate;
-use quorate_state::{AuditMark, ClusterVersion, KeyRange, RunEnd};
+use quorate_state::{CheckMark, ClusterVersion, KeyRange, RunEnd};
 
-use super::{AuditAnswer, AuditQuestion, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseQuestion};
+use super::{CheckAnswer, CheckQuestion, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseQuestion};
 use crate::transport::Refused;
 
 /// Returns one frame of every kind, for tests and as the fuzzer's seed corpus.
@@ -110,9 +110,9 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::Identity(super::IdentityMessage::NonceResponse { nonce: None }),
         Frame::SnapshotFrom { chunk: 9 },
         Frame::SnapshotChunk { number: 7, chunk: Bytes::from_static(b"chunk") },
-        Frame::AuditAsked(AuditQuestion::ReadAfter { index: 5 }),
-        Frame::AuditAnswer(AuditAnswer::Written { mark: AuditMark { index: 5, round: 2 } }),
-        Frame::AuditAnswer(AuditAnswer::Seen { mark: None, state_hash: Some(9) }),
+        Frame::CheckAsked(CheckQuestion::ReadAfter { index: 5 }),
+        Frame::CheckAnswer(CheckAnswer::Written { mark: CheckMark { index: 5, round: 2 } }),
+        Frame::CheckAnswer(CheckAnswer::Seen { mark: None, state_hash: Some(9) }),
         Frame::HoldSent {
             number: 1,
             update: HoldUpdate { read: 7, ranges: vec![KeyRange::one("a"), KeyRange::all()] },

@@ -51,8 +51,8 @@ pub enum Feature {
     GuardedWrites,
     /// Writes that wait until more than a majority of the members have stored them.
     SynchronousReplication,
-    /// The test write with which the auditor checks the consistency of the members.
-    Audit,
+    /// The test write with which the consistency check checks the consistency of the members.
+    ConsistencyCheck,
     /// The remaining time of a lease survives a leader change.
     LeaseRemainders,
     /// A restored cluster continues from a higher revision.
@@ -100,7 +100,7 @@ impl Feature {
             | Feature::Registers
             | Feature::GuardedWrites
             | Feature::SynchronousReplication
-            | Feature::Audit
+            | Feature::ConsistencyCheck
             | Feature::LeaseRemainders
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
             Feature::CombinedGuarantees | Feature::ReplacedKeys | Feature::Restore => ClusterVersion::new(0, 2),

@@ -6,8 +6,8 @@ use super::layout::layout;
 pub enum AlarmOrigin {
     /// An administrator raised the alarm. The whole cluster refuses writes, as in etcd.
     Administrator,
-    /// The auditor found that a member's state differs from the majority's. Only that member stops serving.
-    Auditor,
+    /// The consistency check found that a member's state differs from the majority's. Only that member stops serving.
+    ConsistencyCheck,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,5 +16,5 @@ pub struct CorruptAlarm {
     pub origin: AlarmOrigin,
 }
 
-layout!(enum AlarmOrigin { 0 => Administrator, 1 => Auditor });
+layout!(enum AlarmOrigin { 0 => Administrator, 1 => ConsistencyCheck });
 layout!(struct CorruptAlarm { member, origin });

@@ -65,7 +65,7 @@ impl ChangeAuthor {
             | Command::Configure(_)
             | Command::SetQuotas(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRemainders(_)
             | Command::Guarded { .. }

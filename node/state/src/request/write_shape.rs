@@ -59,7 +59,7 @@ impl<'a> WriteShape<'a> {
             | Command::SetQuotas(_)
             | Command::Transaction(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
             | Command::Auth(_)

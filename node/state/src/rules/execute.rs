@@ -67,7 +67,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> Exec
         Command::RegisterEpoch { follows, epoch } => state.begin_register_epoch(*follows, epoch),
         Command::KeepWrite(pending) => state.keep_write(pending),
         Command::Auth(command) => state.manage_auth(command),
-        Command::Audit { round } => state.mark_audit(*round),
+        Command::ConsistencyCheck { round } => state.mark_check(*round),
         Command::LeaseGrant { id, ttl } => state.grant_to(caller, *id, *ttl),
         Command::LeaseRemainders(noted) => state.note_remainders(noted),
         // Reject a replica command that is nested in another command. The state machine handles all other replica commands before this

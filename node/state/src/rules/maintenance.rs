@@ -1,4 +1,4 @@
-//! Commands that change no key: compaction, revision bumps, alarms, settings, the auditor's probe write and the register epoch.
+//! Commands that change no key: compaction, revision bumps, alarms, settings, the probe write and the register epoch.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,7 +9,7 @@ use crate::model::layout::StoredField;
 use crate::model::response::Response;
 use crate::model::setting::{SETTINGS_MAX, SettingChange};
 use crate::storage::catalog::Table;
-use crate::storage::catalog::records::{AuditMark, EPOCH_INDEX_BYTES, EPOCH_KEY};
+use crate::storage::catalog::records::{CheckMark, EPOCH_INDEX_BYTES, EPOCH_KEY};
 use crate::storage::state::{ALARMS_MAX, BUMPED_REVISION_MAX, FIRST_REVISION, State};
 use crate::storage::store::Store;
 
@@ -66,10 +66,10 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    pub(crate) fn mark_audit(&mut self, round: u64) -> Result<Response, StateError> {
-        self.require(Feature::Audit)?;
-        let mark = AuditMark { index: self.applied_index, round };
-        self.set_entry(Table::Audit, b"", Some(mark.to_entry()));
+    pub(crate) fn mark_check(&mut self, round: u64) -> Result<Response, StateError> {
+        self.require(Feature::ConsistencyCheck)?;
+        let mark = CheckMark { index: self.applied_index, round };
+        self.set_entry(Table::ConsistencyCheck, b"", Some(mark.to_entry()));
         Ok(Response::Nothing { revision: self.revision })
     }
 

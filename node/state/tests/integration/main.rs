@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 mod access;
-mod audited;
 mod auth;
 mod codec;
 mod common;
+mod histories;
 mod model;
 mod quotas;
 mod reads;

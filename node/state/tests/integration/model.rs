@@ -16,7 +16,7 @@ fn assert_same_reads(rng: &mut Rng, view: &View, model: &Model) {
     assert_eq!(view.compact_revision(), model.compact_revision);
     assert_eq!(view.cluster_version(), model.cluster_version);
     assert_eq!(view.alarms().collect::<Vec<_>>(), model.alarms);
-    assert_eq!(view.catalog().audit_mark(), model.audit_mark);
+    assert_eq!(view.catalog().check_mark(), model.check_mark);
     let settings = model.settings.iter().map(|(name, value)| (&name[..], &value[..]));
     assert!(view.catalog().settings("").map(|(name, value)| (name.as_bytes(), value.as_bytes())).eq(settings));
     let (index, epoch) = &model.register_epoch;
@@ -184,7 +184,7 @@ fn run(seed: u64) {
         let bound = bound
             + match &command {
                 Command::Configure(changes) => 256 * changes.len() as u64,
-                Command::Audit { .. } | Command::RegisterEpoch { .. } => 256,
+                Command::ConsistencyCheck { .. } | Command::RegisterEpoch { .. } => 256,
                 Command::LeaseRemainders(noted) => 256 * (1 + noted.remainders.len() as u64),
                 _ => 0,
             };

@@ -27,7 +27,7 @@ layout!(enum Command {
     15 => KeepWrite(pending),
     16 => DecideWrite(decision),
     19 => Transaction(command),
-    25 => Audit { round },
+    25 => ConsistencyCheck { round },
     27 => RegisterEpoch { follows, epoch },
     28 => BumpRevision { revision },
     40 => Restore(command),

@@ -74,8 +74,8 @@ pub enum Command {
         follows: u64,
         epoch: Bytes,
     },
-    /// A test write by the consistency auditor, which then reads the value back through other members.
-    Audit {
+    /// A test write by the consistency check, which then reads the value back through other members.
+    ConsistencyCheck {
         round: u64,
     },
     /// Grants a lease. `id` is nonzero and `ttl` is in seconds.
@@ -126,7 +126,7 @@ impl Command {
             | Command::Configure(_)
             | Command::RegisterEpoch { .. }
             | Command::DecideWrite(_)
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
@@ -156,7 +156,7 @@ impl Command {
             | Command::Configure(_)
             | Command::RegisterEpoch { .. }
             | Command::DecideWrite(_)
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
@@ -219,7 +219,7 @@ impl Command {
             | Command::SetQuotas(_)
             | Command::Transaction(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
@@ -284,7 +284,7 @@ impl Command {
             | Command::Configure(_)
             | Command::SetQuotas(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_)
             | Command::Auth(_)

@@ -66,7 +66,7 @@ impl PendingWrite {
             | Command::SetQuotas(_)
             | Command::Transaction(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }

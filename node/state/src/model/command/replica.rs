@@ -155,7 +155,7 @@ impl ReplicaCommand {
             | Command::SetQuotas(_)
             | Command::Transaction(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
@@ -251,7 +251,7 @@ impl Command {
             | Command::SetQuotas(_)
             | Command::Transaction(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
@@ -279,7 +279,7 @@ impl Command {
             | Command::SetQuotas(_)
             | Command::Transaction(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
@@ -299,7 +299,7 @@ impl Command {
             | Command::CorruptAlarm { .. }
             | Command::Configure(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::Auth(AuthCommand::AddTokenKey { .. }) => true,
             // This command is an exception, because the dataset ID that it sets is copied to replicas. It is still safe: a demoted
             // cluster and a replica of a Quorate cluster already have a dataset ID, and this command never changes an existing ID.

@@ -37,7 +37,7 @@ impl Command {
             | Command::Alarm { .. }
             | Command::CorruptAlarm { .. }
             | Command::DecideWrite(_)
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
@@ -62,7 +62,7 @@ impl Command {
             | Command::SetQuotas(_)
             | Command::Transaction(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }

@@ -94,7 +94,7 @@ impl<S> State<S> {
             | Command::Configure(_)
             | Command::Replica(_)
             | Command::RegisterEpoch { .. }
-            | Command::Audit { .. }
+            | Command::ConsistencyCheck { .. }
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_) => Ok(()),
             Command::Auth(_) | Command::Restore(_) | Command::BumpRevision { .. } | Command::SetQuotas(_) => {

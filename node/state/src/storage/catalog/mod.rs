@@ -43,8 +43,8 @@ pub enum Table {
     Prepared = 5,
     /// Keys that are locked by transactions.
     TransactionLocks = 6,
-    /// The test values that the consistency auditor writes and reads.
-    Audit = 7,
+    /// The test values that the consistency check writes and reads.
+    ConsistencyCheck = 7,
     /// The current register epoch, which determines the members that store the registers.
     Registers = 8,
     /// The recorded remaining TTL of each lease. An entry is removed when its lease is renewed.

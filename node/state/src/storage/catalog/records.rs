@@ -1,4 +1,4 @@
-//! Functions that read the catalog's small tables: the auditor's probe write, CORRUPT alarms, remaining lease times, settings and the
+//! Functions that read the catalog's small tables: the probe write, CORRUPT alarms, remaining lease times, settings and the
 //! register epoch.
 //!
 //! This module treats the register epoch as opaque bytes. The crate `quorate-register` decodes them.
@@ -14,16 +14,16 @@ pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 /// Length of the log index that precedes the encoded epoch.
 pub(crate) const EPOCH_INDEX_BYTES: usize = 8;
 
-/// The latest test write of the consistency auditor.
+/// The latest test write of the consistency check.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct AuditMark {
+pub struct CheckMark {
     /// The index of the log entry that contained the probe write.
     pub index: u64,
-    /// The number of the audit round in which the probe was written.
+    /// The number of the round in which the probe was written.
     pub round: u64,
 }
 
-impl AuditMark {
+impl CheckMark {
     pub(crate) fn to_entry(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(16);
         bytes.put_u64_le(self.index);
@@ -33,11 +33,11 @@ impl AuditMark {
 }
 
 impl Catalog {
-    /// Returns the auditor's latest probe write, or `None` before the first audit.
-    pub fn audit_mark(&self) -> Option<AuditMark> {
-        let (index, round) = self.get(Table::Audit, b"")?.split_at_checked(8)?;
+    /// Returns the consistency check's latest probe write, or `None` before the first consistency check.
+    pub fn check_mark(&self) -> Option<CheckMark> {
+        let (index, round) = self.get(Table::ConsistencyCheck, b"")?.split_at_checked(8)?;
         let number = |bytes: &[u8]| Some(u64::from_le_bytes(bytes.try_into().ok()?));
-        Some(AuditMark { index: number(index)?, round: number(round)? })
+        Some(CheckMark { index: number(index)?, round: number(round)? })
     }
 
     /// The active CORRUPT alarms. This does not allocate if there are none.
@@ -51,7 +51,7 @@ impl Catalog {
     }
 
     pub fn is_quarantined(&self, member: u64) -> bool {
-        self.corrupt_alarms().any(|alarm| alarm == CorruptAlarm { member, origin: AlarmOrigin::Auditor })
+        self.corrupt_alarms().any(|alarm| alarm == CorruptAlarm { member, origin: AlarmOrigin::ConsistencyCheck })
     }
 
     /// Returns the last recorded remaining TTL of a lease, in the stored form that `LeaseRemainder::to_micros` decodes. `None` means

@@ -19,7 +19,7 @@ pub(crate) const SITE_KEY: &[u8] = b"";
 /// the copied data, except through [`crate::replica::ApplyConditions`].
 pub(crate) const SITE_ENTRIES: [(Table, &[u8]); 7] = [
     (Table::Settings, b""),
-    (Table::Audit, b""),
+    (Table::ConsistencyCheck, b""),
     (Table::Registers, b""),
     (Table::CorruptAlarms, b""),
     (Table::Site, b""),

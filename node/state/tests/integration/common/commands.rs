@@ -153,7 +153,7 @@ pub fn command(rng: &mut Rng, current: i64) -> Command {
         14 if rng.one_in(4) => Command::Alarm { member: rng.below(2), is_raised: rng.one_in(4) },
         18 | 19 => guarded(rng, current),
         20 | 21 => Command::LeaseGrant { id: lease(rng), ttl: if rng.one_in(9) { i64::MAX } else { 60 } },
-        23 if rng.one_in(4) => Command::Audit { round: rng.below(1_000) },
+        23 if rng.one_in(4) => Command::ConsistencyCheck { round: rng.below(1_000) },
         23 if rng.one_in(3) => {
             let value = Some("value").filter(|_| rng.one_in(2));
             Command::Configure(vec![SettingChange::new(KEYS[1], value)])

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_state::command::{Command, Compare, CompareResult, CompareTarget, DeleteRange, Put, Range, Txn, TxnOp};
 use quorate_state::{
-    AuditMark, ClusterVersion, DecidedWrite, DeleteRangeResult, Fence, Guard, KeyRange, KeyValue, KeyValueFields,
+    CheckMark, ClusterVersion, DecidedWrite, DeleteRangeResult, Fence, Guard, KeyRange, KeyValue, KeyValueFields,
     Lease, LeaseRemainder, Limits, PendingWrite, PutResult, RangeResult, RequestId, Response, SettingChange, SortOrder,
     SortTarget, StateError, TxnResult, WriteDecision,
 };
@@ -30,7 +30,7 @@ pub struct Model {
     /// The command and outcome of each request ID.
     pub requests: BTreeMap<(i64, u64), (Command, Result<Response, StateError>)>,
     pub pending: BTreeMap<u64, PendingWrite>,
-    pub audit_mark: Option<AuditMark>,
+    pub check_mark: Option<CheckMark>,
     /// The number of applied log entries, including entries whose command was rejected. Every entry has term 1.
     pub applied: u64,
 }
@@ -50,7 +50,7 @@ impl Model {
             register_epoch: (0, Bytes::new()),
             requests: BTreeMap::new(),
             pending: BTreeMap::new(),
-            audit_mark: None,
+            check_mark: None,
             applied: 0,
         }
     }
@@ -199,11 +199,11 @@ impl Model {
             Command::Configure(_) if self.cluster_version < ClusterVersion::new(0, 1) => {
                 Err(StateError::NotAllMembersCan)
             }
-            Command::Audit { .. } if self.cluster_version < ClusterVersion::new(0, 1) => {
+            Command::ConsistencyCheck { .. } if self.cluster_version < ClusterVersion::new(0, 1) => {
                 Err(StateError::NotAllMembersCan)
             }
-            Command::Audit { round } => {
-                self.audit_mark = Some(AuditMark { index: self.applied, round: *round });
+            Command::ConsistencyCheck { round } => {
+                self.check_mark = Some(CheckMark { index: self.applied, round: *round });
                 Ok(Response::Nothing { revision: self.revision })
             }
             Command::Configure(changes) => {

@@ -1,4 +1,4 @@
-//! Tests the consistency auditor in a cluster of real processes.
+//! Tests the consistency check in a cluster of real processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use quorate_state::{Machine, RestoredMachine};
 
 const FLAGS: [&str; 1] = ["--audit-interval=50ms"];
 
-/// Returns the total number of audit rounds in the members' metrics.
+/// Returns the total number of check rounds in the members' metrics.
 fn checks(cluster: &Cluster) -> u64 {
     let mut sum = 0;
     for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
@@ -49,20 +49,20 @@ async fn assert_all_well(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn the_auditor_reports_no_false_violations_when_leaders_crash() {
+async fn consistency_checks_report_no_false_violations_when_leaders_crash() {
     let mut cluster = Cluster::start(3, &FLAGS);
     for round in 0..4 {
         let leader = cluster.leader().await;
         let before = checks(&cluster);
         let watched = &cluster;
-        until("more audits have run", || async { (checks(watched) >= before + 10).then_some(()) }).await;
+        until("more checks have run", || async { (checks(watched) >= before + 10).then_some(()) }).await;
         assert_all_well(&cluster).await;
         cluster.members[leader].put_surely("key", &round.to_string()).await;
         cluster.members[leader].kill();
         cluster.run(leader, "existing");
     }
     assert_all_well(&cluster).await;
-    // Audits do not advance the revision: it starts at 1, and there are five puts.
+    // Consistency checks do not advance the revision: it starts at 1, and there are five puts.
     let leader = cluster.leader().await;
     let revision = cluster.members[leader].put("key", "last").await.expect("the leader serves");
     assert_eq!(revision, 6);
@@ -146,7 +146,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
     assert_eq!(corrupt_alarm(diverged, "GET", 0).await["alarms"][0]["memberID"], id.to_string());
 
-    // The auditor raises the alarm again after it is disarmed. The new alarm can end the watch while it is starting, so retry until a
+    // The consistency check raises the alarm again after it is disarmed. The new alarm can end the watch while it is starting, so retry until a
     // watch has started.
     let mut watch = until("a watch begins", || async {
         corrupt_alarm(diverged, "DEACTIVATE", id).await;
@@ -171,7 +171,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
 }
 
-/// One member has an injected bug: it serves a read before it has applied the writes that the client has already seen. The auditor must
+/// One member has an injected bug: it serves a read before it has applied the writes that the client has already seen. The check must
 /// identify that member.
 #[tokio::test]
 #[ignore = "needs a member with a bug; `cargo xtask mutants token-not-awaited` builds one and runs this test"]

@@ -1,4 +1,4 @@
-//! The consistency auditor keeps working when authentication is enabled, although it has no user account.
+//! The consistency check keeps working when authentication is enabled, although it has no user account.
 
 use quorate_testbed::wait_for;
 
@@ -6,7 +6,7 @@ use super::rpc::key;
 use super::secured;
 
 #[tokio::test]
-async fn audits_run_without_violations_when_authentication_is_enabled() {
+async fn consistency_checks_find_no_violations_when_authentication_is_enabled() {
     let cluster = secured(3, &["--audit-interval=50ms"]).await;
     let total = |name: &str| -> u64 {
         let pages: String = cluster.bed.members.iter().filter_map(|member| member.get("/metrics")).collect();
@@ -15,6 +15,6 @@ async fn audits_run_without_violations_when_authentication_is_enabled() {
     };
     cluster.app.ok("KV/Put", key("app/k")).await;
     let before = total("quorate_consistency_checks_total");
-    wait_for("ten more audits", || (total("quorate_consistency_checks_total") >= before + 10).then_some(()));
+    wait_for("ten more checks", || (total("quorate_consistency_checks_total") >= before + 10).then_some(()));
     assert_eq!(total("quorate_consistency_violations_total"), 0);
 }

@@ -1,6 +1,6 @@
-//! Raises and clears CORRUPT alarms based on the state hashes that a consistency audit collects.
+//! Raises and clears CORRUPT alarms based on the state hashes that a consistency check collects.
 //!
-//! A member is quarantined only if a majority of the voters agrees on a hash that differs from the member's hash. An audit can
+//! A member is quarantined only if a majority of the voters agrees on a hash that differs from the member's hash. A check can
 //! therefore never quarantine the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,11 +10,11 @@ use quorate_state::{AlarmOrigin, Command, CorruptAlarm, Feature};
 
 use super::RoundAnswer;
 use crate::engine::handle::Handle;
-use crate::transport::frame::AuditAnswer;
+use crate::transport::frame::CheckAnswer;
 
 type StateHashes = BTreeMap<MemberId, u64>;
 
-/// Returns the members that are quarantined after this audit round. A member keeps its previous status if it reported no hash, or if no
+/// Returns the members that are quarantined after this round. A member keeps its previous status if it reported no hash, or if no
 /// majority of the voters agrees on a hash.
 fn decide(config: &Membership, hashes: &StateHashes, before: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
     let votes = |hash| config.voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
@@ -26,18 +26,18 @@ fn decide(config: &Membership, hashes: &StateHashes, before: &BTreeSet<MemberId>
     config.members.keys().copied().filter(differs).collect()
 }
 
-/// Updates the alarms from the results of an audit round. A failed update is retried in the next round.
+/// Updates the alarms from the results of a round of the check. A failed update is retried in the next round.
 pub(super) async fn update(handle: &Handle, answers: &[RoundAnswer]) {
     let (state, config) = (handle.overview(), handle.status().raft.committed_config.config.clone());
     if state.require(Feature::CorruptAlarm).is_err() {
         return;
     }
     let hash = |(member, _, answer): &RoundAnswer| match answer {
-        AuditAnswer::Seen { state_hash, .. } => Some((*member, (*state_hash)?)),
+        CheckAnswer::Seen { state_hash, .. } => Some((*member, (*state_hash)?)),
         _ => None,
     };
     let hashes: StateHashes = answers.iter().filter_map(hash).collect();
-    let origin = AlarmOrigin::Auditor;
+    let origin = AlarmOrigin::ConsistencyCheck;
     let before = state
         .catalog()
         .corrupt_alarms()

@@ -1,10 +1,10 @@
-//! The consistency auditor. Every few seconds, the leader sends a probe write (an `AuditMark`) through one member and reads it back
+//! The consistency check. Every few seconds, the leader sends a probe write (an `CheckMark`) through one member and reads it back
 //! through all members. In a linearizable store, every read that starts after the write is acknowledged must see the write.
 //!
 //! Each member also records the hash of its state when it applies the probe write. Equal logs must produce equal hashes, so a member
-//! whose state has diverged is identified within one audit round.
+//! whose state has diverged is identified within one round. The manual and the log messages call this module the auditor.
 //!
-//! The check of the results is a pure function. Audit rounds never overlap, so no clock is needed to order the writes and reads.
+//! The check of the results is a pure function. Rounds never overlap, so no clock is needed to order the writes and reads.
 
 mod quarantine;
 
@@ -16,40 +16,40 @@ use futures::future::join_all;
 use quorate_member::ReadLevel;
 use quorate_raft::RoleName;
 use quorate_raft::types::{Index, MemberId};
-use quorate_state::{AuditMark, Command, Feature};
+use quorate_state::{CheckMark, Command, Feature};
 use tokio::time::{sleep, timeout};
 
-use crate::engine::findings::{AuditViolation, ViolationKind};
+use crate::engine::findings::{CheckViolation, ViolationKind};
 use crate::engine::handle::Handle;
 use crate::system::clock;
-use crate::transport::frame::{AuditAnswer, AuditQuestion};
-use crate::transport::{Local, ask_auditor};
+use crate::transport::frame::{CheckAnswer, CheckQuestion};
+use crate::transport::{Local, ask_check};
 
-/// A member that does not respond within this time is left out of the audit round. A missing response is not reported as a consistency
+/// A member that does not respond within this time is left out of the round. A missing response is not reported as a consistency
 /// violation.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One member's request and response in an audit round.
-pub(crate) type RoundAnswer = (MemberId, AuditQuestion, AuditAnswer);
+/// One member's request and response in a round of the check.
+pub(crate) type RoundAnswer = (MemberId, CheckQuestion, CheckAnswer);
 
 /// Checks the reads that the members performed after the probe write `mark` was acknowledged, and returns the consistency violations.
-pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViolation> {
+pub(crate) fn judge(mark: CheckMark, readings: &[RoundAnswer]) -> Vec<CheckViolation> {
     let mut violations = Vec::new();
     let mut by_hash = BTreeMap::<u64, Vec<MemberId>>::new();
     for (member, question, answer) in readings {
-        let AuditAnswer::Seen { mark: seen, state_hash } = answer else { continue };
+        let CheckAnswer::Seen { mark: seen, state_hash } = answer else { continue };
         let kind = match question {
-            AuditQuestion::Read { .. } => ViolationKind::Linearizability,
-            AuditQuestion::ReadAfter { .. } => ViolationKind::ReadYourWrites,
-            AuditQuestion::Write { .. } => continue,
+            CheckQuestion::Read { .. } => ViolationKind::Linearizability,
+            CheckQuestion::ReadAfter { .. } => ViolationKind::ReadYourWrites,
+            CheckQuestion::Write { .. } => continue,
         };
-        // A read may return a later probe write than `mark`, because the auditor of another leader may have written one.
+        // A read may return a later probe write than `mark`, because another leader may have written one.
         if seen.is_none_or(|seen| seen.index < mark.index || (seen.index == mark.index && seen.round != mark.round)) {
             let seen = seen
                 .map_or_else(|| "no probe write".to_owned(), |seen| format!("the probe write at index {}", seen.index));
             let text =
                 format!("stale read: member {member} returned {seen} after index {} was acknowledged", mark.index);
-            violations.push(AuditViolation { kind, text });
+            violations.push(CheckViolation { kind, text });
         }
         if let Some(hash) = state_hash {
             by_hash.entry(*hash).or_default().push(*member);
@@ -61,7 +61,7 @@ pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViola
 
 /// Returns a violation if the members' state hashes differ. The violation names the members outside the largest group with equal
 /// hashes, or all members if several groups are equally large.
-fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<AuditViolation> {
+fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<CheckViolation> {
     if by_hash.len() < 2 {
         return None;
     }
@@ -70,73 +70,73 @@ fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<Aud
     let odd = by_hash.values().filter(|members| !is_clear || members.len() < most).flatten();
     let odd: Vec<String> = odd.map(ToString::to_string).collect();
     let text = format!("at entry {index} the state of member(s) {} differs from that of the others", odd.join(", "));
-    Some(AuditViolation { kind: ViolationKind::Divergence, text })
+    Some(CheckViolation { kind: ViolationKind::Divergence, text })
 }
 
-/// Answers an audit request on this member.
-pub(crate) async fn answer(handle: Handle, question: AuditQuestion) -> AuditAnswer {
+/// Answers a request of the consistency check on this member.
+pub(crate) async fn answer(handle: Handle, question: CheckQuestion) -> CheckAnswer {
     let (overview, index) = match question {
-        AuditQuestion::Write { round } => {
-            let written = handle.propose(&Command::Audit { round }).await;
-            let mark = handle.overview().catalog().audit_mark();
+        CheckQuestion::Write { round } => {
+            let written = handle.propose(&Command::ConsistencyCheck { round }).await;
+            let mark = handle.overview().catalog().check_mark();
             return match (written, mark) {
                 (Ok(applied), Some(mark)) if applied.outcome.is_ok() && mark.round == round => {
-                    AuditAnswer::Written { mark }
+                    CheckAnswer::Written { mark }
                 }
-                _ => AuditAnswer::Unavailable,
+                _ => CheckAnswer::Unavailable,
             };
         }
-        AuditQuestion::Read { index } => (handle.linearizable_overview().await.ok(), index),
-        AuditQuestion::ReadAfter { index } => (handle.overview_at(ReadLevel::From { from: index }).await.ok(), index),
+        CheckQuestion::Read { index } => (handle.linearizable_overview().await.ok(), index),
+        CheckQuestion::ReadAfter { index } => (handle.overview_at(ReadLevel::From { from: index }).await.ok(), index),
     };
     match overview {
-        None => AuditAnswer::Unavailable,
-        Some(overview) => AuditAnswer::Seen {
-            mark: overview.catalog().audit_mark(),
-            state_hash: handle.audit_findings().hash_at(index),
+        None => CheckAnswer::Unavailable,
+        Some(overview) => CheckAnswer::Seen {
+            mark: overview.catalog().check_mark(),
+            state_hash: handle.check_findings().hash_at(index),
         },
     }
 }
 
-/// Runs an audit round at each interval while this member is the leader.
+/// Runs a round of the check at each interval while this member is the leader.
 pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
     let mut round = handle.identity().generation << 32;
     loop {
         sleep(every).await;
         let status = handle.status();
         let is_serving = status.raft.role == RoleName::Leader && status.raft.is_ready;
-        if is_serving && handle.overview().require(Feature::Audit).is_ok() {
+        if is_serving && handle.overview().require(Feature::ConsistencyCheck).is_ok() {
             round += 1;
             let members: Vec<MemberId> = status.raft.committed_config.config.members.keys().copied().collect();
-            audit(&handle, &local, &members, round).await;
+            run_round(&handle, &local, &members, round).await;
         }
     }
 }
 
-async fn audit(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round: u64) {
-    let ask = async |member: MemberId, question: AuditQuestion| {
+async fn run_round(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round: u64) {
+    let ask = async |member: MemberId, question: CheckQuestion| {
         let answer = async {
             if member == handle.identity().member_id {
                 return answer(handle.clone(), question).await;
             }
-            ask_auditor(local, member, question).await.unwrap_or_else(|error| {
+            ask_check(local, member, question).await.unwrap_or_else(|error| {
                 tracing::debug!(%member, "left out of an audit: {error:#}");
-                AuditAnswer::Unavailable
+                CheckAnswer::Unavailable
             })
         };
-        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(AuditAnswer::Unavailable)
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(CheckAnswer::Unavailable)
     };
     // Send the probe write through a different member in each round.
     let writer = members[usize::try_from(round).unwrap_or_default() % members.len()];
-    let AuditAnswer::Written { mark } = ask(writer, AuditQuestion::Write { round }).await else { return };
+    let CheckAnswer::Written { mark } = ask(writer, CheckQuestion::Write { round }).await else { return };
     let index = mark.index;
     let readings = members.iter().map(async |member| {
         let is_linearizable = (round + member.0).is_multiple_of(2);
-        let question = if is_linearizable { AuditQuestion::Read { index } } else { AuditQuestion::ReadAfter { index } };
+        let question = if is_linearizable { CheckQuestion::Read { index } } else { CheckQuestion::ReadAfter { index } };
         (*member, question, ask(*member, question).await)
     });
     let readings = join_all(readings).await;
-    let findings = handle.audit_findings();
+    let findings = handle.check_findings();
     findings.note_check(clock::now());
     judge(mark, &readings).iter().for_each(|violation| findings.note(violation));
     quarantine::update(handle, &readings).await;
@@ -146,11 +146,11 @@ async fn audit(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round:
 mod tests {
     use super::*;
 
-    const MARK: AuditMark = AuditMark { index: 50, round: 7 };
+    const MARK: CheckMark = CheckMark { index: 50, round: 7 };
 
-    fn seen(member: u64, mark: Option<AuditMark>, hash: Option<u64>) -> RoundAnswer {
-        let question = AuditQuestion::Read { index: MARK.index };
-        (MemberId(member), question, AuditAnswer::Seen { mark, state_hash: hash })
+    fn seen(member: u64, mark: Option<CheckMark>, hash: Option<u64>) -> RoundAnswer {
+        let question = CheckQuestion::Read { index: MARK.index };
+        (MemberId(member), question, CheckAnswer::Seen { mark, state_hash: hash })
     }
 
     fn kinds(readings: &[RoundAnswer]) -> Vec<(ViolationKind, String)> {
@@ -158,17 +158,17 @@ mod tests {
     }
 
     #[test]
-    fn the_auditor_accepts_reads_of_the_latest_probe_write_and_ignores_unavailable_members() {
-        let later = AuditMark { index: 60, round: 1 };
-        let silent = (MemberId(3), AuditQuestion::Read { index: 50 }, AuditAnswer::Unavailable);
+    fn a_check_accepts_reads_of_the_latest_probe_write_and_ignores_unavailable_members() {
+        let later = CheckMark { index: 60, round: 1 };
+        let silent = (MemberId(3), CheckQuestion::Read { index: 50 }, CheckAnswer::Unavailable);
         assert!(kinds(&[seen(1, Some(MARK), Some(9)), seen(2, Some(later), None), silent]).is_empty());
     }
 
     #[test]
     fn stale_reads_are_classified_by_the_guarantee_they_violate() {
-        let old = Some(AuditMark { index: 40, round: 6 });
+        let old = Some(CheckMark { index: 40, round: 6 });
         let after =
-            (MemberId(2), AuditQuestion::ReadAfter { index: 50 }, AuditAnswer::Seen { mark: old, state_hash: None });
+            (MemberId(2), CheckQuestion::ReadAfter { index: 50 }, CheckAnswer::Seen { mark: old, state_hash: None });
         let found = kinds(&[seen(1, old, None), after, seen(3, None, None)]);
         let kinds: Vec<_> = found.iter().map(|(kind, _)| *kind).collect();
         use ViolationKind::{Linearizability, ReadYourWrites};
