@@ -22,7 +22,7 @@ const ETCD_STORAGE_MAX: (u64, u64) = (3, 7);
 pub enum BackupError {
     #[error("cannot read the file")]
     Io(#[from] std::io::Error),
-    #[error("it is no snapshot of etcd nor a backup of Quorate: {0}")]
+    #[error("the file is neither an etcd snapshot nor a Quorate backup: {0}")]
     OtherFile(&'static str),
     #[error("the file is truncated or corrupt: copy it again, or use another backup")]
     Changed,

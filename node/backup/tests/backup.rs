@@ -139,7 +139,7 @@ proptest! {
 #[test]
 fn files_that_are_not_backups_are_rejected() {
     let refused = |bytes: &[u8]| versions(file(bytes).path(), false).unwrap_err().to_string();
-    assert!(refused(b"apiVersion: v1\n").contains("no snapshot of etcd"));
+    assert!(refused(b"apiVersion: v1\n").contains("neither an etcd snapshot"));
     assert!(refused(&[0; 8_192 + CHECKSUM_BYTES]).contains("no valid bbolt header"));
     let whole = written(&view_after(&[]));
     assert!(refused(&whole[..whole.len() - CHECKSUM_BYTES]).contains("--skip-hash-check"));

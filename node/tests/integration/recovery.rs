@@ -272,7 +272,7 @@ async fn an_invalid_restore_source_never_starts_an_empty_cluster() {
     for (members, bytes, flag, message) in [
         (1, &whole[..whole.len() / 2], &*flag, "truncated or corrupt"),
         (1, &flipped, &flag, "truncated or corrupt"),
-        (1, b"kind: Pod\n", &flag, "no snapshot of etcd"),
+        (1, b"kind: Pod\n", &flag, "neither an etcd snapshot"),
         (2, &whole, &flag, "a restore begins with one member"),
         (1, &whole, FORCE, "no write-ahead log"),
     ] {

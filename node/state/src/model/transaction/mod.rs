@@ -269,7 +269,9 @@ pub fn share_keys(share: &Txn) -> Result<Vec<Bytes>, String> {
             }
             TxnOp::Range(range) => lock(&range.range)?,
             TxnOp::Put(put) if put.lease != 0 => {
-                return Err("lease: a key that ends by itself cannot be promised: put it without a lease".to_owned());
+                return Err(
+                    "lease: a cross-cluster transaction cannot put a leased key: put it without a lease".to_owned()
+                );
             }
             TxnOp::Put(put) => lock(&KeyRange::one(put.key.clone()))?,
             TxnOp::DeleteRange(delete) => lock(&delete.range)?,
