@@ -204,7 +204,8 @@ impl Watch {
         self.has_led || node.is_leader()
     }
 
-    /// Checks Raft's commit rule: a leader may commit an entry by counting acknowledgements only if the entry is from the leader's own term.
+    /// Checks Raft's commit rule: a leader may commit an entry by counting acknowledgements only if the entry is from the leader's own
+    /// term.
     pub fn committed(&self, upto: (Index, Term), node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (self.id, node.term());
         // Skip a former leader that has moved to a later term and now follows another leader.

@@ -1,8 +1,8 @@
 //! Leaderless atomic registers: one value per key, read and written through quorums of members.
 //!
-//! The crate does no I/O except through a disk that the caller provides. A [`RegisterCopy`] is one member's state, and a [`DurableCopy`]
-//! persists that state. An [`Operation`] is the state of one call on the member that coordinates the call. An [`Epoch`] specifies which
-//! members store the registers.
+//! The crate does no I/O except through a disk that the caller provides. A [`RegisterCopy`] is one member's state, and a
+//! [`DurableCopy`] persists that state. An [`Operation`] is the state of one call on the member that coordinates the call. An [`Epoch`]
+//! specifies which members store the registers.
 //!
 //! # Reads and writes
 //!

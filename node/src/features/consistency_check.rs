@@ -1,4 +1,4 @@
-//! The consistency check. Every few seconds, the leader sends a probe write (an `CheckMark`) through one member and reads it back
+//! The consistency check. Every few seconds, the leader sends a probe write (a `CheckMark`) through one member and reads it back
 //! through all members. In a linearizable store, every read that starts after the write is acknowledged must see the write.
 //!
 //! Each member also records the hash of its state when it applies the probe write. Equal logs must produce equal hashes, so a member

@@ -146,7 +146,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
     assert_eq!(corrupt_alarm(diverged, "GET", 0).await["alarms"][0]["memberID"], id.to_string());
 
-    // The consistency check raises the alarm again after it is disarmed. The new alarm can end the watch while it is starting, so retry until a
+    // The check raises the alarm again after it is disarmed. The new alarm can end the watch while it is starting, so retry until a
     // watch has started.
     let mut watch = until("a watch begins", || async {
         corrupt_alarm(diverged, "DEACTIVATE", id).await;

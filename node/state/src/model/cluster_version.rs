@@ -51,7 +51,7 @@ pub enum Feature {
     GuardedWrites,
     /// Writes that wait until more than a majority of the members have stored them.
     SynchronousReplication,
-    /// The test write with which the consistency check checks the consistency of the members.
+    /// The probe write of the consistency check.
     ConsistencyCheck,
     /// The remaining time of a lease survives a leader change.
     LeaseRemainders,

@@ -33,7 +33,7 @@ impl CheckMark {
 }
 
 impl Catalog {
-    /// Returns the consistency check's latest probe write, or `None` before the first consistency check.
+    /// Returns the latest probe write, or `None` before the first consistency check.
     pub fn check_mark(&self) -> Option<CheckMark> {
         let (index, round) = self.get(Table::ConsistencyCheck, b"")?.split_at_checked(8)?;
         let number = |bytes: &[u8]| Some(u64::from_le_bytes(bytes.try_into().ok()?));
