@@ -1,7 +1,7 @@
 //! The gRPC and HTTP services of the client, admin and metrics ports.
 //!
 //! Each service has a type, such as `KvApi`, that holds the parts of the member that it uses. `routes` builds these types, and their
-//! handlers are methods of `request::call::Call`. Reads go through `ReadPath` and writes through `WritePath`.
+//! handlers are methods of `request::Call`. Reads go through `ReadPath` and writes through `WritePath`.
 //!
 //! The services use types of the Raft core and the log, such as member IDs and entries, but never call the core. They reach it through
 //! [`Handle`] and the driver.

@@ -10,7 +10,7 @@ use tower::ServiceExt;
 
 use super::middleware::budgeted::Budgeted;
 use super::middleware::schema::TYPES;
-use super::request::call::Call;
+use super::request::Call;
 
 /// The size limit of a reflection request, which names only one file or symbol.
 const REQUEST_BYTES_MAX: usize = 4 << 10;

@@ -9,8 +9,7 @@ use tonic::Status;
 
 use crate::api::etcd::maintenance::MaintenanceApi;
 use crate::api::middleware::quarantine;
-use crate::api::request::call::Call;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::engine::handle::Handle;
 
 fn alarm_of(member_id: u64, kind: AlarmType) -> AlarmMember {

@@ -15,9 +15,7 @@ use quorate_state::{AuthCommand, AuthError, Caller, Command, Feature, KeyAccess,
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
-use crate::api::request::status;
-use crate::api::request::writes::WritePath;
+use crate::api::request::{Call, WritePath, status};
 
 type AuthReply<T> = Result<Response<T>, Status>;
 

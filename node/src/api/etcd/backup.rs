@@ -18,9 +18,8 @@ use tonic::{Response, Status};
 
 use crate::api::ForLearner;
 use crate::api::etcd::maintenance::MaintenanceApi;
-use crate::api::request::call::Call;
 use crate::api::request::headers::{self, CONSISTENCY};
-use crate::api::request::{reads, status};
+use crate::api::request::{Call, reads, status};
 use crate::config::consistency;
 use crate::engine::handle::Handle;
 
@@ -95,7 +94,7 @@ impl Call<MaintenanceApi> {
     async fn confirmed_view(&self, metadata: &MetadataMap) -> Result<Option<Arc<View>>, Status> {
         let has_leader = || self.handle().status().raft.leader.is_some();
         let level = headers::text(metadata, CONSISTENCY)?.map(consistency::parse);
-        let view = self.reads.view_for_query(self.caller(), metadata, false, ReadQuery::Backup);
+        let view = self.reads.view(self.caller(), metadata, false, ReadQuery::Backup);
         let is_confirmed = match (view.await.map(drop), level) {
             (Err(_), None) if !has_leader() => false,
             (Err(refused), _) => return Err(refused),

@@ -10,8 +10,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::engine::handle::{CallError, Handle};
 use crate::features::registers::change_members;
 

@@ -16,8 +16,7 @@ use crate::api::ForLearner;
 use crate::api::etcd::lock_queue;
 use crate::api::etcd::lock_queue::LockApi;
 use crate::api::etcd::lock_terms::LockTerms;
-use crate::api::request::call::Call;
-use crate::api::request::{convert, guards, status};
+use crate::api::request::{Call, convert, guards, status};
 use crate::features::watch::Filters;
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;

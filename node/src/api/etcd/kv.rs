@@ -16,12 +16,8 @@ use quorate_state::{Command, RangeResult, Response as StoreResult, SortOrder, So
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
-use crate::api::request::reads::ReadPath;
 use crate::api::request::replication::Written;
-use crate::api::request::scans::Scans;
-use crate::api::request::writes::WritePath;
-use crate::api::request::{convert, guards, reads, replication, scans, status};
+use crate::api::request::{Call, ReadPath, Scans, WritePath, convert, guards, reads, replication, scans, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::kv::{KvMessage, KvResponder, version_count};
 use crate::api::response::wire::LazyMessage;
@@ -109,8 +105,7 @@ impl Kv for Call<KvApi> {
         let (metadata, _, request) = request.into_parts();
         let range = convert::range(request)?;
         range.validate().map_err(status::of_state)?;
-        let view =
-            self.reads.view_for_query(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
+        let view = self.reads.view(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
         let reading = self.scans.run(view.is_brief(&range), self, move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             responder.read(api.header(result.revision), StoreResult::Range(result))
@@ -135,8 +130,7 @@ impl Kv for Call<KvApi> {
         if bounds.iter().any(|bound| *bound != 0) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        let view =
-            self.reads.view_for_query(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
+        let view = self.reads.view(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
         let reading = self.scans.run(view.is_brief(&range), self, move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             Ok(responder.stream(stream_messages(api.header(result.revision), result, api.options().max_request_bytes)))
@@ -150,8 +144,8 @@ impl Kv for Call<KvApi> {
         let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
-        let written =
-            self.writes.write(&self.requester, convert::put(request.into_inner()).into(), guard, requested).await?;
+        let command = convert::put(request.into_inner()).into();
+        let written = self.writes.write(&self.requester, command, guard, requested).await?;
         self.respond_to_write(written, responder).await
     }
 
@@ -164,10 +158,8 @@ impl Kv for Call<KvApi> {
         let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
-        let written = self
-            .writes
-            .write(&self.requester, convert::delete_range(request.into_inner()).into(), guard, requested)
-            .await?;
+        let command = convert::delete_range(request.into_inner()).into();
+        let written = self.writes.write(&self.requester, command, guard, requested).await?;
         self.respond_to_write(written, responder).await
     }
 
@@ -184,10 +176,8 @@ impl Kv for Call<KvApi> {
             txn.validate(self.options().limits).map_err(status::of_state)?;
             // Only a range operation can request a serializable read, so a transaction without operations is not serializable.
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
-            let view = self
-                .reads
-                .view_for_query(self.caller(), &metadata, is_serializable && has_ranges, ReadQuery::Txn(&txn))
-                .await?;
+            let is_serializable = is_serializable && has_ranges;
+            let view = self.reads.view(self.caller(), &metadata, is_serializable, ReadQuery::Txn(&txn)).await?;
             let reading = self.scans.run(scans::is_brief(&view, &txn), self, move |api| {
                 api.reserve_txn(&view, &txn, &responder)?;
                 let result = view.txn(&txn).map_err(status::of_state)?;

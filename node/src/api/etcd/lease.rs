@@ -16,9 +16,7 @@ use crate::engine::handle::Handle;
 
 use crate::api::ForLearner;
 use crate::api::middleware::budgeted::ClientContext;
-use crate::api::request::call::Call;
-use crate::api::request::status;
-use crate::api::request::writes::WritePath;
+use crate::api::request::{Call, WritePath, status};
 use crate::features::leases::{LeaseQuestion, LeaseService};
 use crate::system::memory::budget::BudgetKind;
 

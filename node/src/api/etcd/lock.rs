@@ -9,8 +9,7 @@ use tonic::{Request, Response, Status};
 use crate::api::ForLearner;
 use crate::api::etcd::lock_queue::LockApi;
 use crate::api::etcd::lock_terms::LockTerms;
-use crate::api::request::call::Call;
-use crate::api::request::guards;
+use crate::api::request::{Call, guards};
 
 #[tonic::async_trait]
 impl Lock for Call<LockApi> {
@@ -20,11 +19,8 @@ impl Lock for Call<LockApi> {
         let LockRequest { name, lease } = request.into_inner();
         let (holder, revision) = self.await_turn(&name, lease, Bytes::new(), terms).await?;
         let fence = holder.fence();
-        Ok(guards::with_fence(
-            self.handle(),
-            LockResponse { header: Some(self.header(revision)), key: holder.key },
-            &fence,
-        ))
+        let answer = LockResponse { header: Some(self.header(revision)), key: holder.key };
+        Ok(guards::with_fence(self.handle(), answer, &fence))
     }
 
     /// Releases the lock to the next waiter. As in etcd, a missing key is not an error.

@@ -18,10 +18,7 @@ use tonic::Status;
 
 use crate::api::etcd::lease;
 use crate::api::etcd::lock_terms::{LockTerms, busy};
-use crate::api::request::call::Call;
-use crate::api::request::reads::ReadPath;
-use crate::api::request::writes::WritePath;
-use crate::api::request::{quota, status};
+use crate::api::request::{Call, ReadPath, WritePath, quota, status};
 use crate::config::synchronous::{self, ReplicationHeaders};
 use crate::engine::handle::CallError;
 use crate::features::tenants::TenantSlot;
@@ -265,11 +262,8 @@ impl Call<LockApi> {
         if is_enforced {
             let found = self.reads.primary_view().await?.get(key);
             if found.is_some_and(|kv| HolderLimit::stated_by(kv.key(), kv.lease()).is_none()) {
-                return Ok(self
-                    .writes
-                    .write(&self.requester, command, None, ReplicationHeaders::default())
-                    .await?
-                    .answer);
+                let written = self.writes.write(&self.requester, command, None, ReplicationHeaders::default()).await?;
+                return Ok(written.answer);
             }
         }
         self.writes.propose(&self.requester, &command).await
@@ -358,7 +352,8 @@ impl Call<LockApi> {
 
     /// Counts the call as a lock waiter of its user. If a quota allows no more waiters, the call leaves the queue.
     async fn count_waiter(&self, place: &mut Place) -> Result<TenantSlot, Status> {
-        match self.tenants().take_slot(&self.handle().overview(), self.caller(), Resource::LockWaiters) {
+        let slot = self.tenants().take_slot(&self.handle().overview(), self.caller(), Resource::LockWaiters);
+        match slot {
             Ok(slot) => Ok(slot),
             Err(refusal) => {
                 place.leave().await;

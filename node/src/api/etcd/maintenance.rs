@@ -9,10 +9,7 @@ use quorate_state::ClusterVersion;
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::{alarms, backup};
-use crate::api::request::call::Call;
-use crate::api::request::reads::ReadPath;
-use crate::api::request::status;
-use crate::api::request::writes::WritePath;
+use crate::api::request::{Call, ReadPath, WritePath, status};
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner};
 use crate::features::registers::Registers;
 

@@ -12,9 +12,8 @@ use tonic::metadata::MetadataMap;
 
 use super::budgeted::ClientContext;
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
 use crate::api::request::freshness::{has_outdated_users, overview_with};
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::auth::Authenticator;
 use crate::config::settings::PARTICIPANT_SECRET;
 use crate::features::transactions::unix_ms;

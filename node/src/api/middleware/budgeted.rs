@@ -23,7 +23,7 @@ use super::outbound::{CallMemory, OverBudget};
 use super::oversized::RequestLimits;
 use super::schema::{TYPES, can_expand};
 use crate::api::etcd::kv::KvApi;
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::api::request::record::OpenRecord;
 use crate::api::response::StreamedResponse;
 use crate::auth::rules::{AccessRule, rule_of};

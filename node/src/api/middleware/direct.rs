@@ -19,7 +19,7 @@ use tonic::metadata::MetadataMap;
 
 use super::inbound::MessageReader;
 use crate::api::etcd::kv::KvApi;
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::api::response::StreamedResponse;
 use crate::api::response::wire::{PREFIX_BYTES, prefix};
 

@@ -28,9 +28,8 @@ use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, cod
 use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
 use crate::api::middleware::{gateway, quarantine};
-use crate::api::request::call::Call;
-use crate::api::request::headers;
 use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
+use crate::api::request::{Call, headers};
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::engine::handle::Shared;
 use crate::tls::CallRights;

@@ -17,7 +17,7 @@ use super::MonitoringApi;
 use super::http::ProbeCounts;
 use crate::api::is_learner;
 use crate::api::middleware::quarantine;
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::engine::handle::{Handle, NodeStatus};
 use crate::system::clock;
 

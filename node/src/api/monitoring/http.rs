@@ -18,7 +18,7 @@ use crate::api::etcd::alarms;
 use crate::api::middleware::{gate, gateway};
 use crate::api::monitoring::page::Page;
 use crate::api::monitoring::{health, metrics};
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION};
 use crate::system::clock;
 

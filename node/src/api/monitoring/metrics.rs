@@ -16,7 +16,7 @@ use super::MonitoringApi;
 use crate::api::monitoring::health;
 use crate::api::monitoring::page::{Page, PageFamily};
 use crate::api::monitoring::replication::policy_status;
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
 use crate::engine::disk::DiskHealth;
 use crate::engine::findings::{CheckFindings, ViolationKind};

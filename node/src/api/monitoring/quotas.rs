@@ -6,7 +6,7 @@ use quorate_state::quota::QuotaName;
 use super::MonitoringApi;
 use super::page::Page;
 use crate::api::quorate::quota::quota_usage;
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 
 pub(super) fn add(page: &mut Page, api: &Call<MonitoringApi>, view: &View) {
     let quotas = view.catalog().quotas();

@@ -15,9 +15,7 @@ use crate::api::monitoring::health::Readiness;
 use crate::api::monitoring::replication::policy_status;
 use crate::api::quorate::register::register_status;
 use crate::api::quorate::replica::replica_status;
-use crate::api::request::call::Call;
-use crate::api::request::status;
-use crate::api::request::writes::WritePath;
+use crate::api::request::{Call, WritePath, status};
 use crate::api::{VERSION, is_learner};
 use crate::config::settings::{
     PARTICIPANT, PARTICIPANT_SECRET, REGISTER_QUORUM, UNCONFIRMED_PARTICIPANT, check_distinct_secrets, displayed,

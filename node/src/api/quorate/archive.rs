@@ -23,9 +23,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
 use crate::api::etcd::backup::{BackupPacer, spawn_background};
-use crate::api::request::call::Call;
-use crate::api::request::status;
-use crate::api::request::writes::WritePath;
+use crate::api::request::{Call, WritePath, status};
 use crate::engine::journal::unix_us;
 use crate::features::registers::Registers;
 use crate::mailbox::channels::DriverInput;

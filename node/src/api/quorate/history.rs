@@ -9,10 +9,7 @@ use quorate_state::request::query::ReadQuery;
 use quorate_state::{Event, EventKind, KeyRange, Range, View};
 use tonic::{Request, Response, Status};
 
-use crate::api::request::call::Call;
-use crate::api::request::reads::ReadPath;
-use crate::api::request::scans::Scans;
-use crate::api::request::{convert, status};
+use crate::api::request::{Call, ReadPath, Scans, convert, status};
 use crate::api::response::kv::KvResponder;
 
 /// A page ends after the event that brings it to this size.
@@ -34,7 +31,7 @@ impl History for Call<HistoryApi> {
         // This read does not wait for prepared cross-cluster transactions, because it reads only past revisions.
         let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
         let range = Range { range: keys, revision: 1, ..Range::default() };
-        let view = self.reads.view_for_query(self.caller(), &metadata, false, ReadQuery::Range(&range)).await?;
+        let view = self.reads.view(self.caller(), &metadata, false, ReadQuery::Range(&range)).await?;
         range.validate().map_err(status::of_state)?;
         let reading = self.scans.run(false, self, move |api| {
             responder.reserve(PAGE_BYTES)?;

@@ -11,10 +11,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
-use crate::api::request::scans::Scans;
-use crate::api::request::writes::WritePath;
-use crate::api::request::{details, status};
+use crate::api::request::{Call, Scans, WritePath, details, status};
 use crate::features::registers::Registers;
 use crate::features::tenants::Tenants;
 

@@ -16,10 +16,9 @@ use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
 use crate::api::etcd::alarms;
-use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::freshness::recent_overview;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::engine::handle::Handle;
 use crate::features::registers::{CALL_TIMEOUT, RegisterCallError, Registers, surplus_quorums};
 use crate::features::tenants::Tenants;

@@ -21,9 +21,7 @@ use tonic::{Request, Response, Status};
 use crate::api::quorate::register::{RegisterApi, store_register};
 
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
-use crate::api::request::status;
-use crate::api::request::writes::WritePath;
+use crate::api::request::{Call, WritePath, status};
 use crate::config::settings;
 use crate::features::leases::{LeaseQuestion, LeaseService};
 use crate::recovery;

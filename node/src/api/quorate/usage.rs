@@ -15,9 +15,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
 use crate::api::request::freshness::recent_overview;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::features::load::LoadService;
 use crate::features::load::{TopQuery, WINDOW_SECONDS_MAX};
 

@@ -1,6 +1,6 @@
 //! Request handling that all services share: headers, conversions, the read and write paths, and errors.
 
-pub(crate) mod call;
+mod call;
 pub(crate) mod convert;
 pub(crate) mod details;
 pub(crate) mod freshness;
@@ -13,4 +13,9 @@ pub(crate) mod replication;
 pub(crate) mod scans;
 pub(crate) mod status;
 pub(crate) mod wire_fields;
-pub(crate) mod writes;
+mod writes;
+
+pub(crate) use call::Call;
+pub(crate) use reads::ReadPath;
+pub(crate) use scans::Scans;
+pub(crate) use writes::WritePath;

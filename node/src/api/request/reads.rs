@@ -34,7 +34,7 @@ pub(crate) struct ReadPath {
 impl ReadPath {
     /// Returns a view at the read's consistency level. The headers, the `serializable` flag and the cluster's settings determine that
     /// level.
-    pub(crate) async fn view_for_query(
+    pub(crate) async fn view(
         &self,
         caller: &Caller,
         metadata: &MetadataMap,

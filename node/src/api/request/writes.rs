@@ -56,8 +56,8 @@ impl WritePath {
                 WriteAdmission::Propose => return Ok(None),
                 WriteAdmission::ProposeAs(command) => return Ok(Some(*command)),
                 WriteAdmission::Refresh => {
-                    (state, is_latest) =
-                        (Box::pin(self.handle.linearizable_overview()).await.map_err(status::of_call)?, true)
+                    state = Box::pin(self.handle.linearizable_overview()).await.map_err(status::of_call)?;
+                    is_latest = true;
                 }
                 WriteAdmission::Deny(denied) => return Err(status::of_auth(denied)),
             }

@@ -5,9 +5,8 @@ use quorate_state::{AuthCommand, AuthError, Command};
 use tonic::Status;
 
 use super::AuthApi;
-use crate::api::request::call::Call;
 use crate::api::request::freshness::has_outdated_users;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::auth::significant_part;
 use crate::features::transactions::unix_ms;
 

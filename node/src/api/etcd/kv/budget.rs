@@ -4,8 +4,7 @@ use quorate_state::{Range, RangeResult, Txn, View};
 use tonic::Status;
 
 use super::KvApi;
-use crate::api::request::call::Call;
-use crate::api::request::{scans, status};
+use crate::api::request::{Call, scans, status};
 use crate::api::response::kv::KvResponder;
 
 /// The maximum number of keys that one transaction may visit. The limit exists because every member applies a write transaction, and

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::ReplicaApi;
 use super::{nonce, refused, rehearse};
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::{of_call, of_role, of_state};
 use crate::features::registers::RegisterCallError;

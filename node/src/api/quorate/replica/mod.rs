@@ -18,7 +18,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::{as_unimplemented, of_call, of_state, require};
 use crate::features::registers::Registers;

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::ReplicaApi;
 use super::{nonce, wire};
-use crate::api::request::call::Call;
+use crate::api::request::Call;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::of_call;
 use crate::engine::journal::unix_us;

@@ -14,10 +14,8 @@ use quorate_patterns::{Fate, TransactionId, TransactionRecord};
 use quorate_state::{Command, Overview, TransactionAnswer, TransactionCommand};
 use tonic::Status;
 
-use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
-use crate::api::request::status;
-use crate::api::request::writes::WritePath;
+use crate::api::request::{Call, WritePath, status};
 use crate::config::settings::{REFUSED, TRANSACTIONS};
 use crate::features::transactions::Transactions;
 

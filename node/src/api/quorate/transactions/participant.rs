@@ -18,8 +18,7 @@ use super::TransactionsApi;
 use super::messages::{history, id, share};
 use super::why_refused;
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
-use crate::api::request::{convert, status};
+use crate::api::request::{Call, convert, status};
 use crate::config::synchronous;
 use crate::features::transactions::wire::{
     answer_to_wire, ballot_of, evidence_to_wire, fate_to_wire, history_of, to_wire,

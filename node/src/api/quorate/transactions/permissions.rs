@@ -9,8 +9,7 @@ use tonic::{Request, Status};
 use super::TransactionsApi;
 use super::messages::{id, share};
 use crate::api::middleware::authentication::{calling_cluster, unknown_cluster};
-use crate::api::request::call::Call;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::features::transactions::wire::ShareCaller;
 
 impl Call<TransactionsApi> {

@@ -10,8 +10,7 @@ use tonic::Status;
 
 use super::TransactionsApi;
 use super::messages::{details, id};
-use crate::api::request::call::Call;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 
 fn refused(id: TransactionId, why: &ResolutionRefused) -> Status {
     Status::failed_precondition(format!("transaction {id} {why}"))

@@ -9,8 +9,7 @@ use super::TransactionsApi;
 use super::messages::{details, id, summary};
 use super::watch::{TransactionStates, TransactionWatch};
 use crate::api::ForLearner;
-use crate::api::request::call::Call;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::features::transactions::unix_ms;
 
 const DEFAULT_LIST_LIMIT: u32 = 100;

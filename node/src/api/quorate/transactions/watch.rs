@@ -14,9 +14,8 @@ use tonic::Status;
 
 use super::TransactionsApi;
 use super::messages::summary;
-use crate::api::request::call::Call;
 use crate::api::request::details::ErrorDetails;
-use crate::api::request::status;
+use crate::api::request::{Call, status};
 use crate::engine::handle::TransactionNotice;
 
 pub(crate) type TransactionStates = Pin<Box<dyn Stream<Item = Result<pb::Transaction, Status>> + Send>>;
