@@ -95,7 +95,7 @@ impl RestorePoints {
     }
 
     /// Returns the warnings for restoring a backup. A warning is given if the backup is not verified, or if newer data was skipped.
-    pub fn cautions(
+    pub fn warnings(
         &self,
         StoredBackup { manifest, health }: &StoredBackup,
         selector: &RestoreSelector,
@@ -254,6 +254,7 @@ impl Repository {
 mod tests {
     use super::*;
     use crate::BackupHealth;
+    use quorate_archive::{ArchiveWindow, timestamp};
 
     #[test]
     fn a_restore_target_needs_the_history_flag_if_the_repository_holds_unrelated_clusters() {

@@ -89,7 +89,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::undo::ledger::Contents;
+    use crate::ledger::Contents;
 
     fn put(number: usize, value_bytes: usize) -> PlannedKey {
         let target = Some(Contents { value: vec![0; value_bytes].into(), lease: -1 });

@@ -15,7 +15,7 @@ use quorate_datadir::survivor::Survivor;
 use quorate_datadir::versions;
 use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta, Term};
-use quorate_register::{Asked, DurableReplica, Epoch, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
+use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
 use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan};
 
@@ -147,13 +147,13 @@ fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
 /// Writes the registers. The counter in each register's version tag starts at the incarnation number, which is higher than every
 /// counter from before the restore.
 fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, Bytes>, counter: u64) -> Result<()> {
-    let mut durable_replica = DurableReplica::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
+    let mut durable_copy = DurableCopy::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
     let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });
     let questions =
         registers.into_iter().map(|(key, value)| RegisterQuestion::Store { key, stamped: Stamped { tag, value } });
     let stores: Vec<_> = questions.map(|question| Asked { epoch: epoch.clone(), question }).collect();
     for batch in stores.chunks(REGISTERS_PER_FLUSH) {
-        ensure!(durable_replica.answer(batch)?.iter().all(|reply| *reply == Reply::Done), "the volume is full");
+        ensure!(durable_copy.answer(batch)?.iter().all(|reply| *reply == Reply::Done), "the volume is full");
     }
     Ok(write_durably(&dir.join(HAS_REGISTERS), b"yes\n")?)
 }

@@ -328,7 +328,7 @@ impl Origin<'_> {
             published_revision: AtomicI64::new(0),
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             waiters: Waiters::default(),
-            replicas: Waiters::default(),
+            replication: Waiters::default(),
             // Start at a random number, so that request numbers are not reused after a restart. An entry that the previous process
             // proposed may still be applied.
             numbers: AtomicU64::new(self.boot_nonce >> 2),
@@ -446,7 +446,7 @@ fn start_services(
     tasks::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
     tasks::spawn(initialization::run(handle.clone(), local.clone(), registers.clone()));
     tasks::spawn(compaction::finish(handle.clone()));
-    tasks::spawn(leases.durable_replica().clone().end_expired());
+    tasks::spawn(leases.manager().clone().end_expired());
     tasks::spawn(registers.clone().follow());
     local.handlers.checks.set(handle.clone(), consistency_check::answer);
     if !args.audit_interval.is_zero() {

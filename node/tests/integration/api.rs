@@ -20,7 +20,7 @@ use quorate_proto::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 /// Startup timeout. It is generous, to allow for a loaded machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -155,7 +155,8 @@ async fn keys_can_be_read_and_written() {
         let answer = kv.put(put_request(key, "1")).await.expect("writes").into_inner();
         assert_eq!(answer.header.expect("a header").revision, 2 + i64::try_from(nth).expect("small"));
     }
-    let previous = kv.put(pb::PutRequest { prev_kv: true, ..put("a", "2") }).await.expect("writes").into_inner();
+    let previous =
+        kv.put(pb::PutRequest { prev_kv: true, ..put_request("a", "2") }).await.expect("writes").into_inner();
     assert_eq!(previous.prev_kv.expect("there was one").value, "1");
 
     let cut = kv.range(pb::RangeRequest { limit: 2, ..prefix("a", "z") }).await.expect("reads").into_inner();
@@ -179,9 +180,9 @@ async fn errors_have_the_same_codes_and_messages_as_in_etcd() {
 
     assert_eq!(refused(kv.put(put_request("", "x")).await), invalid("key is not provided"));
     assert_eq!(refused(kv.range(prefix("", "z")).await), invalid("key is not provided"));
-    let ignore = pb::PutRequest { ignore_value: true, ..put("k", "x") };
+    let ignore = pb::PutRequest { ignore_value: true, ..put_request("k", "x") };
     assert_eq!(refused(kv.put(ignore).await), invalid("value is provided"));
-    let ignore = pb::PutRequest { ignore_value: true, ..put("k", "") };
+    let ignore = pb::PutRequest { ignore_value: true, ..put_request("k", "") };
     assert_eq!(refused(kv.put(ignore).await), invalid("key not found"));
     assert_eq!(refused(kv.put(put_request("k", &"x".repeat(1_600_000))).await), invalid("request is too large"));
     let unsorted = pb::RangeRequest { sort_target: 9, ..prefix("a", "z") };

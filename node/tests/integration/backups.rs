@@ -11,7 +11,6 @@ use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use tokio::process::Command;
-use tonic::transport::Endpoint;
 
 const TRANSACTIONS: usize = 60;
 const KEYS_EACH: usize = 100;

@@ -15,7 +15,6 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_testbed::{OwnedProcess, free_port};
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
-use tonic::transport::{Channel, Endpoint};
 
 // ---- starting with etcd's flags --------------------------------------------------------------------------------
 

@@ -4,14 +4,12 @@ use std::time::{Duration, Instant};
 
 use crate::common::{Cluster, Member, put_request, test_size, until, with_headers};
 use futures::future::join_all;
-use quorate_proto::admin::v1::ConfigureRequest;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use tonic::metadata::MetadataMap;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 const FENCE: &str = "quorate-fence";
 const REQUEST_ID: &str = "quorate-request-id";

@@ -5,10 +5,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use http_body_util::BodyExt;
-use quorate_proto::admin::v1::ConfigureRequest;
 use serde_json::{Value, json};
 use tonic::body::Body;
-use tonic::transport::Endpoint;
 use tower::ServiceExt;
 
 use crate::common::{Cluster, Member, until};

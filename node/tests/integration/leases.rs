@@ -12,7 +12,6 @@ use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimReques
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tokio::task::JoinHandle;
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
 async fn grant(member: &Member, id: i64, ttl: i64) -> Result<i64, Status> {

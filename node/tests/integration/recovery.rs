@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use futures::StreamExt;
-use quorate_proto::admin::v1::ConfigureRequest;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
@@ -14,8 +13,7 @@ use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_proto::quorate::v1::{ReadRegisterRequest, WriteRegisterRequest};
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::backups::{backup, content, fill, in_directory, succeeds};
 use crate::common::{Cluster, Member, put_request, until, with_headers};

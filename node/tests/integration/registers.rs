@@ -11,8 +11,8 @@ use quorate_proto::admin::v1::{ConfigureRequest, RegisterStatus};
 use quorate_proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_proto::quorate::v1::{ReadRegisterRequest, RegisterTag, WriteRegisterRequest, WriteRegisterResponse};
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Status};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 /// The number of registers that the clients share. It is small, to cause contention.
 const KEYS: u64 = 3;

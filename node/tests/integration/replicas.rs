@@ -17,7 +17,7 @@ use quorate_proto::quorate::v1::replica_promote_request::Proof;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::common::{Cluster, Member, http, until, with_headers};
 

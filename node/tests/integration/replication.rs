@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::{Cluster, Member, put_request, until, with_headers};
-use quorate_proto::admin::v1::{ConfigureRequest, Replication};
+use quorate_proto::admin::v1::Replication;
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 
 /// The name of an environment variable and its default value. The variable sets how many times the test kills the leader between the
 /// log entry that stores a pending write and the entry that executes or discards it.

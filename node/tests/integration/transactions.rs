@@ -546,7 +546,8 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
             cluster.members[0].put_surely(&format!("account/{number}"), &START.to_string()).await;
         }
     }
-    let channels = || [0, 1].map(|at: usize| clusters[at].members.iter().map(channel).collect::<Vec<_>>());
+    let channels =
+        || [0, 1].map(|at: usize| clusters[at].members.iter().map(Member::client_channel).collect::<Vec<_>>());
     let (reported, is_over) = (Arc::new(Mutex::new(ReportedOutcomes::default())), Arc::new(AtomicBool::new(false)));
     let written = [0, 1].map(|_| Arc::new(AtomicU64::new(0)));
     let mut tasks: Vec<_> = (0..CLIENTS)

@@ -3,7 +3,7 @@
 
 use super::Decision::{AlreadyUndone, Conflict, LeaseEnded, Leased, Lock, Unchanged, Write};
 use super::*;
-use crate::undo::search::MistakeSearch;
+use crate::search::MistakeSearch;
 
 const AFTER_FIRST_WRITE: Mistake = Mistake::NextWrite { after: 2 };
 
@@ -66,8 +66,7 @@ impl Store {
     fn undo(&mut self, mistake: &Mistake, overwrites: bool, count: usize) {
         let ledger = self.search(mistake, overwrites);
         let overwrite_until = if overwrites { ledger.default_overwrite_limit(self.revision()) } else { 0 };
-        let queue =
-            crate::undo::batch::write_queue(&ledger.plan(&UndoChoices { overwrite_until, ..UndoChoices::default() }));
+        let queue = crate::batch::write_queue(&ledger.plan(&UndoChoices { overwrite_until, ..UndoChoices::default() }));
         self.write(queue.into_iter().take(count).map(|write| (write.key, write.target)));
     }
 
