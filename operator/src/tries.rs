@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use quorate_plan::{PutOff, Step};
+use quorate_plan::{DeferredStep, Step};
 
 use crate::platform::ActError;
 
@@ -84,10 +84,10 @@ impl Tries {
     }
 
     /// The steps that are currently backing off.
-    pub fn put_off(&self, uid: &str, now: Instant) -> Vec<PutOff> {
+    pub fn deferred(&self, uid: &str, now: Instant) -> Vec<DeferredStep> {
         let tries = self.0.get(uid).into_iter().flatten().filter(|tried| tried.is_put_off(now));
         tries
-            .map(|tried| PutOff {
+            .map(|tried| DeferredStep {
                 step: tried.step.clone(),
                 why: tried.why.clone(),
                 is_not_expandable: tried.is_not_expandable,
@@ -114,7 +114,7 @@ mod tests {
         let (mut tries, start) = (Tries::default(), Instant::now());
         let often = (0..12_000).filter(|nth| {
             let now = start + Duration::from_millis(50) * *nth;
-            let is_tried = tries.put_off("c1", now).is_empty();
+            let is_tried = tries.deferred("c1", now).is_empty();
             if is_tried {
                 tries.note("c1", &step("a"), outcome, now);
             }
@@ -140,14 +140,14 @@ mod tests {
     fn each_step_has_its_own_backoff_which_resets_after_a_period_without_attempts() {
         let (mut tries, now) = (Tries::default(), Instant::now());
         tries.note("c1", &step("a"), &Err(ActError::Failed("no".to_owned())), now);
-        let postponed = tries.put_off("c1", now);
+        let postponed = tries.deferred("c1", now);
         assert_eq!((postponed.len(), postponed[0].why.as_str()), (1, "no"));
         assert!(!postponed.iter().any(|tried| tried.step == step("b")));
         (0..10).for_each(|_| tries.note("c1", &step("b"), &Ok(()), now));
-        assert_eq!(tries.put_off("c1", now).len(), 2);
+        assert_eq!(tries.deferred("c1", now).len(), 2);
         let later = now + FORGOTTEN_AFTER;
         tries.note("c1", &step("b"), &Ok(()), later);
-        assert!(tries.put_off("c1", later).is_empty());
+        assert!(tries.deferred("c1", later).is_empty());
         tries.forget("c1");
         assert!(tries.0.is_empty());
     }

@@ -105,7 +105,7 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
         Which::Release => {
             release::check::files(&programs)?;
             let result = release::check::on_kind(&programs, &RELEASE_0_4, args.all);
-            take_down(args);
+            remove_cluster(args);
             result
         }
     }
@@ -152,12 +152,12 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let install = || target.install_chart(&["certManager=true"]);
     let installed = install().and_then(|()| install());
     let result = installed.and_then(|()| target.run_suite(programs, args, audit_from));
-    take_down(args);
+    remove_cluster(args);
     result
 }
 
 /// Removes the kind cluster. A failure to remove it does not change the result of the tests.
-fn take_down(args: &E2eArgs) {
+fn remove_cluster(args: &E2eArgs) {
     if args.keep || args.current_context {
         return;
     }
@@ -175,7 +175,7 @@ pub fn hosted_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
         command.env("DOCKER_HOST", host);
     }
     let result = target.install_chart(&[]).and_then(|()| cmd::run(&mut command));
-    take_down(args);
+    remove_cluster(args);
     result
 }
 

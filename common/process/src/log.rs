@@ -149,7 +149,7 @@ impl Log {
     }
 
     /// Logs the reason for exiting, even if the log level disables errors.
-    pub fn last_word(&self, program: &str, why: &str) {
+    pub fn report_exit(&self, program: &str, why: &str) {
         if tracing::enabled!(tracing::Level::ERROR) {
             tracing::error!("{why}");
         } else {
@@ -172,7 +172,7 @@ impl Log {
         let trace = Backtrace::capture();
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
         let what = panic.to_string().replace('\n', " ");
-        self.last_word("panic", &format!("thread {:?} {what}{trace}", thread.name().unwrap_or("unnamed")));
+        self.report_exit("panic", &format!("thread {:?} {what}{trace}", thread.name().unwrap_or("unnamed")));
         // Flush now, because the process may abort after the panic hook returns.
         self.finish();
     }

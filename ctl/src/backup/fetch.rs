@@ -123,7 +123,7 @@ async fn download(
             let manifest = &backup.manifest;
             repository.download(manifest, path, progress("downloading")).await?;
             let mut report = CommandReport::of_backup(backup);
-            report.warnings.extend(points.cautions(backup, selector));
+            report.warnings.extend(points.warnings(backup, selector));
             CommandReport {
                 text: format!("backup {}", manifest.name),
                 history: Some(manifest.history),

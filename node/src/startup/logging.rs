@@ -79,7 +79,7 @@ impl MemberLogs {
     /// Logs why the member exits. The reason is always written to standard error as well, where the user who started the member expects
     /// it.
     pub(super) fn report_failure(&self, why: &str) {
-        self.messages.last_word("quorate-node", why);
+        self.messages.report_exit("quorate-node", why);
         if !self.has_stderr {
             let stderr = Log::on(io::stderr());
             stderr.say(&format!("quorate-node: {why}"));

@@ -222,7 +222,7 @@ mod tests {
     }
 
     /// Applies a change to the inventory, as the controller would.
-    fn carry_out(inventory: &mut CertificateInventory, change: &CertificateChange, now: i64) {
+    fn apply_change(inventory: &mut CertificateInventory, change: &CertificateChange, now: i64) {
         let fresh = certificate(&format!("ca{now}"), now);
         let trust = |a: &ClusterCas| {
             let all = [Some(&a.issuer), a.next.as_ref(), a.previous.as_ref()];
@@ -298,7 +298,7 @@ mod tests {
                 if !matches!(change, CertificateChange::Issue(_) | CertificateChange::Trust(_)) {
                     seen.push(change.clone());
                 }
-                carry_out(&mut inventory, &change, now);
+                apply_change(&mut inventory, &change, now);
             }
             // Member a reloads immediately, and member b with a delay.
             if inventory.held.len() == 4 {
@@ -324,7 +324,7 @@ mod tests {
         let mut inventory = CertificateInventory::default();
         for now in [0, 1, 2] {
             for change in changes(&inventory, &wanted, now, GRACE, None) {
-                carry_out(&mut inventory, &change, now);
+                apply_change(&mut inventory, &change, now);
             }
         }
         inventory.running.insert("a".to_owned(), None);
@@ -336,7 +336,7 @@ mod tests {
                     "{change:?}"
                 );
                 issued += usize::from(matches!(change, CertificateChange::Issue(_)));
-                carry_out(&mut inventory, &change, now);
+                apply_change(&mut inventory, &change, now);
             }
         }
         assert_eq!(issued, 2, "each is renewed once");
@@ -347,7 +347,7 @@ mod tests {
         let wanted = [CertificateHolder::Admin];
         let mut inventory = CertificateInventory::default();
         for now in [0, 1] {
-            changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| carry_out(&mut inventory, c, now));
+            changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| apply_change(&mut inventory, c, now));
         }
         let before = inventory.cas.clone().unwrap();
         inventory.trusted_elsewhere.insert(before.trust_sha256);
@@ -355,7 +355,7 @@ mod tests {
             let mut seen = Vec::new();
             for now in times {
                 for change in changes(inventory, &wanted, now, GRACE, Some(&before.issuer.sha256)) {
-                    carry_out(inventory, &change, now);
+                    apply_change(inventory, &change, now);
                     seen.extend(change.is_phase().then_some(change));
                 }
             }
@@ -376,7 +376,7 @@ mod tests {
         let wanted = [CertificateHolder::Member("a".to_owned()), CertificateHolder::Admin];
         let mut inventory = CertificateInventory::default();
         for now in [0, 1, 2] {
-            changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| carry_out(&mut inventory, c, now));
+            changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| apply_change(&mut inventory, c, now));
         }
         let ends = inventory.cas.as_ref().map(|a| a.issuer.not_after).unwrap();
         // Certificates expire with their CA, so renewal cannot extend them.
@@ -385,7 +385,7 @@ mod tests {
         let mut seen = Vec::new();
         for now in (ends + 1)..(ends + 10) {
             for change in changes(&inventory, &wanted, now, GRACE, None) {
-                carry_out(&mut inventory, &change, now);
+                apply_change(&mut inventory, &change, now);
                 seen.push(change);
             }
         }
@@ -404,14 +404,14 @@ mod tests {
         let wanted = [CertificateHolder::Admin];
         let mut inventory = CertificateInventory::default();
         for now in [0, 1] {
-            changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| carry_out(&mut inventory, c, now));
+            changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| apply_change(&mut inventory, c, now));
         }
         let asked = inventory.cas.as_ref().map(|a| a.issuer.sha256.clone());
         assert_eq!(changes(&inventory, &wanted, 2, GRACE, Some("another")), []);
         let mut seen = Vec::new();
         for now in 2..100 {
             for change in changes(&inventory, &wanted, now, GRACE, asked.as_deref()) {
-                carry_out(&mut inventory, &change, now);
+                apply_change(&mut inventory, &change, now);
                 seen.push(change);
             }
         }

@@ -105,7 +105,7 @@ pub use model::member_report::{
     ReplicationHealth, RestoreReport, Role, TransactionsReport,
 };
 pub use model::observation::{
-    ClusterAccess, Neighbours, Observation, OtherCluster, Presence, PutOff, SharedObjects, TlsReport,
+    ClusterAccess, DeferredStep, Neighbours, Observation, OtherCluster, Presence, SharedObjects, TlsReport,
 };
 pub use model::report::{Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
 pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepName};

@@ -83,7 +83,7 @@ impl<'a> Pass<'a> {
 
     /// Why the step failed when it was last tried, if that was recently.
     pub fn recent_failure(&self, step: &Step) -> Option<&'a str> {
-        let mut failed = self.view.observed.put_off.iter();
+        let mut failed = self.view.observed.deferred.iter();
         failed.find(|tried| tried.step.without_versions() == step.without_versions()).map(|tried| tried.why.as_str())
     }
 

@@ -146,11 +146,11 @@ async fn figures(pods: &Api<Pod>, pod: &Pod) -> Option<Figures> {
 async fn page(stream: impl AsyncRead + Unpin) -> Option<String> {
     let mut stream = stream.take(PAGE_BYTES_MAX);
     let mut answer = Vec::new();
-    while !is_whole(&answer) && stream.read_buf(&mut answer).await.ok()? > 0 {}
+    while !is_complete(&answer) && stream.read_buf(&mut answer).await.ok()? > 0 {}
     Some(String::from_utf8_lossy(&answer).into_owned())
 }
 
-fn is_whole(answer: &[u8]) -> bool {
+fn is_complete(answer: &[u8]) -> bool {
     let text = String::from_utf8_lossy(answer);
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
     let head = head.to_ascii_lowercase();

@@ -152,7 +152,7 @@ impl LogReader {
         let pod = names::pod(&self.member);
         let first = self.pods.log_stream(&pod, &wanted).await?;
         self.some(first, &mut last).await;
-        while wanted.follow && !self.sender.is_closed() && self.is_there().await {
+        while wanted.follow && !self.sender.is_closed() && self.member_exists().await {
             tokio::time::sleep(REOPEN_AFTER).await;
             let params = match last {
                 // Request the log from one second before the last line that was read, because the API rounds `since_time` to whole
@@ -174,7 +174,7 @@ impl LogReader {
     }
 
     /// Whether the member still exists. Assumes that it does if the API server is unavailable.
-    async fn is_there(&self) -> bool {
+    async fn member_exists(&self) -> bool {
         self.sets.get_opt(&self.member).await.map_or(true, |set| set.is_some())
     }
 

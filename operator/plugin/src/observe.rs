@@ -48,7 +48,7 @@ async fn show_certificate(
     }
     match admin_access(&connection.client, identity).await {
         Ok(access) => {
-            seen.equip(identity, &Arc::new(access));
+            seen.set_admin_credentials(identity, &Arc::new(access));
             None
         }
         Err(refusal) => Some(format!("members require TLS, and the operator's certificate cannot be read: {refusal}")),

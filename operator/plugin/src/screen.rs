@@ -70,11 +70,11 @@ pub fn screen(
     }
     let optional = [
         ("ROLE", role(status)),
-        ("SOURCE", trouble(status, "Following", colors)),
-        ("REPLICAS", trouble(status, "ReplicationSatisfied", colors)),
-        ("DATA", trouble(status, "DataConsistent", colors)),
+        ("SOURCE", failing_condition(status, "Following", colors)),
+        ("REPLICAS", failing_condition(status, "ReplicationSatisfied", colors)),
+        ("DATA", failing_condition(status, "DataConsistent", colors)),
         ("TX", in_doubt(status, colors)),
-        ("TX", trouble(status, "ParticipantsReady", colors)),
+        ("TX", failing_condition(status, "ParticipantsReady", colors)),
         ("TLS", tls(status, colors)),
         ("SPACE", space(details, colors)),
         (
@@ -286,7 +286,7 @@ fn role(status: &ConsistentClusterStatus) -> Option<String> {
 }
 
 /// Returns the reason and message of the condition `kind` if that condition is False.
-fn trouble(status: &ConsistentClusterStatus, kind: &str, colors: Colors) -> Option<String> {
+fn failing_condition(status: &ConsistentClusterStatus, kind: &str, colors: Colors) -> Option<String> {
     let condition = status.condition(kind).filter(|condition| condition.status == ConditionStatus::False)?;
     Some(format!("{}: {}", colors.tone(Tone::Bad, &condition.reason), condition.message))
 }

@@ -31,7 +31,7 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
 use quorate_plan::recovery::is_identity_settled;
-use quorate_plan::{ClusterIdentity, Intent, ObjectStep, PutOff, RefusedSpec, Step, ValidatedCluster};
+use quorate_plan::{ClusterIdentity, DeferredStep, Intent, ObjectStep, RefusedSpec, Step, ValidatedCluster};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::RunArgs;
@@ -72,7 +72,7 @@ pub(crate) struct KubernetesPlatform {
 impl Observer for KubernetesPlatform {
     async fn observe(&self, intent: &Intent) -> ObservedCluster {
         let mut seen = observe::observe(&self.client, &self.zones, intent, Some(&self.home)).await;
-        seen.observation.put_off = self.put_off(&intent.identity().uid);
+        seen.observation.deferred = self.deferred(&intent.identity().uid);
         seen.observation.objects.operator_image.clone_from(&self.image);
         seen
     }
@@ -84,7 +84,7 @@ impl Observer for KubernetesPlatform {
         // Use the last known certificates. Secrets are not watched, so only the next live read detects changes to them.
         self.show_certificates(intent, &mut seen);
         seen.observation.neighbours = self.neighbours.neighbours(&self.cache, intent.identity());
-        seen.observation.put_off = self.put_off(&intent.identity().uid);
+        seen.observation.deferred = self.deferred(&intent.identity().uid);
         if let Intent::Run(cluster) = intent {
             seen.observation.followers.local_source =
                 self.neighbours.local_source(&self.cache, cluster).map(|(_, source)| source);
@@ -139,8 +139,8 @@ impl KubernetesPlatform {
         }
     }
 
-    fn put_off(&self, uid: &str) -> Vec<PutOff> {
-        self.tries.lock().expect("the lock is not poisoned").put_off(uid, Instant::now())
+    fn deferred(&self, uid: &str) -> Vec<DeferredStep> {
+        self.tries.lock().expect("the lock is not poisoned").deferred(uid, Instant::now())
     }
 
     /// Adds the last known state of the certificates, and the credentials, to the observation.
@@ -148,14 +148,14 @@ impl KubernetesPlatform {
         let identity = intent.identity();
         seen.observation.tls = self.certificates.status(&identity.uid);
         if let Some(access) = self.certificates.credentials(&identity.uid) {
-            seen.equip(identity, &access);
+            seen.set_admin_credentials(identity, &access);
         }
     }
 }
 
 impl ObservedCluster {
     /// Sets the credentials for every member whose admin port uses TLS.
-    pub fn equip(&mut self, identity: &ClusterIdentity, access: &Arc<AdminCredentials>) {
+    pub fn set_admin_credentials(&mut self, identity: &ClusterIdentity, access: &Arc<AdminCredentials>) {
         let by_tls = self.admin_urls.iter().filter(|(_, url)| url.starts_with("https://"));
         let of = |(record, url): (&String, &String)| {
             (url.clone(), AdminTls { host: objects::host(identity, record), access: access.clone() })

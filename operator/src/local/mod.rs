@@ -89,7 +89,7 @@ pub async fn run(args: LocalArgs) -> Result<()> {
         None => None,
     };
     let taken = store::take(&data_dir)?;
-    supervisor::end_strays(&data_dir).await?;
+    supervisor::stop_orphaned_members(&data_dir).await?;
     let platform = LocalPlatform::new(taken.open(args.fresh)?, node_bin);
     if let Intent::Refused(refused) = manifest.intent(&platform)? {
         bail!("{} is refused: {}", args.file.display(), refused.problems.join("; "));
@@ -139,12 +139,12 @@ impl LocalRun {
     }
 
     async fn pass(&mut self, intent: &Intent) -> Result<Duration> {
-        self.platform.tend(intent);
+        self.platform.reconcile_processes(intent);
         let started = Instant::now();
         let mut pass = reconcile::pass(&self.platform, &self.members, intent, self.status.as_ref()).await;
         pass.status.conditions.iter_mut().for_each(|c| c.message = words::of_processes(&c.message));
         self.metrics.observe(intent, &pass, started.elapsed());
-        self.platform.tend(intent);
+        self.platform.reconcile_processes(intent);
         self.publish(intent, &pass);
         Ok(match (&pass.acted, &pass.plan.next) {
             (Acted::Refused(..), _) => PAUSE_AFTER_FAILURE,

@@ -52,12 +52,12 @@ impl LocalPlatform {
     }
 
     /// Starts and stops processes to match the member records.
-    pub fn tend(&self, intent: &Intent) {
+    pub fn reconcile_processes(&self, intent: &Intent) {
         let PlatformState { store, supervisor } = &mut *self.lock();
         if let Intent::Run(cluster) = intent {
             supervisor.restore_from = cluster.seed_source().cloned();
         }
-        supervisor.tend(store);
+        supervisor.reconcile_processes(store);
     }
 
     /// Returns the cluster's identity. The generation increases when the manifest changes. The name is taken from the first manifest

@@ -70,7 +70,7 @@ impl Supervisor {
     }
 
     /// Starts and stops processes to match the member records.
-    pub fn tend(&mut self, store: &LocalStore) {
+    pub fn reconcile_processes(&mut self, store: &LocalStore) {
         for process in self.processes.values_mut() {
             process.reap();
         }
@@ -193,8 +193,8 @@ impl MemberProcess {
         let Some(child) = &mut self.child else { return };
         let Ok(Some(status)) = child.try_wait() else { return };
         self.child = None;
-        let last_word = last_error(&self.log).map_or_else(String::new, |word| format!(": {word}"));
-        self.ended = Some(format!("{status}{last_word}"));
+        let exit_reason = last_error(&self.log).map_or_else(String::new, |word| format!(": {word}"));
+        self.ended = Some(format!("{status}{exit_reason}"));
         if self.started.elapsed() >= RAN_WELL {
             self.failures = 0;
         }
@@ -292,7 +292,7 @@ fn last_error(log: &Path) -> Option<String> {
 }
 
 /// Stops members that a killed operator left running in this directory, because they still use its volumes.
-pub(super) async fn end_strays(dir: &Path) -> Result<()> {
+pub(super) async fn stop_orphaned_members(dir: &Path) -> Result<()> {
     let volumes = format!("--data-dir={}/", dir.join("volumes").display());
     let since = Instant::now();
     loop {

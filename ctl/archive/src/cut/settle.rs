@@ -20,8 +20,10 @@ pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledClust
         }
     }
     let group: Vec<_> = sources.iter().map(|source| source.evidence(TransactionId::default())).collect();
-    let settled =
-        |source: &CutSource| SettledCluster { view: source.machine.view(), warnings: source.outsiders(&group) };
+    let settled = |source: &CutSource| SettledCluster {
+        view: source.machine.view(),
+        warnings: source.missing_participants(&group),
+    };
     Ok(sources.iter().map(settled).collect())
 }
 
@@ -119,7 +121,7 @@ impl CutSource {
     }
 
     /// Returns a warning for each participant in this cluster's recent transactions that is not among the clusters being backed up.
-    fn outsiders(&self, group: &[TransactionEvidence]) -> Vec<String> {
+    fn missing_participants(&self, group: &[TransactionEvidence]) -> Vec<String> {
         let records = [true, false].into_iter().flat_map(|is_over| self.machine.catalog().transactions(is_over, 0));
         let participants = records.flat_map(|(_, record)| record.participants);
         let outside = participants.filter(|one| position(group, one.history).is_none());

@@ -6,7 +6,7 @@
 
 use quorate_api::PodAntiAffinity;
 
-use super::health::{LEARNER_DEADLINE_MS, is_tied, is_unplaced};
+use super::health::{LEARNER_DEADLINE_MS, is_bound_to_nodes, is_unplaced};
 use super::placement::{may_share_domain, recorded_domain};
 use super::records::{recreate_pod, start};
 use super::removal::{abandon, mark};
@@ -187,7 +187,7 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     }
     let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
-    if is_tied(successor) && has_run {
+    if is_bound_to_nodes(successor) && has_run {
         // The learner has already run alongside the member that it replaces, so its volume is probably bound to another node. Freeing
         // the old member's node would not help.
         return Some(abandon(

@@ -105,7 +105,7 @@ fn decide(
 fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Option<Decision> {
     let leader = ClusterView::new(observed).leader?;
     let left_ms = (policy.since_ms + TRANSACTIONS_WAIT_MS).checked_sub(now_ms).filter(|left| *left > 0)?;
-    let is_put_off = |step: &Step| observed.put_off.iter().any(|tried| tried.step == *step);
+    let is_put_off = |step: &Step| observed.deferred.iter().any(|tried| tried.step == *step);
     if let Some(step) = refuse_transactions(leader).filter(|step| !is_put_off(step)) {
         return Some(Decision::Act(step));
     }

@@ -4,7 +4,7 @@
 //! A replacement member catches up as a learner. One joint-consensus change then makes it a voter and removes the old member.
 
 use super::capacity::{await_unscheduled_voter, lasting_displacement, vacate_node, yield_to_voter};
-use super::health::{LEARNER_DEADLINE_MS, is_tied, is_unplaced, is_up, runs};
+use super::health::{LEARNER_DEADLINE_MS, is_bound_to_nodes, is_unplaced, is_up, runs};
 use super::placement::crowds_domain;
 use super::records::start;
 use super::removal::{abandon, at_risk, mark};
@@ -63,7 +63,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
         return None;
     }
     match coming.first() {
-        Some(record) => bring_in(pass, leader, record),
+        Some(record) => join_member(pass, leader, record),
         None => {
             // The topology spread rules ignore a member that is marked for removal, but still count a member that is not marked yet.
             // The replacement for an unmarked member therefore needs an explicit affinity for that member's failure domain.
@@ -77,7 +77,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     }
 }
 
-fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Next {
+fn join_member(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Next {
     // The API server rejected the member's Service, and peers cannot reach the member without it.
     if record.member_id.is_none() && pass.view.observed.objects.unserved.contains(&record.name) {
         return None;
@@ -189,7 +189,7 @@ fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRe
 /// be scheduled or cannot pull its image is not considered late, because a new learner would fail in the same way. However, a learner
 /// that is unschedulable because its volume restricts it to certain nodes can be late.
 fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
-    let runs = is_tied(record) || (record.pod.is_some() && !pass.view.is_proven_down(record));
+    let runs = is_bound_to_nodes(record) || (record.pod.is_some() && !pass.view.is_proven_down(record));
     let idle_ms = match (pass.view.report(record), record.member_id) {
         (Some(report), _) => report.idle_ms,
         (None, id) => id.map_or(0, |id| leader.silence_ms(id)),

@@ -17,11 +17,11 @@ pub(crate) fn is_up(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Membe
 
 pub(crate) fn is_unplaced(record: &MemberRecord) -> bool {
     let reason = record.pod.as_ref().and_then(|pod| pod.waiting_reason.as_deref());
-    reason == Some(UNSCHEDULABLE) || is_tied(record)
+    reason == Some(UNSCHEDULABLE) || is_bound_to_nodes(record)
 }
 
 /// Whether the pod is unschedulable and its volume's node affinity excludes some nodes. In that case, a replacement member with a new
 /// volume might fit on one of the excluded nodes.
-pub(crate) fn is_tied(record: &MemberRecord) -> bool {
+pub(crate) fn is_bound_to_nodes(record: &MemberRecord) -> bool {
     record.pod.as_ref().is_some_and(|pod| pod.waiting_reason.as_deref() == Some(VOLUME_ELSEWHERE))
 }

@@ -20,7 +20,7 @@ use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 /// Marks members for removal if they must leave regardless of the spec: members that are lost, whose StatefulSet was deleted, or that
 /// were manually removed from the Raft configuration. A marked voter is no longer covered by the disruption budget. A voter that still
 /// serves is therefore marked only when its replacement has caught up (see `repair`).
-pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+pub(crate) fn mark_departing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_none()) {
         let in_configuration = record.member_id.map(|id| leader.report.members.iter().any(|m| m.id == id));
         if pending_loss(pass, leader, record).is_some() {
@@ -225,7 +225,7 @@ pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &
 pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_lost = |r: &MemberRecord| is_down(leader, r) && !is_coming_back(pass, leader, r);
     let victim = victim(pass, leader, |r| is_lost(r) || pending_loss(pass, leader, r).is_some())?;
-    take_out(pass, leader, victim)
+    remove_member_step(pass, leader, victim)
 }
 
 /// Marks one voter for removal if there are more voters than the spec requires.
@@ -238,10 +238,10 @@ pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
         pass.operate(Operation::ScaleIn, Some(&victim.name));
         return Some(Decision::Wait(awaited(pass, leader, victim)));
     }
-    take_out(pass, leader, victim)
+    remove_member_step(pass, leader, victim)
 }
 
-fn take_out(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, victim: &MemberRecord) -> Next {
+fn remove_member_step(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, victim: &MemberRecord) -> Next {
     pass.operate(Operation::ScaleIn, Some(&victim.name));
     act(mark(victim, leader, RetireReason::ScaleIn))
 }

@@ -1,6 +1,6 @@
 //! Selects voters to replace: those that are unreachable, and those whose volume or member record (StatefulSet) was deleted.
 //!
-//! A voter that is known to be lost is handled immediately by `removal::mark_leavers`. An unreachable voter may still return, so it is
+//! A voter that is known to be lost is handled immediately by `removal::mark_departing`. An unreachable voter may still return, so it is
 //! marked for removal and replaced only after a new learner has caught up. If the voter returns or the spec changes before then, the
 //! learner is removed instead. A voter whose volume or StatefulSet was deleted is replaced in the same way, and counts toward the
 //! disruption budget until it is marked.

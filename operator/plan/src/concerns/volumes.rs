@@ -112,7 +112,7 @@ pub(crate) fn await_growth(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next 
 
 /// Whether the API server refused to expand the claim because of its storage class.
 pub(crate) fn cannot_expand(pass: &Pass<'_>, volume: &Volume) -> bool {
-    let mut refused = pass.view.observed.put_off.iter().filter(|tried| tried.is_not_expandable);
+    let mut refused = pass.view.observed.deferred.iter().filter(|tried| tried.is_not_expandable);
     volume.size_bytes < pass.cluster.storage.size_bytes
 && refused.any(|tried| matches!(&tried.step, Step::Object(ObjectStep::GrowVolume { volume: of, .. }) if of.uid == volume.uid))
 }

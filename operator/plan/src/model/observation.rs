@@ -34,7 +34,7 @@ pub struct Observation {
     /// The state of the certificates. None without TLS.
     pub tls: Option<TlsReport>,
     /// The steps that failed recently and wait for a retry.
-    pub put_off: Vec<PutOff>,
+    pub deferred: Vec<DeferredStep>,
     /// The other clusters, which may be transaction participants. None if they are unknown.
     pub neighbours: Option<Neighbours>,
     /// The objects that adoption and recovery inspect. `None` in local mode.
@@ -46,7 +46,7 @@ pub struct Observation {
 /// A postponed step. The step was refused, or another actor repeatedly undid it. It is retried later, and other steps proceed in the
 /// meantime.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PutOff {
+pub struct DeferredStep {
     pub step: Step,
     pub why: String,
     /// Whether the step was a `GrowVolume` step and the storage class does not allow expansion. In that case, no retry can succeed.

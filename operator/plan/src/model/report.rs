@@ -191,7 +191,7 @@ impl Waiting {
     }
 
     /// The current and the required value, for `status.plan`.
-    pub fn have_need(&self) -> Option<(u64, u64)> {
+    pub fn current_and_required(&self) -> Option<(u64, u64)> {
         match self {
             Waiting::LearnerBehind { entries_behind, entries_max, .. } => Some((*entries_behind, *entries_max)),
             Waiting::MemberSilent { silent_ms, replaced_after_ms, .. } => {

@@ -20,7 +20,7 @@ use crate::concerns::recovery::adoption::adopt;
 use crate::concerns::recovery::rebuild::rebuild;
 use crate::concerns::recovery::requests::report_committed;
 use crate::concerns::recovery::restore::{delete_superseded, finish_restore};
-use crate::concerns::removal::{clean_up_removed, mark_leavers, move_volumes, remove_retiring, shrink, shrink_down};
+use crate::concerns::removal::{clean_up_removed, mark_departing, move_volumes, remove_retiring, shrink, shrink_down};
 use crate::concerns::repair::awaited;
 use crate::concerns::replica::follower::{keep_follower, stop_follower};
 use crate::concerns::replica::role::{await_role, awaits_handover, change_role, failover_token, reseed_token};
@@ -126,7 +126,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         record_ids,
         seal_and_activate,
         restore_records,
-        mark_leavers,
+        mark_departing,
         clean_up_removed,
         change_role,
         configure,

@@ -270,7 +270,7 @@ pub fn shown(steps: &[crate::model::report::PlannedStep]) -> Vec<PlannedStepStat
 }
 
 fn planned(step: &crate::model::report::PlannedStep) -> PlannedStepStatus {
-    let numbers = step.waits.as_ref().and_then(Waiting::have_need);
+    let numbers = step.waits.as_ref().and_then(Waiting::current_and_required);
     PlannedStepStatus {
         step: step.step.to_string(),
         member: step.member.clone(),

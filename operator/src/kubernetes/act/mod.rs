@@ -364,7 +364,7 @@ impl Act<'_> {
             RecordFacts { name: &name, start, template_hash, is_voter, others: &others, succeeds: succeeds.as_ref() };
         let template = pod::template(cluster, facts);
         annotate(set, names::ANNOTATION_TEMPLATE_HASH, template_hash.to_owned());
-        drift::take_back(&mut set.metadata);
+        drift::reclaim_fields(&mut set.metadata);
         if let Some(spec) = &mut set.spec {
             spec.template = template;
         }

@@ -79,7 +79,7 @@ pub fn wanted(identity: &ClusterIdentity, tls: &TlsIntent, records: &[String]) -
             let holder = CertificateHolder::Member(record.clone());
             let asked =
                 one(identity, issuer, tls.peer.key_algorithm, names::peer_certificate(record), &holder, "peer", usages);
-            good_for(asked, &tls.peer.extra_names)
+            with_extra_names(asked, &tls.peer.extra_names)
         }));
     }
     if let CertificateSource::CertManager(issuer) = &tls.client.source {
@@ -94,7 +94,7 @@ pub fn wanted(identity: &ClusterIdentity, tls: &TlsIntent, records: &[String]) -
                 "server",
                 &["digital signature", "server auth"],
             );
-            good_for(asked, &tls.client.extra_names)
+            with_extra_names(asked, &tls.client.extra_names)
         }));
         let name = names::client_secret(&identity.name);
         all.push(one(
@@ -111,7 +111,7 @@ pub fn wanted(identity: &ClusterIdentity, tls: &TlsIntent, records: &[String]) -
 }
 
 /// Adds the spec's extra DNS names and IP addresses to the certificate.
-fn good_for(mut wanted: RequestedCertificate, extra: &[String]) -> RequestedCertificate {
+fn with_extra_names(mut wanted: RequestedCertificate, extra: &[String]) -> RequestedCertificate {
     for name in extra {
         let is_address = name.parse::<std::net::IpAddr>().is_ok();
         let names = if is_address { &mut wanted.spec.ip_addresses } else { &mut wanted.spec.dns_names };

@@ -285,7 +285,7 @@ impl CertificateController {
                 return Ok(InventoryPass { inventory, access, cas, fault: faults.into_values().next() });
             }
             for change in &changes {
-                match (secrets.carry_out(change, ca.as_ref()).await, change.holder()) {
+                match (secrets.apply_change(change, ca.as_ref()).await, change.holder()) {
                     (Ok(()), _) => rotated.extend(rotation_message(change, &inventory)),
                     (Err(fault), Some(holder)) => drop(faults.insert(holder.clone(), fault)),
                     (Err(fault), None) => return Err(fault),

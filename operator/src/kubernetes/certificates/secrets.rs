@@ -221,7 +221,11 @@ impl Secrets<'_> {
         access_in(&name, secret)
     }
 
-    pub async fn carry_out(&self, change: &CertificateChange, before: Option<&Secret>) -> Result<(), CertificateFault> {
+    pub async fn apply_change(
+        &self,
+        change: &CertificateChange,
+        before: Option<&Secret>,
+    ) -> Result<(), CertificateFault> {
         let ca = names::ca_secret(&self.cluster.identity.name);
         let mut data = before.and_then(|secret| secret.data.clone()).unwrap_or_default();
         match change {

@@ -56,7 +56,7 @@ pub(crate) fn is_touched(meta: &ObjectMeta, way: &[&str]) -> bool {
 
 /// Removes the entries of other field managers from `managedFields` before the object is replaced. The list must not become empty, or
 /// the API server stops tracking managed fields.
-pub(crate) fn take_back(meta: &mut ObjectMeta) {
+pub(crate) fn reclaim_fields(meta: &mut ObjectMeta) {
     if let Some(entries) = &mut meta.managed_fields {
         entries.retain(|entry| is_by_us(entry) || is_of_subresource(entry));
     }
@@ -121,7 +121,7 @@ mod tests {
         let image = json!({"f:spec": {"f:template": {"f:spec": {"f:containers": {"k:{\"name\":\"member\"}": {"f:image": {}}}}}}});
         let mut edited = meta(&json!([ours, status, entry("kubectl-set", "Update", image)]));
         assert!(is_touched(&edited, TEMPLATE));
-        take_back(&mut edited);
+        reclaim_fields(&mut edited);
         assert!(!is_touched(&edited, TEMPLATE));
         assert_eq!(
             edited.managed_fields.expect("a list").len(),

@@ -266,7 +266,7 @@ impl Cluster {
             reports: reports.collect(),
             probe: Some(Probe { age_ms: 0, outcome: probe }),
             tls: None,
-            put_off: Vec::new(),
+            deferred: Vec::new(),
             neighbours: None,
             inventory: None,
             followers: Default::default(),

@@ -18,10 +18,10 @@ use std::path::Path;
 use quorate_api::{ConsistentCluster, ConsistentClusterSpec, ConsistentClusterStatus, ParticipantRef, TlsMode, names};
 use quorate_plan::{
     AlarmReport, AuthenticationReport, Blocked, ClusterAccess, ClusterId, ConfigId, ConfigMember, Decision, Defaults,
-    Deletion, Intent, MemberId, MemberProgress, MemberRecord, MemberReport, MemberStep, Neighbours, ObjectStep,
-    Observation, OtherCluster, Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, ReplicationHealth, RetireReason,
-    Retirement, Role, Running, StartAs, StatusInput, Step, Termination, TlsModes, TransactionsReport, Volume, Waiting,
-    budget_floor, plan, status,
+    DeferredStep, Deletion, Intent, MemberId, MemberProgress, MemberRecord, MemberReport, MemberStep, Neighbours,
+    ObjectStep, Observation, OtherCluster, Pod, PodPhase, PodReadiness, Presence, Probe, ReplicationHealth,
+    RetireReason, Retirement, Role, Running, StartAs, StatusInput, Step, Termination, TlsModes, TransactionsReport,
+    Volume, Waiting, budget_floor, plan, status,
 };
 
 const NOW_MS: u64 = 1_760_000_000_000;
@@ -275,7 +275,7 @@ impl Stage {
             [kind @ ("put-off" | "not-expandable"), ref words @ ..] => {
                 let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
                 let Decision::Act(step) = plan.next else { return None };
-                self.observed.put_off.push(PutOff {
+                self.observed.deferred.push(DeferredStep {
                     step,
                     why: words.join(" "),
                     is_not_expandable: kind == "not-expandable",
@@ -767,7 +767,7 @@ fn reason(blocked: &Blocked) -> &'static str {
 }
 
 fn numbers(waiting: &Waiting) -> String {
-    waiting.have_need().map_or(String::new(), |(have, need)| format!(" have={have} need={need}"))
+    waiting.current_and_required().map_or(String::new(), |(have, need)| format!(" have={have} need={need}"))
 }
 
 fn letter(id: MemberId) -> String {

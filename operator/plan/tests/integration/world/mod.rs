@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_api::{ConsistentCluster, ConsistentClusterSpec};
 use quorate_plan::view::LAG_ENTRIES_MAX;
 use quorate_plan::{
-    ClusterId, ConfigId, ConfigMember, Defaults, Deletion, Eviction, Intent, MemberId, MemberProgress, MemberRecord,
-    MemberReport, MemberStep, ObjectStep, Observation, Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, RecordFor,
-    RecordRef, RetireReason, Retirement, Role, Running, SharedObjects, StartAs, Step, Termination, TlsModes,
+    ClusterId, ConfigId, ConfigMember, Defaults, DeferredStep, Deletion, Eviction, Intent, MemberId, MemberProgress,
+    MemberRecord, MemberReport, MemberStep, ObjectStep, Observation, Pod, PodPhase, PodReadiness, Presence, Probe,
+    RecordFor, RecordRef, RetireReason, Retirement, Role, Running, SharedObjects, StartAs, Step, Termination, TlsModes,
     ValidatedCluster, Volume, VolumeRef,
 };
 
@@ -113,7 +113,7 @@ pub struct World {
     /// The maximum number of PersistentVolumeClaims, as a ResourceQuota would set it.
     pub claims_max: Option<usize>,
     /// The steps that the ResourceQuota has rejected.
-    over_quota: Vec<PutOff>,
+    over_quota: Vec<DeferredStep>,
     /// The fault that makes writes fail although there is a leader, and the time at which the fault began.
     write_fault: Option<(writes::WriteFault, u64)>,
     /// The role of this cluster, and the state of the other cluster. `None` unless the scenario has a replica cluster.
@@ -533,7 +533,7 @@ impl World {
             reports,
             probe: Some(Probe { age_ms: 0, outcome: serves.then_some(self.raft.commit).ok_or("no leader".to_owned()) }),
             tls: None,
-            put_off: self.over_quota.iter().filter(|_| self.claims_max.is_some()).cloned().collect(),
+            deferred: self.over_quota.iter().filter(|_| self.claims_max.is_some()).cloned().collect(),
             neighbours: None,
             inventory: None,
             followers: self.followers_observed(),
@@ -861,7 +861,7 @@ impl World {
         }
         if self.claims_max.is_some_and(|max| self.disks.len() >= max) {
             let why = "exceeded quota".to_owned();
-            self.over_quota.push(PutOff {
+            self.over_quota.push(DeferredStep {
                 step: ObjectStep::CreateVolume { record: at.clone() }.into(),
                 why: why.clone(),
                 is_not_expandable: false,
