@@ -17,7 +17,7 @@ Exit status:
   0  success
   1  failure; the cluster that the clients were using still serves them
   2  invalid usage
-  3  writes may still be paused: run the command again, or `migrate abort`
+  3  recovery failed, so writes may be paused or etcd may be open: follow the message
   4  the move is committed, but a later step failed";
 
 #[derive(Args, Clone, Debug)]

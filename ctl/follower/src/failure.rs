@@ -1,28 +1,11 @@
 //! The reasons why a follower cannot continue.
 
 use quorate_client::Reason;
+pub use quorate_handover::FollowReason;
+use quorate_handover::Obstacle;
 use quorate_proto::quorate::v1::replica_status::Halt;
 use quorate_repository::{FailureReason, RepositoryError};
 use serde::Serialize;
-
-/// The variant names appear in the follower's status and metrics.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub enum FollowReason {
-    SourceUnavailable,
-    ReplicaUnavailable,
-    AccessDenied,
-    /// Following the source would discard data of the target cluster.
-    TargetNotEmpty,
-    /// The source no longer has the next change that the replica needs.
-    LogGap,
-    /// The replica and the source have different data at the same position.
-    Diverged,
-    /// The source was restored, replaced or made a replica.
-    SourceChanged,
-    Unsupported,
-    InvalidConfiguration,
-    Failed,
-}
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, thiserror::Error)]
 #[error("{reason:?}: {message}")]
@@ -31,13 +14,25 @@ pub struct FollowError {
     pub message: String,
 }
 
-impl FollowReason {
-    pub fn error(self, message: impl Into<String>) -> FollowError {
+impl From<Obstacle> for FollowError {
+    fn from(obstacle: Obstacle) -> FollowError {
+        obstacle.reason.error(obstacle.to_string())
+    }
+}
+
+/// Converts a reason to an error, and to and from the halt state that a replica records.
+pub trait FollowReasonExt {
+    fn error(self, message: impl Into<String>) -> FollowError;
+    fn halt(self) -> Halt;
+    fn of_halt(halt: Halt) -> Option<FollowReason>;
+}
+
+impl FollowReasonExt for FollowReason {
+    fn error(self, message: impl Into<String>) -> FollowError {
         FollowError { reason: self, message: message.into() }
     }
 
-    /// The halt state that the replica records for this reason.
-    pub(crate) fn halt(self) -> Halt {
+    fn halt(self) -> Halt {
         match self {
             FollowReason::LogGap => Halt::Gap,
             FollowReason::Diverged => Halt::Diverged,
@@ -46,7 +41,7 @@ impl FollowReason {
         }
     }
 
-    pub fn of_halt(halt: Halt) -> Option<FollowReason> {
+    fn of_halt(halt: Halt) -> Option<FollowReason> {
         match halt {
             Halt::None => None,
             Halt::Gap => Some(FollowReason::LogGap),

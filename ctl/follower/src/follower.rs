@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use quorate_archiver::unix_us;
 use quorate_client::{Client, ClientConfig};
+use quorate_handover::{FollowPolicy, FollowStep, attach_obstacle, follow_step};
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{
     ReplicaApplyRequest, ReplicaFollowRequest, ReplicaPosition, ReplicaSource, ReplicaStatus,
@@ -14,12 +15,12 @@ use quorate_proto::quorate::v1::{
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
-use crate::decide::{FollowPolicy, FollowStep, SourceState, follow_step, halt_error};
-use crate::failure::{FollowError, FollowReason};
+use crate::failure::{FollowError, FollowReason, FollowReasonExt};
 use crate::pending::PendingLog;
 use crate::progress::{FollowerPhase, FollowerProgress};
 use crate::seed::upload_seed;
 use crate::service::{Refusal, ReplicaCall, connect, replica_status};
+use crate::site::{InspectedSource, site_state};
 use crate::source::{LogSource, history_of, is_restored};
 use crate::stream::{LogStream, StreamTiming};
 
@@ -40,7 +41,7 @@ pub trait ExternalSource: Debug {
     fn follow<'a>(
         &'a self,
         replica: &'a Client,
-        reseed: bool,
+        policy: FollowPolicy,
         progress: &'a FollowerProgress,
     ) -> LocalBoxFuture<'a, Result<(), FollowError>>;
 }
@@ -132,14 +133,15 @@ impl Follower {
         let unreachable = |error| FollowError::of_replica(&error);
         let client = self.client.get_or_try_init(|| connect(&self.config)).await.map_err(unreachable)?;
         let replica = replica_status(client).await.map_err(unreachable)?;
+        let own = site_state(&replica);
         let source = match &self.source {
             FollowedSource::External(_) | FollowedSource::Quorate(LogSource::Archive(..))
-                if self.policy.stands_by(&replica) =>
+                if self.policy.stands_by(&own) =>
             {
                 return self.stand_by(client, &replica).await;
             }
             FollowedSource::External(source) => {
-                source.follow(client, self.policy.reseed, &self.progress).await?;
+                source.follow(client, self.policy, &self.progress).await?;
                 return self.stand_by(client, &replica).await;
             }
             FollowedSource::Quorate(source) => source,
@@ -147,11 +149,12 @@ impl Follower {
         let inspected = source.inspect(&replica, self.seed_before_us()).await;
         self.progress.record_source(inspected.as_ref().ok().and_then(|state| state.status.as_ref()));
         let state = inspected?;
-        match follow_step(&replica, &state, self.policy)? {
+        match follow_step(&own, &state.state(), self.policy)? {
             FollowStep::Wait => self.stand_by(client, &replica).await,
             FollowStep::Attach => self.attach(client, &replica, source, state).await,
             FollowStep::Seed { reseed } => self.seed(client, &replica, source, state.id, reseed).await,
-            FollowStep::Stream(position) => {
+            FollowStep::Stream => {
+                let position = replica.position.unwrap_or_default();
                 let stream = self.stream(client, state.id, PendingLog::after(position, replica.data_hash));
                 stream.read_during(source, stream.apply()).await
             }
@@ -190,14 +193,15 @@ impl Follower {
         client: &Client,
         replica: &ReplicaStatus,
         source: &LogSource,
-        state: SourceState,
+        inspected: InspectedSource,
     ) -> Result<(), FollowError> {
-        let id = source.final_identity(state.id).await?;
+        let (own, state) = (site_state(replica), inspected.state());
+        let id = source.final_identity(inspected.id).await?;
         let request = ReplicaFollowRequest {
             source: Some(id),
             source_name: self.source_name.clone(),
-            rejoin_ticket: state.status.unwrap_or_default().rejoin_ticket,
-            discard_revision: self.policy.discard_revision.filter(|_| self.policy.may_discard(replica)),
+            rejoin_ticket: inspected.status.unwrap_or_default().rejoin_ticket,
+            discard_revision: self.policy.discard_revision.filter(|_| self.policy.may_discard(&own)),
             ..ReplicaFollowRequest::default()
         };
         let Err(error) = ReplicaCall::Follow(request).send(client).await else { return Ok(()) };
@@ -205,11 +209,10 @@ impl Follower {
         if was_restored && Refusal::of(&error) == Some(Refusal::State) {
             record_problem(client, replica, error.message(), Halt::SourceChanged).await;
         }
-        Err(match (Refusal::of(&error), replica.role()) {
-            (Some(Refusal::Behind), _) => FollowReason::SourceUnavailable.error(error.message()),
-            (Some(_), Role::Replica) => halt_error(FollowReason::SourceChanged, error.message(), replica.revision),
-            (Some(_), _) => halt_error(FollowReason::TargetNotEmpty, error.message(), replica.revision),
-            (None, _) => FollowError::of_replica(&error),
+        Err(match Refusal::of(&error) {
+            Some(Refusal::Behind) => FollowReason::SourceUnavailable.error(error.message()),
+            Some(_) => attach_obstacle(&own, &state, error.message()).into(),
+            None => FollowError::of_replica(&error),
         })
     }
 

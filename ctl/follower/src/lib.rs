@@ -3,7 +3,6 @@
 //! Members contain no client code, so a separate follower process reads the source and calls the replica's `Replica` service. The
 //! replica stores all state and checks every step. A follower or a command can therefore be killed, repeated or run twice at once.
 
-mod decide;
 mod failure;
 mod follower;
 mod pending;
@@ -11,16 +10,17 @@ mod progress;
 mod roles;
 mod seed;
 mod service;
+mod site;
 mod source;
 mod stream;
 mod switchover;
 
-pub use decide::FollowPolicy;
-pub use failure::{FollowError, FollowReason};
+pub use failure::{FollowError, FollowReason, FollowReasonExt};
 pub use follower::{ExternalSource, FollowedSource, Follower};
 pub use progress::{FollowerPhase, FollowerProgress, FollowerStatus, SourceSummary};
 pub use roles::{demote, promote};
 pub use seed::upload_seed;
 pub use service::{ReplicaCall, replica_status};
+pub use site::site_state;
 pub use source::{LogSource, SourceCluster, display_name};
 pub use switchover::{SwitchoverEnd, SwitchoverOptions, switch_over};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_proto::quorate::v1::{CommittedEntry, LogMark, ReplicaPosition};
 
-use crate::failure::{FollowError, FollowReason};
+use crate::failure::{FollowError, FollowReason, FollowReasonExt};
 
 /// The follower stops reading when its buffer holds this many bytes.
 const BUFFER_BYTES: usize = 128 << 20;

@@ -12,9 +12,9 @@ use quorate_proto::quorate::v1::{LogMark, ReplicaSource, ReplicaStatus};
 use quorate_repository::{ArchivedBase, HistoryId, Repository};
 use tokio::sync::OnceCell;
 
-use crate::decide::SourceState;
-use crate::failure::{FollowError, FollowReason};
+use crate::failure::{FollowError, FollowReason, FollowReasonExt};
 use crate::service::{connect, identity, replica_status};
+use crate::site::InspectedSource;
 
 #[derive(Debug)]
 pub enum LogSource {
@@ -81,11 +81,11 @@ impl LogSource {
         &self,
         replica: &ReplicaStatus,
         seed_before_us: u64,
-    ) -> Result<SourceState, FollowError> {
+    ) -> Result<InspectedSource, FollowError> {
         match self {
             LogSource::Cluster(cluster, _) => {
                 let status = cluster.status().await?;
-                Ok(SourceState { id: identity(&status), status: Some(status) })
+                Ok(InspectedSource { id: identity(&status), status: Some(status) })
             }
             LogSource::Archive(repository, chosen) => {
                 let followed = replica.source.filter(|_| replica.role() == Role::Replica && replica.position.is_some());
@@ -95,7 +95,7 @@ impl LogSource {
                     }
                     _ => usable_base(repository, *chosen, seed_before_us).await?.history,
                 };
-                Ok(SourceState { id: source_of(history), status: None })
+                Ok(InspectedSource { id: source_of(history), status: None })
             }
         }
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use quorate_archiver::unix_us;
 use quorate_client::Client;
+use quorate_handover::halt_obstacle;
 use quorate_process::locked;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{
@@ -19,8 +20,7 @@ use quorate_repository::{ArchiveReader, HistoryId, Repository};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::decide::halt_error;
-use crate::failure::{FollowError, FollowReason};
+use crate::failure::{FollowError, FollowReason, FollowReasonExt};
 use crate::pending::PendingLog;
 use crate::progress::FollowerProgress;
 use crate::service::{Refusal, ReplicaCall, identity};
@@ -323,13 +323,13 @@ impl<'a> LogStream<'a> {
                 return Ok(());
             }
             if let Some(error) = problem.as_ref().filter(|_| is_last) {
-                return Err(halt_error(error.reason, &error.message, status.revision));
+                return Err(halt_obstacle(error.reason, &error.message, status.revision).into());
             }
             if !response.accepted {
                 match FollowReason::of_halt(status.halt()) {
                     // Keep running, because entries that have not arrived yet may let the halted replica continue.
                     Some(reason) if count == 0 && reason != FollowReason::Diverged => continue,
-                    Some(reason) => return Err(halt_error(reason, &status.problem, status.revision)),
+                    Some(reason) => return Err(halt_obstacle(reason, &status.problem, status.revision).into()),
                     None => return Ok(()),
                 }
             }

@@ -3,25 +3,26 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use quorate_client::{Client, ClientConfig, Outcome};
+use quorate_handover::{SwitchoverStep, switchover_step};
 use quorate_proto::quorate::v1::replica_status::Role;
-use quorate_proto::quorate::v1::{
-    ReplicaDeclineRequest, ReplicaFollowRequest, ReplicaPosition, ReplicaResumeRequest, ReplicaStatus,
-};
+use quorate_proto::quorate::v1::{ReplicaDeclineRequest, ReplicaFollowRequest, ReplicaResumeRequest, ReplicaStatus};
 use tokio::time::sleep;
 
-use crate::decide::{SwitchoverStep, switchover_step};
 use crate::failure::FollowError;
 use crate::pending::PendingLog;
 use crate::progress::{FollowerPhase, FollowerProgress};
 use crate::roles::{RETRY_INTERVAL, demote, promote};
 use crate::service::{Refusal, ReplicaCall, connect, identity, replica_status};
+use crate::site::site_state;
 use crate::source::{LogSource, SourceCluster, display_name};
 use crate::stream::{LogStream, StreamTiming};
 
 /// The source is demoted only when the replica's lag is below this, which keeps the pause of writes short.
 const LAG_MAX_SECONDS: f64 = 1.0;
+const NOT_REJOINED: &str =
+    "the new primary is serving, but the former primary does not follow the new primary yet: run this command again";
 
 #[derive(Clone, Copy, Debug)]
 pub struct SwitchoverOptions {
@@ -70,26 +71,20 @@ pub async fn switch_over(
     loop {
         let old = replica_status(&switchover.source).await.map_err(|error| FollowError::of_source(&error))?;
         let new = replica_status(&switchover.successor).await.map_err(|error| FollowError::of_replica(&error))?;
-        let step = switchover_step(&old, &new);
-        // Allow the cancellation even if the successor can no longer take over, for example because it has diverged. Such a
-        // successor can still decline the switchover token.
-        if options.cancel && (step.is_ok() || old.role() == Role::Fenced) {
-            if new.role() == Role::Primary {
-                bail!("too late to cancel: cluster {:x} is already a primary", new.cluster_id);
+        match switchover_step(&site_state(&old), &site_state(&new), options.cancel)? {
+            SwitchoverStep::Cancel => {
+                switchover.cancel(&new).await?;
+                return Ok(SwitchoverEnd::Cancelled { primary: old.cluster_id });
             }
-            switchover.cancel(&new).await?;
-            return Ok(SwitchoverEnd::Cancelled { primary: old.cluster_id });
+            SwitchoverStep::Attach => attach(&switchover.successor, &old, display_name(&source_config)).await?,
+            SwitchoverStep::HandOver => pause = Box::pin(switchover.hand_over(&old, &new)).await?,
+            SwitchoverStep::Rejoin => {
+                attach(&switchover.source, &new, display_name(&config)).await.context(NOT_REJOINED)?
+            }
+            SwitchoverStep::Done => {
+                return Ok(SwitchoverEnd::Completed { primary: new.cluster_id, replica: old.cluster_id, pause });
+            }
         }
-        match step.map_err(|why| anyhow!("cannot switch over: {why}"))? {
-                SwitchoverStep::Attach => attach(&switchover.successor, &old, display_name(&source_config)).await?,
-                SwitchoverStep::HandOver(position) => {
-                    pause = Box::pin(switchover.hand_over(&old, &new, position)).await?
-                }
-                SwitchoverStep::Rejoin => attach(&switchover.source, &new, display_name(&config)).await.context(
-                    "the new primary is serving, but the former primary does not follow the new primary yet: run this command again",
-                )?,
-                SwitchoverStep::Done => return Ok(SwitchoverEnd::Completed { primary: new.cluster_id, replica: old.cluster_id, pause }),
-            }
     }
 }
 
@@ -104,19 +99,14 @@ async fn attach(cluster: &Client, primary: &ReplicaStatus, source_name: String) 
 impl Switchover {
     /// Demotes the source and promotes the successor. Returns how long writes were paused, or `None` if an earlier run demoted the
     /// source. After a failure, the source remains the primary if both clusters are reachable.
-    async fn hand_over(
-        &self,
-        old: &ReplicaStatus,
-        new: &ReplicaStatus,
-        position: ReplicaPosition,
-    ) -> Result<Option<Duration>> {
+    async fn hand_over(&self, old: &ReplicaStatus, new: &ReplicaStatus) -> Result<Option<Duration>> {
         // This command copies the log itself, so it does not need a running follower and is not affected by a follower's `--delay`.
         let progress = FollowerProgress::new(Duration::ZERO);
         let timing = StreamTiming { delay: Duration::ZERO, poll_interval: RETRY_INTERVAL };
         let stream = LogStream::new(
             &self.successor,
             identity(old),
-            PendingLog::after(position, new.data_hash),
+            PendingLog::after(new.position.unwrap_or_default(), new.data_hash),
             timing,
             &progress,
         );

@@ -1,91 +1,31 @@
-//! Read-only checks that run before etcd's data is copied.
+//! Read-only checks for the obstacles that do not depend on the roles of the clusters.
 
+use anyhow::{bail, ensure};
 use quorate_client::Reason;
-use quorate_follower::{FollowError, FollowReason, replica_status};
-use quorate_proto::etcdserverpb::AuthRoleListRequest;
+use quorate_follower::{FollowReason, FollowReasonExt, replica_status};
+use quorate_process::{note, size};
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use quorate_proto::quorate::v1::replica_status::Role;
-use quorate_proto::quorate::v1::{ReplicaStatus, replica_source};
+use quorate_proto::etcdserverpb::{AuthUserListRequest, RangeRequest, StatusResponse};
+use quorate_proto::quorate::v1::replica_status::{Halt, Role};
+use quorate_state::VERSION_OVERHEAD_BYTES;
 
-use crate::fence::CorruptAlarms;
-use crate::store::{Clusters, Result, call};
+use crate::login;
+use crate::migration::Migration;
+use crate::store::{ClusterConnection, Clusters, Result, ZERO, call};
 
 /// The oldest supported etcd version. Earlier releases can lose watch events.
 const ETCD_VERSION_MIN: [u64; 3] = [3, 5, 22];
-
-/// How the Quorate cluster relates to one etcd cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Relation {
-    Empty,
-    /// The cluster is a replica of this etcd, or a replica that has no source yet.
-    Following,
-    /// The cluster was a replica of this etcd and has been promoted to primary.
-    Promoted,
-    /// The cluster is fenced against writes because a migration back to etcd is unfinished.
-    MovingBack,
-    /// The cluster is a primary whose data did not come from this etcd.
-    Unrelated,
-    /// The cluster is a replica of another source, or is fenced for a switchover to another Quorate cluster.
-    Occupied,
-}
-
-pub(crate) fn relation(status: &ReplicaStatus, etcd_id: u64) -> Relation {
-    let is_other_source = status.source.is_some_and(|source| {
-        source.cluster_id != 0 && (source.kind() != replica_source::Kind::Etcd || source.cluster_id != etcd_id)
-    });
-    match status.role() {
-        Role::Primary if status.is_empty => Relation::Empty,
-        Role::Primary if status.predecessor_cluster_id == etcd_id => Relation::Promoted,
-        Role::Primary => Relation::Unrelated,
-        Role::Replica if !is_other_source => Relation::Following,
-        Role::Fenced if status.successor == 0 => Relation::MovingBack,
-        Role::Replica | Role::Fenced => Relation::Occupied,
-    }
-}
-
-/// Fails if it is unsafe to replace this cluster's data with a copy of etcd's data. The cluster itself would also refuse such a copy,
-/// but by then it would already have stopped accepting writes.
-pub(crate) async fn ensure_can_replace(clusters: &Clusters, empty: &ReplicaStatus) -> Result<()> {
-    let Clusters { etcd, quorate } = clusters;
-    let revision = etcd.revision().await?;
-    if empty.revision > revision {
-        return Err(FollowReason::TargetNotEmpty.error(format!(
-            "the Quorate cluster has been in use, and a copy of etcd would lower its revision from {} to {revision}: use a new cluster",
-            empty.revision
-        )));
-    }
-    let is_enabled = |auth_version: u64| auth_version % 2 == 1;
-    if is_enabled(quorate.auth_version().await?) && !is_enabled(etcd.auth_version().await?) {
-        let problem = "a copy of etcd would disable the Quorate cluster's authentication: enable authentication in etcd, or disable it in Quorate";
-        return Err(FollowReason::InvalidConfiguration.error(problem));
-    }
-    Ok(())
-}
-
-pub(crate) fn not_empty() -> FollowError {
-    FollowReason::TargetNotEmpty
-        .error("the Quorate cluster is not empty, and a copy of etcd would replace its data: use a new cluster")
-}
+/// At least this fraction of the quota must be free after a move.
+const FREE_QUOTA_DIVISOR: u64 = 20;
 
 fn is_supported(version: &str) -> bool {
     let numbers = version.split(['.', '-', '+']).map_while(|number| number.parse().ok());
     numbers.take(3).collect::<Vec<u64>>()[..] >= ETCD_VERSION_MIN[..]
 }
 
-#[derive(Debug)]
-pub(crate) struct Checked {
-    pub etcd_version: String,
-    pub etcd_bytes: i64,
-    pub status: ReplicaStatus,
-    pub relation: Relation,
-}
-
-/// Checks that each side is the expected kind of cluster, and that the credentials suffice.
-pub(crate) async fn check(clusters: &Clusters) -> Result<Checked> {
-    let Clusters { etcd, quorate } = clusters;
-    let status = quorate.status().await?;
-    // Check that the user has the root role, which is needed later to download a snapshot. Listing roles requires the same role.
-    etcd.check(call!(etcd, AuthClient::role_list, AuthRoleListRequest {}))?;
+/// Checks that the source is a supported etcd, and that the credentials have its root role. Returns etcd's status.
+pub(crate) async fn check_etcd(etcd: &ClusterConnection) -> Result<StatusResponse> {
+    etcd.roles().await?;
     match replica_status(&etcd.client).await {
         Err(error) if error.reason() == Reason::Unsupported => {}
         result => {
@@ -104,15 +44,105 @@ pub(crate) async fn check(clusters: &Clusters) -> Result<Checked> {
             member.version
         )));
     }
-    CorruptAlarms::read(etcd).await?.ensure_only_fences_for(quorate.cluster_id)?;
-    let relation = relation(&status, etcd.cluster_id);
-    Ok(Checked { etcd_version: member.version, etcd_bytes: member.db_size_in_use, status, relation })
+    Ok(member)
+}
+
+/// Fails if it is unsafe to replace an empty primary's data with a copy of etcd's data. The cluster itself would also refuse such a
+/// copy, but by then it would already have stopped accepting writes.
+pub(crate) async fn ensure_can_replace(clusters: &Clusters) -> Result<()> {
+    let Clusters { etcd, quorate } = clusters;
+    let empty = quorate.status().await?;
+    if empty.role() != Role::Primary {
+        return Ok(());
+    }
+    let revision = etcd.revision().await?;
+    if empty.revision > revision {
+        return Err(FollowReason::TargetNotEmpty.error(format!(
+            "the Quorate cluster has been in use, and a copy of etcd would lower its revision from {} to {revision}: use a new cluster",
+            empty.revision
+        )));
+    }
+    if quorate.has_auth().await? && !etcd.has_auth().await? {
+        let problem = "a copy of etcd would disable the Quorate cluster's authentication: enable authentication in etcd, or disable it in Quorate";
+        return Err(FollowReason::InvalidConfiguration.error(problem));
+    }
+    Ok(())
+}
+
+/// Describes the problem if `bytes` of data leave too little of `quota` for writes. A quota of 0 is unlimited.
+fn lack_of_room(bytes: u64, quota: u64) -> Option<String> {
+    (quota > 0 && bytes > quota - quota / FREE_QUOTA_DIVISOR).then(|| {
+        format!(
+            "{} of Quorate's quota of {}, because each version of a key counts for {VERSION_OVERHEAD_BYTES} bytes more than its size: \
+             raise Quorate's --quota-backend-bytes to {} or more, or delete keys and compact etcd",
+            size(bytes),
+            size(quota),
+            2 * bytes
+        )
+    })
+}
+
+/// Fails if the replica would refuse writes soon after its promotion.
+pub(crate) async fn ensure_copy_fits(quorate: &ClusterConnection) -> anyhow::Result<()> {
+    let StatusResponse { db_size, db_size_quota, .. } = quorate.member_status().await?;
+    match lack_of_room(db_size.unsigned_abs(), db_size_quota.max(0).unsigned_abs()) {
+        Some(problem) => bail!("the copy takes {problem}"),
+        None => Ok(()),
+    }
+}
+
+impl Migration {
+    /// Checks everything that can be known before the copy.
+    pub async fn check_copy(&self) -> anyhow::Result<()> {
+        let (Clusters { etcd, quorate }, policy) = (&self.clusters, self.options.policy());
+        let (status, revision) = (quorate.status().await?, etcd.revision().await?);
+        let has_copy = status.position.is_some() && status.source == Some(etcd.as_source());
+        if has_copy && !policy.reseed && policy.discard_revision != Some(status.revision) {
+            ensure!(status.halt() != Halt::Diverged, "{}. Pass --reseed to copy etcd again", status.problem);
+            let compacted = etcd.compact_revision(status.revision, revision).await?;
+            ensure!(
+                compacted <= status.revision + 1,
+                "etcd has compacted its history up to revision {compacted}, but the earlier copy ends at revision {}. Pass --reseed to \
+                 copy etcd again",
+                status.revision
+            );
+        }
+        ensure_can_replace(&self.clusters).await?;
+        login::ensure_survives_copy(&self.clusters, &self.etcd_config, &self.quorate_config).await?;
+        if status.role() == Role::Primary {
+            let users = quorate.check(call!(quorate, AuthClient::user_list, AuthUserListRequest {}))?.users;
+            if !users.is_empty() {
+                note(&format!("warning: the copy replaces Quorate's users ({}) with etcd's", users.join(", ")));
+            }
+        }
+        // The size of a copy that is behind may include history that etcd has since compacted.
+        let compacted = etcd.compact_revision(status.compact_revision, revision).await?;
+        if has_copy && status.halt() == Halt::None && compacted == status.compact_revision {
+            ensure_copy_fits(quorate).await?;
+        }
+        self.estimate_size(revision, compacted).await
+    }
+
+    async fn estimate_size(&self, revision: i64, compacted: i64) -> anyhow::Result<()> {
+        let Clusters { etcd, quorate } = &self.clusters;
+        let count = RangeRequest { key: ZERO, range_end: ZERO, count_only: true, ..RangeRequest::default() };
+        let keys = etcd.range_at(0, count).await?.count.unsigned_abs();
+        let quota = quorate.member_status().await?.db_size_quota.max(0).unsigned_abs();
+        // Each key has a version, and so does each revision since the compaction.
+        let revisions = (revision - compacted.max(1)).max(0).unsigned_abs();
+        if let Some(problem) = lack_of_room(keys.max(revisions) * VERSION_OVERHEAD_BYTES, quota) {
+            bail!("the copy would take at least {problem}");
+        }
+        let etcd_bytes = etcd.member_status().await?.db_size_in_use.unsigned_abs();
+        if let Some(problem) = lack_of_room(etcd_bytes + (keys + revisions) * VERSION_OVERHEAD_BYTES, quota) {
+            note(&format!("warning: the copy may take {problem}"));
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::quorate::v1::ReplicaSource;
-
     use super::*;
 
     #[test]
@@ -126,26 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn the_migration_state_is_derived_from_the_cluster_role_and_the_etcd_cluster_id() {
-        let with_role = |role: Role| ReplicaStatus { role: role.into(), ..ReplicaStatus::default() };
-        let following = |kind: replica_source::Kind, cluster_id| ReplicaStatus {
-            source: Some(ReplicaSource { kind: kind.into(), cluster_id, ..ReplicaSource::default() }),
-            ..with_role(Role::Replica)
-        };
-        let cases = [
-            (ReplicaStatus { is_empty: true, ..with_role(Role::Primary) }, Relation::Empty),
-            (with_role(Role::Primary), Relation::Unrelated),
-            (ReplicaStatus { predecessor_cluster_id: 7, ..with_role(Role::Primary) }, Relation::Promoted),
-            (ReplicaStatus { predecessor_cluster_id: 8, ..with_role(Role::Primary) }, Relation::Unrelated),
-            (with_role(Role::Replica), Relation::Following),
-            (following(replica_source::Kind::Etcd, 7), Relation::Following),
-            (following(replica_source::Kind::Etcd, 8), Relation::Occupied),
-            (following(replica_source::Kind::Quorate, 7), Relation::Occupied),
-            (with_role(Role::Fenced), Relation::MovingBack),
-            (ReplicaStatus { successor: 1, ..with_role(Role::Fenced) }, Relation::Occupied),
-        ];
-        for (status, expected) in cases {
-            assert_eq!(relation(&status, 7), expected, "{status:?}");
-        }
+    fn a_copy_must_leave_a_twentieth_of_the_quota_free() {
+        assert_eq!([lack_of_room(950, 1_000), lack_of_room(5_000, 0)], [None, None]);
+        assert!(lack_of_room(951, 1_000).is_some_and(|problem| problem.contains("to 1902 or more")));
     }
 }

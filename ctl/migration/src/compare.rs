@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use quorate_client::KeyValue;
-use quorate_follower::{FollowError, FollowReason};
+use quorate_follower::{FollowError, FollowReason, FollowReasonExt};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::store::{CONCURRENT_CALLS, Clusters, Result, ZERO};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use prost::Message;
 use quorate_client::Event;
-use quorate_follower::FollowReason;
+use quorate_follower::{FollowReason, FollowReasonExt};
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-use crate::store::{ClusterConnection, ClusterKind, Result, ZERO};
+use crate::store::{ClusterConnection, ClusterKind, Result, SideErrors, ZERO};
 
 /// The size of the read-ahead buffer. Reading ahead keeps a compaction during a long download from removing changes that are still
 /// needed.

@@ -4,19 +4,21 @@ use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 use quorate_client::{Client, ClientConfig};
-use quorate_follower::{ExternalSource, FollowReason, FollowerProgress};
+use quorate_follower::{ExternalSource, FollowError, FollowReason, FollowReasonExt, FollowerProgress};
+use quorate_handover::{
+    EtcdMark, FollowPolicy, MoveAction, MoveAttempt, MoveCommand, MoveObservation, MoveStep, move_step,
+};
 use quorate_proto::quorate::v1::replica_status::Role;
 
-use crate::check::{Relation, check, ensure_can_replace, not_empty};
+use crate::check::{check_etcd, ensure_can_replace};
 use crate::compare::Comparison;
-use crate::fence::{self, EtcdFence};
 use crate::follower::EtcdFollower;
 use crate::store::{ClusterConnection, Clusters, Result};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(3_600);
-/// If etcd stays fenced for this long while the cluster is still a replica, the machine that ran the migration is assumed to have
-/// failed.
-const FENCE_AGE_MAX: Duration = Duration::from_secs(30);
+/// The interval at which etcd's marks are observed. If a mark is seen twice while the cluster is still a replica, the machine that ran
+/// the migration is assumed to have failed.
+const MARK_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub struct EtcdSource(pub ClientConfig);
@@ -25,61 +27,99 @@ impl ExternalSource for EtcdSource {
     fn follow<'a>(
         &'a self,
         replica: &'a Client,
-        reseed: bool,
+        policy: FollowPolicy,
         progress: &'a FollowerProgress,
     ) -> LocalBoxFuture<'a, Result<()>> {
-        Box::pin(follow_etcd(&self.0, replica, reseed, progress))
+        Box::pin(follow_etcd(&self.0, replica, policy, progress))
     }
 }
 
-/// Copies etcd's changes to the replica cluster until an error occurs. Returns immediately if the cluster has already been promoted
-/// from this etcd.
-async fn follow_etcd(source: &ClientConfig, replica: &Client, reseed: bool, progress: &FollowerProgress) -> Result<()> {
+/// Copies etcd's changes to the replica cluster until an error occurs or the cluster has taken over from this etcd.
+async fn follow_etcd(
+    source: &ClientConfig,
+    replica: &Client,
+    policy: FollowPolicy,
+    progress: &FollowerProgress,
+) -> Result<()> {
     let clusters = Clusters {
         etcd: ClusterConnection::etcd(source).await?,
         quorate: ClusterConnection::quorate(replica.clone()).await?,
     };
-    let checked = check(&clusters).await?;
-    match checked.relation {
-        Relation::Promoted | Relation::MovingBack => return Ok(()),
-        Relation::Unrelated => return Err(not_empty()),
-        Relation::Occupied if !reseed => {
-            return Err(FollowReason::SourceChanged
-                .error("the cluster follows another source: pass --reseed to replace its data"));
-        }
-        Relation::Empty => ensure_can_replace(&clusters, &checked.status).await?,
-        Relation::Following | Relation::Occupied => {}
-    }
-    let result = Box::pin(follow(&clusters, reseed, progress)).await;
-    // If the cluster was promoted, the follower has finished successfully, even if the promotion caused an error.
+    check_etcd(&clusters.etcd).await?;
+    let result = Box::pin(follow(&clusters, policy, progress)).await;
+    // A promotion ends the follower with an error, which is not a failure.
     match clusters.quorate.status().await {
-        Ok(status) if status.role() != Role::Replica && !status.is_empty => Ok(()),
+        Ok(status) if status.role() != Role::Replica && status.predecessor_cluster_id == clusters.etcd.cluster_id => {
+            Ok(())
+        }
         _ => result,
     }
 }
 
-async fn follow(clusters: &Clusters, reseed: bool, progress: &FollowerProgress) -> Result<()> {
-    let mut follower = EtcdFollower::start(clusters, reseed, progress).await?;
-    // Compare all keys at startup. This detects an etcd that was restored from a backup while no follower was running.
-    let (mut comparison, mut compared_at) = (Comparison::new(), Instant::now());
-    let (mut seen, mut seen_at) = (Vec::<EtcdFence>::new(), Instant::now());
+async fn follow(clusters: &Clusters, policy: FollowPolicy, progress: &FollowerProgress) -> Result<()> {
+    // The marks that etcd had before the last interval of copying.
+    let (mut copying, mut old_marks) = (None, Vec::<EtcdMark>::new());
     loop {
-        follower.step().await?;
-        if !comparison.is_done() {
-            follower.compare_page(&mut comparison).await?;
-            compared_at = Instant::now();
-            continue;
-        }
-        if compared_at.elapsed() >= COMPARISON_INTERVAL {
-            comparison = Comparison::new();
-        }
-        if seen_at.elapsed() >= FENCE_AGE_MAX {
-            let fences = fence::fences(clusters).await?;
-            if fences.iter().any(|fence| seen.contains(fence)) && fence::cancel_cutovers(clusters).await? {
-                quorate_process::note("lifted the write fence that an unfinished migration had left on etcd");
+        let seen = clusters.observe().await?;
+        let marks = seen.etcd.as_ref().map(|etcd| etcd.marks.clone()).unwrap_or_default();
+        let command =
+            MoveCommand::Follow { policy, has_stale_marks: marks.iter().any(|mark| old_marks.contains(mark)) };
+        let MoveStep::Act(actions) = move_step(command, &seen, &MoveAttempt::default())? else { return Ok(()) };
+        for action in actions {
+            if let MoveAction::Copy { reseed } = action {
+                let current = match &mut copying {
+                    Some(current) => current,
+                    None => copying.insert(EtcdCopy::new(EtcdFollower::start(clusters, reseed, progress).await?)),
+                };
+                current.run_for(MARK_AGE_MAX).await?;
+                old_marks.clone_from(&marks);
+            } else {
+                change(clusters, action, &seen).await?;
             }
-            (seen, seen_at) = (fences, Instant::now());
         }
-        follower.wait_for_changes().await;
+    }
+}
+
+async fn change(clusters: &Clusters, action: MoveAction, seen: &MoveObservation) -> Result<()> {
+    if matches!(action, MoveAction::Attach { .. }) {
+        ensure_can_replace(clusters).await?;
+    }
+    let failed = |error: anyhow::Error| {
+        error.downcast::<FollowError>().unwrap_or_else(|other| FollowReason::Failed.error(other.to_string()))
+    };
+    clusters.change(action, seen).await.map_err(failed)?;
+    if matches!(action, MoveAction::Remove(_)) {
+        quorate_process::note("removed a mark that an unfinished migration had left on etcd");
+    }
+    Ok(())
+}
+
+/// Copies etcd's changes, and compares all keys at the start and once an hour. The first comparison detects an etcd that was restored
+/// from a backup while no follower was running.
+struct EtcdCopy<'a> {
+    follower: EtcdFollower<'a>,
+    comparison: Comparison,
+    compared_at: Instant,
+}
+
+impl<'a> EtcdCopy<'a> {
+    fn new(follower: EtcdFollower<'a>) -> EtcdCopy<'a> {
+        EtcdCopy { follower, comparison: Comparison::new(), compared_at: Instant::now() }
+    }
+
+    async fn run_for(&mut self, duration: Duration) -> Result<()> {
+        let started = Instant::now();
+        while started.elapsed() < duration {
+            self.follower.step().await?;
+            if !self.comparison.is_done() {
+                self.follower.compare_page(&mut self.comparison).await?;
+                self.compared_at = Instant::now();
+            } else if self.compared_at.elapsed() >= COMPARISON_INTERVAL {
+                self.comparison = Comparison::new();
+            } else {
+                self.follower.wait_for_changes().await;
+            }
+        }
+        Ok(())
     }
 }

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use quorate_follower::{FollowError, FollowReason, FollowerProgress, ReplicaCall, upload_seed};
+use quorate_follower::{FollowError, FollowReason, FollowReasonExt, FollowerProgress, ReplicaCall, upload_seed};
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
-use quorate_proto::quorate::v1::{EtcdChange, EtcdUsers, ReplicaApplyRequest, ReplicaFollowRequest, ReplicaStatus};
+use quorate_proto::quorate::v1::{EtcdChange, EtcdUsers, ReplicaApplyRequest, ReplicaStatus};
 
 use crate::compare::{Comparison, compare_keys};
 use crate::feed::{ChangeFeed, Revision};
 use crate::snapshot;
-use crate::store::{ClusterKind, Clusters, Result};
+use crate::store::{ClusterKind, Clusters, Result, SideErrors};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,23 +43,14 @@ pub(crate) struct EtcdFollower<'a> {
 }
 
 impl<'a> EtcdFollower<'a> {
-    /// Makes the cluster a replica of etcd, and copies etcd's data if the replica is empty. With `reseed`, it also replaces the data of
-    /// a replica that can no longer follow etcd.
+    /// Copies etcd's data if the replica is empty. With `reseed`, it also replaces the data of a replica that can no longer follow etcd.
     pub async fn start(
         clusters: &'a Clusters,
         reseed: bool,
         progress: &'a FollowerProgress,
     ) -> Result<EtcdFollower<'a>> {
         let Clusters { etcd, quorate } = clusters;
-        let (source, before) = (etcd.as_source(), quorate.status().await?);
-        let replaces_source = reseed && before.role() == Role::Replica && before.source != Some(source);
-        let follow = ReplicaFollowRequest {
-            source: Some(source),
-            source_name: etcd.name.clone(),
-            discard_revision: replaces_source.then_some(before.revision),
-            ..ReplicaFollowRequest::default()
-        };
-        let mut status = quorate.send(ReplicaCall::Follow(follow)).await?;
+        let (source, mut status) = (etcd.as_source(), quorate.status().await?);
         let mut early_feed = None;
         if status.position.is_none() || (reseed && status.halt() != Halt::None) {
             progress.seeding();

@@ -1,47 +1,45 @@
-//! The guard process, which runs recovery if the migration process is killed.
+//! The command's handle to its guard process, which runs recovery if the command is killed or frozen.
 //!
-//! The migration process starts the guard by running its own command line a second time. Before each migration step, it writes the step
-//! to the guard's standard input. If that input closes while a step is unfinished, the guard runs recovery. Because the command line is
-//! the same, the guard has the same connections, including the port forwards of the kubectl plugin.
+//! The command starts the guard by running its own command line a second time, so the guard has the same connections, including the port
+//! forwards of the kubectl plugin. Before each action, the command writes its attempt to the guard's standard input. In between, it
+//! writes empty lines as a heartbeat.
 
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorate_process::note;
+use quorate_handover::MoveAttempt;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::recovery::{MigrationStep, Recovered, Unfinished, settle_demotion, settle_promotion};
-use crate::store::Clusters;
-use crate::switch::{GUARD_VARIABLE, SwitchFailed};
+use crate::switch::GUARD_VARIABLE;
 
-const READY: &str = "ready";
+pub(crate) const READY: &str = "ready";
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// How long a migration may exceed `--max-pause` before the guard process considers it frozen.
-const OVERRUN: Duration = Duration::from_secs(5);
-const ATTEMPTS: usize = 20;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(crate) fn is_guard() -> bool {
-    std::env::var_os(GUARD_VARIABLE).is_some()
+#[derive(Debug)]
+struct GuardProcess {
+    child: Child,
+    input: Arc<Mutex<ChildStdin>>,
+    _heartbeat: JoinSet<()>,
 }
 
-/// The migration's handle to the guard process. Dropping it while a step is unfinished makes the guard run recovery.
+/// Dropping this value while the attempt needs recovery makes the guard recover it.
 #[derive(Default, Debug)]
 pub(crate) struct Guard {
-    process: Option<(Child, ChildStdin)>,
-    pub unfinished: Unfinished,
-    /// Whether this process has committed a migration, in either direction.
-    pub has_moved: bool,
+    process: Option<GuardProcess>,
 }
 
 impl Guard {
-    /// Starts the guard process unless it is already running, and waits until it has connected to both clusters.
+    /// Starts the guard process unless it is running, and waits until it has connected to both clusters.
     pub async fn start(&mut self) -> Result<()> {
-        if let Some((child, _)) = &mut self.process
-            && child.try_wait()?.is_none()
+        if let Some(process) = &mut self.process
+            && process.child.try_wait()?.is_none()
         {
             return Ok(());
         }
@@ -55,75 +53,36 @@ impl Guard {
             ensure!(line.as_deref() == Some(READY), "it exited");
             Ok((child, input))
         };
-        self.process = Some(started.await.context("cannot start the guard process")?);
-        Ok(())
-    }
-
-    pub async fn announce(&mut self, step: MigrationStep) -> Result<()> {
-        self.send(Unfinished { step, ..self.unfinished }).await
-    }
-
-    pub async fn announce_replay(&mut self) -> Result<()> {
-        self.send(Unfinished { is_replaying: true, ..self.unfinished }).await
-    }
-
-    /// Notifies the guard process that fewer steps now need recovery.
-    pub async fn reduce_to(&mut self, unfinished: Unfinished) {
-        // Ignore errors: a guard process that has exited cannot repeat a recovery, so it does not need the update.
-        let _ = self.send(unfinished).await;
-        self.unfinished = unfinished;
-    }
-
-    /// Sends the unfinished work to the guard process. Fails if the guard has exited, and the caller must then not begin the step.
-    async fn send(&mut self, unfinished: Unfinished) -> Result<()> {
-        let (_, input) = self.process.as_mut().context("the guard process has not been started")?;
-        let line = format!("{}\n", serde_json::to_string(&unfinished)?);
-        input.write_all(line.as_bytes()).await.context("the guard process has exited")?;
-        self.unfinished = unfinished;
-        Ok(())
-    }
-}
-
-/// The main function of the guard process.
-pub(crate) async fn serve(clusters: &Clusters, switch_command: Option<&str>, max_pause: Duration) -> Result<()> {
-    // Ignore signals, because a service manager signals both processes at once. The guard exits only when its standard input closes.
-    let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
-    quorate_process::print(&format!("{READY}\n"))?;
-    let (mut lines, mut unfinished) = (BufReader::new(tokio::io::stdin()).lines(), Unfinished::default());
-    loop {
-        match timeout(max_pause + OVERRUN, lines.next_line()).await {
-            Ok(Ok(Some(line))) => unfinished = serde_json::from_str(&line)?,
-            Ok(_) => break,
-            // The migration process is frozen but may resume. The guard may therefore take only actions that go through Quorate's log,
-            // because the log orders them relative to the migration's commit.
-            Err(_) => match unfinished.step {
-                MigrationStep::Idle => {}
-                MigrationStep::Fencing(cutover) | MigrationStep::Promoting(cutover) => {
-                    drop(settle_promotion(clusters, cutover).await)
-                }
-                MigrationStep::Demoting => drop(settle_demotion(clusters).await),
-            },
-        }
-    }
-    if unfinished != Unfinished::default() && recover(unfinished, clusters, switch_command).await? == Recovered::Undone
-    {
-        unfinished.undo_late_request(clusters).await?;
-    }
-    Ok(())
-}
-
-async fn recover(unfinished: Unfinished, clusters: &Clusters, switch_command: Option<&str>) -> Result<Recovered> {
-    let mut attempt = 1;
-    loop {
-        match unfinished.recover(clusters, switch_command).await {
-            Ok(recovered) => {
-                note(&format!("guard: the migration has stopped. {}", unfinished.describe(recovered)));
-                return Ok(recovered);
+        let (child, input) = started.await.context("cannot start the guard process")?;
+        let (input, mut heartbeat) = (Arc::new(Mutex::new(input)), JoinSet::new());
+        let pipe = input.clone();
+        heartbeat.spawn(async move {
+            while pipe.lock().await.write_all(b"\n").await.is_ok() {
+                sleep(HEARTBEAT_INTERVAL).await;
             }
-            Err(error) if attempt == ATTEMPTS || error.is::<SwitchFailed>() => return Err(error),
-            Err(error) => note(&format!("guard: the migration has stopped, and recovery will be retried: {error:#}")),
+        });
+        self.process = Some(GuardProcess { child, input, _heartbeat: heartbeat });
+        Ok(())
+    }
+
+    /// Sends the attempt before an action. If this fails, the command must not execute the action.
+    pub async fn announce(&mut self, attempt: MoveAttempt) -> Result<()> {
+        if attempt.needs_recovery() {
+            self.start().await?;
+            self.send(attempt).await.context("the guard process has exited")?;
         }
-        attempt += 1;
-        sleep(Duration::from_secs(1)).await;
+        Ok(())
+    }
+
+    /// Sends the attempt if a guard is running.
+    pub async fn update(&self, attempt: MoveAttempt) {
+        // A guard that has exited cannot recover, so it does not need the update.
+        let _ = self.send(attempt).await;
+    }
+
+    async fn send(&self, attempt: MoveAttempt) -> Result<()> {
+        let Some(process) = &self.process else { return Ok(()) };
+        let line = format!("{}\n", serde_json::to_string(&attempt)?);
+        Ok(process.input.lock().await.write_all(line.as_bytes()).await?)
     }
 }

@@ -2,26 +2,29 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `store`, `feed`, `snapshot`, `compare`, `fence` | reading, comparing and fencing the clusters |
+//! | `store`, `feed`, `snapshot`, `compare`, `marks`, `login` | reading and comparing the clusters, and changing their roles |
 //! | `follower`, `follow` | Quorate follows etcd |
-//! | `sync`, `replay`, `users`, `lapsed` | etcd follows Quorate |
-//! | `check`, `forward`, `back`, `switch`, `renewals` | the two moves |
-//! | `recovery`, `guard` | undoing or completing an interrupted move |
-//! | `options`, `migration`, `run` | the flags, state and entry point of a command |
+//! | `sync`, `replay`, `users`, `lapsed`, `renewals` | etcd follows Quorate |
+//! | `execute`, `check`, `forward`, `back`, `switch` | executing the steps that `quorate_handover` decides |
+//! | `guard`, `guarding` | the process that recovers if the command is killed or frozen |
+//! | `options`, `migration`, `run`, `ending` | the flags, state, entry point and last message of a command |
 
 mod back;
 mod check;
 mod compare;
+mod ending;
+mod execute;
 mod feed;
-mod fence;
 mod follow;
 mod follower;
 mod forward;
 mod guard;
+mod guarding;
 mod lapsed;
+mod login;
+mod marks;
 mod migration;
 mod options;
-mod recovery;
 mod renewals;
 mod replay;
 mod run;

@@ -1,19 +1,20 @@
-//! The state of a running migration command, and the steps that both directions share.
+//! The state of a running migration command.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use quorate_client::ClientConfig;
-use quorate_follower::FollowError;
+use quorate_follower::FollowerProgress;
+use quorate_handover::{ClusterKind, MoveAttempt};
 use quorate_process::note;
 use serde_json::{Value, json};
 
+use crate::follower::EtcdFollower;
 use crate::guard::Guard;
 use crate::options::MigrationOptions;
-use crate::recovery::Unfinished;
 use crate::renewals::RenewalMonitor;
-use crate::store::{ClusterKind, Clusters};
-use crate::switch::switch_clients;
+use crate::store::Clusters;
+use crate::sync::EtcdSync;
 
 /// The result of an action.
 #[derive(Debug)]
@@ -29,70 +30,98 @@ impl MigrationResult {
 }
 
 /// Limits the rate of progress lines.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(crate) struct ProgressNotes {
-    interval: Duration,
     last: Option<Instant>,
 }
 
 impl ProgressNotes {
-    pub(crate) fn every(interval: Duration) -> ProgressNotes {
-        ProgressNotes { interval, last: None }
-    }
-
-    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
-        if self.last.is_none_or(|last| last.elapsed() >= self.interval) {
+    pub(crate) fn note(&mut self, interval: Duration, line: impl FnOnce() -> String) {
+        if self.last.is_none_or(|last| last.elapsed() >= interval) {
             note(&line());
             self.last = Some(Instant::now());
         }
     }
 }
 
-pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(FollowError::is_transient)
-}
-
+/// The connections and flags of a command.
 #[derive(Debug)]
 pub(crate) struct Migration {
     pub clusters: Clusters,
     pub etcd_config: ClientConfig,
+    pub quorate_config: ClientConfig,
     pub options: MigrationOptions,
+    pub progress: FollowerProgress,
     pub print: fn(MigrationResult) -> Result<()>,
 }
 
-impl Migration {
-    pub fn pause_exceeded(&self) -> anyhow::Error {
-        anyhow!("the last changes could not be copied within --max-pause {:?}", self.options.max_pause)
+/// What a command has done so far, and the tasks that it runs.
+#[derive(Debug)]
+pub(crate) struct MigrationRun<'a> {
+    pub migration: &'a Migration,
+    pub attempt: MoveAttempt,
+    pub guard: Guard,
+    pub follower: Option<EtcdFollower<'a>>,
+    pub sync: Option<EtcdSync<'a>>,
+    pub monitor: Option<RenewalMonitor>,
+    pub notes: ProgressNotes,
+    pub replay_steps: usize,
+    /// Whether the checks that precede a copy have passed.
+    pub is_checked: bool,
+    /// Whether the command has waited for the clients to leave etcd.
+    pub is_drained: bool,
+    pub paused_at: Option<Instant>,
+    /// The revision at which writes were paused.
+    pub last_revision: i64,
+    /// Whether this command has committed a move, or has found one committed.
+    pub has_moved: bool,
+}
+
+impl<'a> MigrationRun<'a> {
+    pub fn new(migration: &'a Migration, attempt: MoveAttempt) -> MigrationRun<'a> {
+        MigrationRun {
+            migration,
+            attempt,
+            guard: Guard::default(),
+            follower: None,
+            sync: None,
+            monitor: None,
+            notes: ProgressNotes::default(),
+            replay_steps: 0,
+            is_checked: false,
+            is_drained: false,
+            paused_at: None,
+            last_revision: 0,
+            has_moved: false,
+        }
     }
 
-    /// Switches the clients to the new primary after the move is committed, and reports how long writes were paused.
-    pub async fn complete(
-        &self,
-        guard: &mut Guard,
-        to: ClusterKind,
-        revision: i64,
-        paused_at: Instant,
-    ) -> Result<MigrationResult> {
-        let committed_ms = paused_at.elapsed().as_millis();
-        guard.has_moved = true;
-        note(&format!("{to} accepts writes from revision {}, after a pause of {committed_ms} ms", revision + 1));
-        let switched = switch_clients(self.options.switch_command.as_deref(), to).await;
-        guard.reduce_to(Unfinished::default()).await;
-        switched?;
-        let pause_ms = paused_at.elapsed().as_millis();
-        let included = if self.options.switch_command.is_some() { "including" } else { "without" };
-        Ok(MigrationResult {
+    /// Describes a committed move, after the clients have been switched.
+    pub fn moved(&mut self, to: ClusterKind) -> MigrationResult {
+        let Some(paused_at) = self.paused_at.take() else {
+            return MigrationResult::new(format!("{to} is already the primary."));
+        };
+        let (revision, pause_ms) = (self.last_revision, paused_at.elapsed().as_millis());
+        let included = if self.migration.options.switch_command.is_some() { "including" } else { "without" };
+        MigrationResult {
             text: format!(
                 "Moved to {to} at revision {revision}. Writes were paused for {pause_ms} ms, {included} the switch of clients."
             ),
             fields: json!({"primary": to.to_string().to_lowercase(), "revision": revision, "pause_ms": pause_ms as u64}),
-        })
+        }
     }
 
-    pub async fn wait_for_clients_to_leave(&self, monitor: &mut RenewalMonitor) {
+    /// Starts to watch etcd's leases, unless that is under way. With `keeps_alive`, it also renews them.
+    pub fn watch_leases(&mut self, keeps_alive: bool) -> &mut RenewalMonitor {
+        self.monitor.get_or_insert_with(|| RenewalMonitor::start(&self.migration.clusters, keeps_alive))
+    }
+
+    pub async fn wait_for_clients_to_leave(&mut self, keeps_alive: bool) {
         note("checking that no client renews a lease on etcd");
-        if let Some(reason) = monitor.wait_until_quiet(self.options.drain_timeout).await {
+        let limit = self.migration.options.drain_timeout;
+        if let Some(reason) = self.watch_leases(keeps_alive).wait_until_quiet(limit).await {
             note(&format!("warning: a client may still be using etcd, because not every lease was checked: {reason}"));
         }
+        self.is_drained = true;
     }
 }

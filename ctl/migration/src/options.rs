@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quorate_handover::FollowPolicy;
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MigrateAction {
@@ -36,6 +37,9 @@ pub struct MigrationOptions {
     /// If the replica can no longer follow etcd, replace its data with a new copy
     #[arg(long)]
     pub(crate) reseed: bool,
+    /// Replace the data of a replica of another source, provided that it is at this revision
+    #[arg(long, value_name = "REVISION")]
+    pub(crate) discard_revision: Option<i64>,
     /// For `migrate back`: proceed even if Quorate has registers, which etcd cannot store
     #[arg(long)]
     pub(crate) leave_registers: bool,
@@ -45,12 +49,18 @@ pub struct MigrationOptions {
 }
 
 impl MigrationOptions {
+    pub(crate) fn policy(&self) -> FollowPolicy {
+        FollowPolicy { standby: false, reseed: self.reseed, discard_revision: self.discard_revision }
+    }
+
     /// Returns a message about the first flag that is invalid or does not apply to the action.
     pub fn problem(&self) -> Option<&'static str> {
         use MigrateAction::{Abort, Back, Check};
+        let is_forward = matches!(self.action, None | Some(Check));
         let misplaced = [
             (self.sync && self.action.is_some(), "--sync applies only to the move to Quorate"),
-            (self.reseed && !matches!(self.action, None | Some(Check)), "--reseed applies only to the move to Quorate"),
+            (self.reseed && !is_forward, "--reseed applies only to the move to Quorate"),
+            (self.discard_revision.is_some() && !is_forward, "--discard-revision applies only to the move to Quorate"),
             (self.leave_registers && self.action != Some(Back), "--leave-registers applies only to `migrate back`"),
             (self.force && self.action != Some(Abort), "--force applies only to `migrate abort`"),
             (self.max_pause.is_zero(), "--max-pause 0: use a positive duration, such as 5s"),

@@ -13,9 +13,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::recovery::REPLAY_LEASE;
+use crate::marks::REPLAY_LEASE;
 use crate::store::{CONCURRENT_CALLS, Clusters, Result};
 
+/// After this time without a heartbeat, the guard assumes that the command is frozen.
+pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 const TICK: Duration = Duration::from_millis(100);
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -80,15 +82,11 @@ struct Observed {
 }
 
 impl Observed {
-    fn of_clients(&self) -> impl Iterator<Item = &WatchedLease> {
-        self.leases.iter().filter(|(id, _)| **id != REPLAY_LEASE).map(|(_, lease)| lease)
-    }
-
     /// Whether etcd has been monitored long enough since `start` to conclude that no client still renews a lease there. `limit` caps
     /// the monitoring time for leases that have not been renewed.
     fn is_quiet(&self, start: Instant, limit: Duration) -> bool {
         let Some(as_of) = self.as_of.filter(|as_of| *as_of >= start) else { return false };
-        self.of_clients().all(|lease| {
+        self.leases.values().all(|lease| {
             let ttl = seconds(lease.ttl);
             // A lease that was renewed recently counts as still in use. Clients renew three times per TTL, so wait at least half a TTL
             // after the last renewal.
@@ -122,7 +120,7 @@ impl RenewalMonitor {
         let start = Instant::now();
         let is_over = |observed: &Observed| observed.error.is_some() || observed.is_quiet(start, limit);
         let observed = self.observed.wait_for(is_over).await.expect("the monitor runs until it is dropped");
-        let unchecked = observed.of_clients().filter(|lease| seconds(lease.ttl) / 2 > limit).count();
+        let unchecked = observed.leases.values().filter(|lease| seconds(lease.ttl) / 2 > limit).count();
         let reason = || format!("{unchecked} leases have a TTL that is too long to check within --drain-timeout");
         observed.error.clone().or_else(|| (unchecked > 0).then(reason))
     }
@@ -139,7 +137,12 @@ async fn monitor(clusters: Clusters, keeps_alive: bool, sender: watch::Sender<Ob
             Err(error) => (listed_at, observed.error) = (None, Some(error.message)),
         }
         sender.send_replace(observed.clone());
+        let slept_at = Instant::now();
         sleep(TICK).await;
+        // The guard renews the leases while this process is frozen. Do not mistake those renewals for a client's.
+        if slept_at.elapsed() >= SILENCE {
+            observed.leases.values_mut().for_each(|lease| lease.bound = None);
+        }
     }
 }
 
@@ -151,7 +154,8 @@ async fn round(
 ) -> Result<()> {
     if lists {
         let listed = clusters.etcd.lease_ids().await?;
-        *leases = listed.into_iter().map(|id| (id, leases.get(&id).copied().unwrap_or_default())).collect();
+        let of_clients = listed.into_iter().filter(|id| *id != REPLAY_LEASE);
+        *leases = of_clients.map(|id| (id, leases.get(&id).copied().unwrap_or_default())).collect();
     }
     let now = Instant::now();
     let due = leases.iter().filter(|(_, lease)| lease.poll_at.is_none_or(|at| at <= now));
@@ -170,7 +174,7 @@ async fn poll(clusters: &Clusters, keeps_alive: bool, id: i64, mut lease: Watche
     let reading = TtlReading { asked_at, answered_at: Instant::now(), remaining: response.ttl, raft_term };
     let (mut bound, is_renewed) = ExpiryBound::after(lease.bound, reading);
     lease.ttl = response.granted_ttl;
-    if is_renewed && id != REPLAY_LEASE {
+    if is_renewed {
         lease.renewed_at = Some(asked_at);
         relay(clusters, id, &mut lease).await;
     }

@@ -6,17 +6,18 @@ use std::io::Write;
 use bytes::Bytes;
 use quorate_backup::partial::PIECE_WITHIN;
 use quorate_backup::{BackupError, BackupFile, SavedVersion};
-use quorate_follower::{FollowError, FollowReason};
+use quorate_follower::{FollowError, FollowReason, FollowReasonExt};
+use quorate_handover::EtcdMark;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{AuthRoleListRequest, AuthUserListRequest, SnapshotRequest};
+use quorate_proto::etcdserverpb::{AuthUserListRequest, SnapshotRequest};
 use quorate_state::auth::AuthImage;
 use quorate_state::replica::EtcdHistory;
 use quorate_state::{KeyValue, KeyValueFields, Machine};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::store::{ClusterConnection, ClusterKind, Result, call};
+use crate::store::{ClusterConnection, ClusterKind, Result, SideErrors, call};
 
 fn unreadable(side: ClusterKind, error: impl Into<anyhow::Error>) -> FollowError {
     FollowReason::Failed.error(format!("cannot use the snapshot of {side}: {:#}", error.into()))
@@ -48,11 +49,17 @@ async fn download(store: &ClusterConnection) -> Result<BackupFile> {
 /// Reads the users and roles. A snapshot is downloaded only if the cluster has any users or roles.
 pub(crate) async fn users(store: &ClusterConnection) -> Result<AuthImage> {
     let users = store.check(call!(store, AuthClient::user_list, AuthUserListRequest {}))?.users;
-    let roles = store.check(call!(store, AuthClient::role_list, AuthRoleListRequest {}))?.roles;
-    if users.is_empty() && roles.is_empty() {
+    if users.is_empty() && store.roles().await?.iter().all(|role| EtcdMark::of_role(role.as_bytes()).is_some()) {
         return Ok(AuthImage::default());
     }
-    Ok(download(store).await?.auth().clone())
+    Ok(users_without_claims(&download(store).await?))
+}
+
+/// A claim is a role that concerns only the etcd that has it, so it is never copied.
+fn users_without_claims(file: &BackupFile) -> AuthImage {
+    let mut image = file.auth().clone();
+    image.roles.retain(|role, _| EtcdMark::of_role(role).is_none());
+    image
 }
 
 /// Returns etcd's state, with all versions that it retains, as the chunks of a checkpoint.
@@ -71,7 +78,7 @@ fn history(file: &BackupFile, auth_revision: u64) -> Result<EtcdHistory, BackupE
     let compact_revision = file.compact_revision();
     // An empty store is at revision 1.
     let revision = versions.last().map_or(1, |last| last.mod_revision()).max(compact_revision);
-    let (leases, auth) = (file.leases().clone(), file.auth().clone());
+    let (leases, auth) = (file.leases().clone(), users_without_claims(file));
     Ok(EtcdHistory { versions, revision, compact_revision, leases, auth, auth_revision })
 }
 

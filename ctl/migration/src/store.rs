@@ -7,13 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_client::{Client, ClientConfig, Consistency, Reason};
-use quorate_follower::{FollowError, FollowReason, ReplicaCall};
+use quorate_follower::{FollowError, FollowReason, FollowReasonExt, ReplicaCall};
+pub(crate) use quorate_handover::ClusterKind;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    AuthStatusRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest, RangeResponse, ResponseHeader, StatusRequest, StatusResponse,
+    AuthRoleListRequest, AuthStatusRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
+    StatusRequest, StatusResponse,
 };
 use quorate_proto::quorate::v1::{ReplicaSource, ReplicaStatus, ReplicaStatusRequest, replica_source};
 use tonic::{Code, Status};
@@ -38,20 +40,15 @@ macro_rules! call {
 }
 pub(crate) use call;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ClusterKind {
-    Etcd,
-    Quorate,
+/// Creates errors that name the side that caused them.
+pub(crate) trait SideErrors {
+    fn error(self, error: &quorate_client::Error) -> FollowError;
+    /// Creates a transient error, after which the call may be retried.
+    fn unavailable(self, message: impl fmt::Display) -> FollowError;
 }
 
-impl fmt::Display for ClusterKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == ClusterKind::Etcd { "etcd" } else { "Quorate" })
-    }
-}
-
-impl ClusterKind {
-    pub fn error(self, error: &quorate_client::Error) -> FollowError {
+impl SideErrors for ClusterKind {
+    fn error(self, error: &quorate_client::Error) -> FollowError {
         let reason = match self {
             _ if error.reason() == Reason::Compacted => FollowReason::LogGap,
             ClusterKind::Etcd => FollowError::of_source(error).reason,
@@ -70,8 +67,7 @@ impl ClusterKind {
         reason.error(format!("{self}: {error}{remedy}"))
     }
 
-    /// Creates a transient error, after which the call may be retried.
-    pub fn unavailable(self, message: impl fmt::Display) -> FollowError {
+    fn unavailable(self, message: impl fmt::Display) -> FollowError {
         let reason =
             if self == ClusterKind::Etcd { FollowReason::SourceUnavailable } else { FollowReason::ReplicaUnavailable };
         reason.error(format!("{self}: {message}"))
@@ -194,6 +190,24 @@ impl ClusterConnection {
         Ok(found.into_iter().flatten().map(|lease| (lease.id, lease)).collect())
     }
 
+    /// Grants a lease with the given ID, unless it exists.
+    pub async fn grant(&self, id: i64, ttl: i64) -> Result<()> {
+        match call!(self, LeaseClient::lease_grant, LeaseGrantRequest { id, ttl }) {
+            Err(error) if error.status().code() == Code::FailedPrecondition && error.reason() == Reason::Other => {
+                Ok(())
+            }
+            result => self.check(result).map(drop),
+        }
+    }
+
+    /// Revokes a lease, if it exists.
+    pub async fn revoke(&self, id: i64) -> Result<()> {
+        match call!(self, LeaseClient::lease_revoke, LeaseRevokeRequest { id }) {
+            Err(error) if error.reason() == Reason::LeaseNotFound => Ok(()),
+            result => self.check(result).map(drop),
+        }
+    }
+
     /// Renews the leases that still exist. On a fenced etcd, the renewal of an expired lease times out.
     pub async fn renew(&self, ids: &[i64]) -> Result<()> {
         let attempt = |connection: quorate_client::Connection| {
@@ -216,6 +230,15 @@ impl ClusterConnection {
         let status = self.check(call!(self, AuthClient::auth_status, AuthStatusRequest {}))?;
         // Include the enabled flag, because etcd does not raise its auth revision when it enables authentication.
         Ok(2 * status.auth_revision + u64::from(status.enabled))
+    }
+
+    pub async fn has_auth(&self) -> Result<bool> {
+        Ok(self.auth_version().await? % 2 == 1)
+    }
+
+    /// Lists the roles. It requires the root role.
+    pub async fn roles(&self) -> Result<Vec<String>> {
+        Ok(self.check(call!(self, AuthClient::role_list, AuthRoleListRequest {}))?.roles)
     }
 
     /// Calls the Replica service of the Quorate cluster, and returns the status after the call.

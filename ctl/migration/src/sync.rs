@@ -4,40 +4,34 @@
 //! revision as one transaction and receives no other writes. A watch on etcd confirms every revision, so that a direct client write to
 //! etcd is detected immediately.
 //!
-//! Only one process writes to etcd: the process that holds a dedicated etcd lease, the replay lease. Any other process only verifies
-//! etcd's revisions, and takes over if that lease ends.
+//! Only the process that has a claim on etcd writes there. Any other process only verifies etcd's revisions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use quorate_client::Reason;
-use quorate_follower::FollowReason;
+use quorate_follower::{FollowError, FollowReason};
 use quorate_process::note;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest};
+use quorate_proto::etcdserverpb::{CompactionRequest, RangeRequest};
 use quorate_proto::quorate::v1::ReplicaStatus;
-use tonic::Code;
+use quorate_proto::quorate::v1::replica_status::Role;
+use quorate_state::auth::AuthImage;
 
-use crate::check::{Relation, relation};
 use crate::compare::{Comparison, difference, diverged};
 use crate::feed::{ChangeFeed, Revision};
 use crate::follower::ENDED_LEASE_TTL;
-use crate::guard::Guard;
-use crate::migration::Migration;
-use crate::recovery::{REPLAY_LEASE, release_replay_lease};
-use crate::renewals::RenewalMonitor;
-use crate::store::{ClusterConnection, ClusterKind, call};
-use crate::{fence, lapsed, replay, snapshot, users};
+use crate::marks::REPLAY_LEASE;
+use crate::store::{ClusterKind, Clusters, SideErrors, call};
+use crate::{replay, snapshot, users};
 
-const REPLAY_LEASE_TTL: i64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(crate) struct EtcdSync<'a> {
-    migration: &'a Migration,
+    clusters: &'a Clusters,
     quorate_feed: ChangeFeed,
     etcd_feed: ChangeFeed,
     /// The revisions that were read from Quorate, and that the watch on etcd has not confirmed yet.
@@ -48,24 +42,23 @@ pub(crate) struct EtcdSync<'a> {
     compact_revision: i64,
     /// Quorate's auth version when etcd was last seen to have the same users.
     auth_version: Option<u64>,
-    monitor: Option<RenewalMonitor>,
-    is_writer: bool,
+    /// Quorate's users, if copying them can end this process's login to etcd.
+    held_users: Option<AuthImage>,
+    pub is_writer: bool,
     polled_at: Option<Instant>,
 }
 
 impl<'a> EtcdSync<'a> {
     /// Starts watching both clusters from etcd's current revision.
-    pub async fn start(migration: &'a Migration, monitor: Option<RenewalMonitor>) -> Result<EtcdSync<'a>> {
-        let (clusters, etcd) = (&migration.clusters, &migration.clusters.etcd);
+    pub async fn start(clusters: &'a Clusters) -> Result<EtcdSync<'a>> {
+        let etcd = &clusters.etcd;
         let revision = etcd.revision().await?;
         let latest = clusters.quorate.status().await?.revision;
         if revision > latest {
             return Err(diverged(revision, &format!("Quorate is only at revision {latest}")).into());
         }
-        let is_unattended =
-            !fence::fences(clusters).await?.is_empty() || etcd.lease(REPLAY_LEASE, false).await?.is_none();
         Ok(EtcdSync {
-            migration,
+            clusters,
             quorate_feed: ChangeFeed::open(&clusters.quorate, revision),
             etcd_feed: ChangeFeed::open(etcd, revision),
             unconfirmed: VecDeque::new(),
@@ -73,7 +66,7 @@ impl<'a> EtcdSync<'a> {
             etcd_leases: BTreeSet::new(),
             compact_revision: 0,
             auth_version: None,
-            monitor: monitor.or_else(|| is_unattended.then(|| RenewalMonitor::start(clusters, true))),
+            held_users: None,
             is_writer: false,
             polled_at: None,
         })
@@ -81,7 +74,7 @@ impl<'a> EtcdSync<'a> {
 
     /// Compares every key. Call this before the first step, which changes etcd, so that a wrong endpoint causes no damage.
     pub async fn compare(&self) -> Result<()> {
-        let (clusters, mut comparison) = (&self.migration.clusters, Comparison::new());
+        let (clusters, mut comparison) = (self.clusters, Comparison::new());
         while !comparison.is_done() {
             // Read each page at etcd's newest revision. Another process may be replaying writes to etcd, so an older revision could be
             // compacted during the comparison.
@@ -102,32 +95,62 @@ impl<'a> EtcdSync<'a> {
     }
 
     pub async fn has_current_users(&self) -> Result<bool> {
-        Ok(self.auth_version == Some(self.migration.clusters.quorate.auth_version().await?))
+        Ok(self.auth_version == Some(self.clusters.quorate.auth_version().await?))
     }
 
-    /// Replays one batch. Returns Quorate's revision, or `None` if a move back has made etcd the primary.
-    pub async fn step(&mut self, guard: &mut Guard) -> Result<Option<i64>> {
-        let clusters = &self.migration.clusters;
+    pub fn needs_fence(&self) -> bool {
+        self.held_users.is_some()
+    }
+
+    /// Replays or verifies one batch. Returns the revision that Quorate had before, or `None` if Quorate has become a replica.
+    pub async fn step(&mut self) -> Result<Option<i64>> {
         // Read etcd's revision before Quorate's. In this order, etcd can appear ahead only if a client has written to it directly.
-        let etcd_revision = clusters.etcd.revision().await?;
-        let status = clusters.quorate.status().await?;
-        match relation(&status, clusters.etcd.cluster_id) {
-            Relation::Following => return Ok(None),
-            Relation::Occupied => bail!("the Quorate cluster is no longer the primary"),
-            Relation::Promoted | Relation::Unrelated | Relation::Empty | Relation::MovingBack => {}
+        let etcd_revision = self.clusters.etcd.revision().await?;
+        let status = self.clusters.quorate.status().await?;
+        if status.role() == Role::Replica {
+            return Ok(None);
         }
         self.etcd_revision = self.etcd_revision.max(etcd_revision);
-        let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
-        // Take over only after verifying all the revisions that etcd already has, because taking over lifts etcd's write fence.
-        if is_due && !self.is_writer && self.revision() >= etcd_revision {
-            self.take_over(guard).await?;
-        }
         self.advance(status.revision.max(etcd_revision), status.revision).await?;
-        if is_due {
+        if self.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
             self.poll(&status).await?;
             self.polled_at = Some(Instant::now());
         }
         Ok(Some(status.revision))
+    }
+
+    /// Compares the users of both clusters, and copies them if `may_copy` is set. It holds back changes that can end the login.
+    pub async fn copy_users(&mut self, may_copy: bool) -> Result<()> {
+        let Clusters { etcd, quorate } = self.clusters;
+        let auth_version = quorate.auth_version().await?;
+        if self.auth_version == Some(auth_version) {
+            return Ok(());
+        }
+        let (wanted, present) = (snapshot::users(quorate).await?, snapshot::users(etcd).await?);
+        let changes = users::changes(&present, &wanted);
+        self.held_users = users::can_end_login(&present, &changes).then(|| wanted.clone());
+        if !changes.is_empty() {
+            if !may_copy || self.needs_fence() {
+                return Ok(());
+            }
+            for command in changes {
+                users::apply(etcd, command).await?;
+            }
+            let remaining = users::changes(&snapshot::users(etcd).await?, &wanted).len();
+            ensure!(remaining == 0, "etcd's users still differ from Quorate's after the copy, by {remaining} changes");
+        }
+        self.auth_version = Some(auth_version);
+        Ok(())
+    }
+
+    /// Copies the users that [`EtcdSync::copy_users`] has held back. etcd must be fenced.
+    pub async fn copy_held_users(&mut self) -> Result<(), FollowError> {
+        let (etcd, Some(wanted)) = (&self.clusters.etcd, &self.held_users) else { return Ok(()) };
+        for command in users::changes(&snapshot::users(etcd).await?, wanted) {
+            users::apply(etcd, command).await?;
+        }
+        self.held_users = None;
+        Ok(())
     }
 
     pub async fn wait_for_changes(&mut self) {
@@ -142,47 +165,20 @@ impl<'a> EtcdSync<'a> {
     /// Replays the remaining revisions of the demoted Quorate cluster to etcd, up to `last`. etcd then has the same leases as Quorate,
     /// each at its full TTL.
     pub async fn finish(&mut self, last: i64) -> Result<()> {
-        let etcd = &self.migration.clusters.etcd;
+        let etcd = &self.clusters.etcd;
         while self.revision() < last {
             self.advance(last, last).await?;
         }
         self.copy_leases().await?;
         let leases = Vec::from_iter(self.etcd_leases.iter().copied());
-        let (renewed, has_current_users, fences) =
-            tokio::join!(etcd.renew(&leases), self.has_current_users(), fence::fences(&self.migration.clusters));
+        let (renewed, has_current_users) = tokio::join!(etcd.renew(&leases), self.has_current_users());
         renewed?;
         ensure!(has_current_users?, "Quorate's users changed during the pause: run the command again");
-        ensure!(fences?.is_empty(), "etcd was fenced during the pause");
         let revision = etcd.revision().await?;
         if revision > last {
             self.advance(revision, last).await?;
         }
         ensure!(revision == last, "etcd is at revision {revision}, but Quorate ended at revision {last}");
-        Ok(())
-    }
-
-    /// Becomes the process that writes to etcd, unless another process holds the replay lease.
-    async fn take_over(&mut self, guard: &mut Guard) -> Result<()> {
-        let (migration, clusters) = (self.migration, &self.migration.clusters);
-        let fences = fence::fences(clusters).await?;
-        if fences.is_empty() && clusters.etcd.lease(REPLAY_LEASE, false).await?.is_some() {
-            return Ok(());
-        }
-        let monitor = self.monitor.get_or_insert_with(|| RenewalMonitor::start(clusters, true));
-        if !fences.is_empty() {
-            lapsed::revive_leases(&clusters.etcd, &migration.etcd_config).await?;
-            migration.wait_for_clients_to_leave(monitor).await;
-        }
-        guard.start().await?;
-        if !fences.is_empty() {
-            fence::lift_all(&clusters.etcd, &fences).await?;
-            // Revoke the replay lease of an earlier process explicitly, because that lease could not expire while etcd was fenced.
-            release_replay_lease(&clusters.etcd).await?;
-        }
-        self.is_writer = grant(&clusters.etcd, REPLAY_LEASE, REPLAY_LEASE_TTL).await?;
-        if self.is_writer {
-            guard.announce_replay().await?;
-        }
         Ok(())
     }
 
@@ -205,15 +201,28 @@ impl<'a> EtcdSync<'a> {
         for found in self.etcd_feed.next_batch(last).await? {
             let expected = self.unconfirmed.pop_front().as_ref().map(replay::changed_keys).unwrap_or_default();
             if let Some(difference) = difference(&replay::changed_keys(&found), &expected) {
-                let cause = "A client may have written to etcd, or a lease may have expired there";
+                let cause = self.cause_of(&found).await;
                 return Err(diverged(found.number, &format!("{difference}. {cause}")).into());
             }
         }
         Ok(())
     }
 
+    /// Explains a revision of etcd that Quorate does not have.
+    async fn cause_of(&self, stray: &Revision) -> String {
+        let deleted = replay::changed_keys(stray).into_iter().next().filter(|kv| kv.version == 0).unwrap_or_default();
+        let request = RangeRequest { key: deleted.key, keys_only: true, ..RangeRequest::default() };
+        let before = self.clusters.etcd.range_at(stray.number - 1, request).await.unwrap_or_default();
+        match before.kvs.first().map(|kv| kv.lease) {
+            Some(id) if id != 0 && matches!(self.clusters.etcd.lease(id, false).await, Ok(None)) => {
+                format!("Lease {id:x} has ended on etcd, which happens if nothing renews it there for its whole TTL")
+            }
+            _ => "A client may have written to etcd".to_owned(),
+        }
+    }
+
     async fn write_unconfirmed(&mut self) -> Result<()> {
-        let etcd = &self.migration.clusters.etcd;
+        let etcd = &self.clusters.etcd;
         let pending: Vec<Revision> =
             self.unconfirmed.iter().filter(|next| next.number > self.etcd_revision).cloned().collect();
         // If etcd has revisions that this process did not write, write nothing until those revisions are confirmed.
@@ -224,9 +233,9 @@ impl<'a> EtcdSync<'a> {
             pending.iter().flat_map(|revision| &revision.events).filter_map(|event| Some(event.kv.as_ref()?.lease));
         let missing: BTreeSet<i64> = named.filter(|id| *id != 0 && !self.etcd_leases.contains(id)).collect();
         if !missing.is_empty() {
-            let (_, ttls) = self.migration.clusters.quorate.status_with_leases().await?;
+            let (_, ttls) = self.clusters.quorate.status_with_leases().await?;
             for id in missing {
-                grant(etcd, id, ttls.get(&id).copied().unwrap_or(ENDED_LEASE_TTL)).await?;
+                etcd.grant(id, ttls.get(&id).copied().unwrap_or(ENDED_LEASE_TTL)).await?;
                 self.etcd_leases.insert(id);
             }
         }
@@ -266,25 +275,8 @@ impl<'a> EtcdSync<'a> {
 
     /// Copies the state that a watch does not deliver, such as users and leases.
     async fn poll(&mut self, status: &ReplicaStatus) -> Result<()> {
-        let (etcd, quorate) = (&self.migration.clusters.etcd, &self.migration.clusters.quorate);
-        let auth_version = quorate.auth_version().await?;
-        if self.auth_version != Some(auth_version) {
-            let wanted = snapshot::users(quorate).await?;
-            let mut changes = users::changes(&snapshot::users(etcd).await?, &wanted);
-            if self.is_writer && !changes.is_empty() {
-                for command in changes {
-                    users::apply(etcd, command).await?;
-                }
-                changes = users::changes(&snapshot::users(etcd).await?, &wanted);
-                ensure!(
-                    changes.is_empty(),
-                    "etcd's users still differ from Quorate's after the copy. These changes remain: {changes:?}"
-                );
-            }
-            if changes.is_empty() {
-                self.auth_version = Some(auth_version);
-            }
-        }
+        let etcd = &self.clusters.etcd;
+        self.copy_users(self.is_writer).await?;
         if !self.is_writer {
             return Ok(());
         }
@@ -301,28 +293,25 @@ impl<'a> EtcdSync<'a> {
     }
 
     async fn copy_leases(&mut self) -> Result<()> {
-        let (etcd, quorate) = (&self.migration.clusters.etcd, &self.migration.clusters.quorate);
+        let (etcd, quorate) = (&self.clusters.etcd, &self.clusters.quorate);
         // List etcd's leases before reading Quorate's status, so that the list cannot contain a lease that a client was granted after a
         // migration back to etcd.
         self.etcd_leases = etcd.lease_ids().await?;
         self.etcd_leases.remove(&REPLAY_LEASE);
         let (status, wanted) = quorate.status_with_leases().await?;
-        if relation(&status, etcd.cluster_id) == Relation::Following {
+        if status.role() == Role::Replica {
             return Ok(());
         }
         let (missing, ended) = lease_changes(&self.etcd_leases, &wanted);
         for (id, ttl) in missing {
-            grant(etcd, id, ttl).await?;
+            etcd.grant(id, ttl).await?;
             self.etcd_leases.insert(id);
         }
         for id in ended {
             // Revoke the lease on etcd only after the replay has deleted its keys. Revoking a lease that still has keys would use up a
             // revision number and make etcd diverge from Quorate.
             if etcd.lease(id, true).await?.is_some_and(|lease| lease.keys.is_empty()) {
-                match call!(etcd, LeaseClient::lease_revoke, LeaseRevokeRequest { id }) {
-                    Err(error) if error.reason() == Reason::LeaseNotFound => {}
-                    result => etcd.check(result).map(drop)?,
-                }
+                etcd.revoke(id).await?;
                 self.etcd_leases.remove(&id);
             }
         }
@@ -334,12 +323,4 @@ impl<'a> EtcdSync<'a> {
 fn lease_changes(present: &BTreeSet<i64>, wanted: &BTreeMap<i64, i64>) -> (Vec<(i64, i64)>, Vec<i64>) {
     let missing = wanted.iter().filter(|(id, _)| !present.contains(id)).map(|(id, ttl)| (*id, *ttl));
     (missing.collect(), present.iter().filter(|id| !wanted.contains_key(id)).copied().collect())
-}
-
-/// Grants a lease with the given ID. Returns false if the lease already exists.
-async fn grant(etcd: &ClusterConnection, id: i64, ttl: i64) -> Result<bool> {
-    match call!(etcd, LeaseClient::lease_grant, LeaseGrantRequest { id, ttl }) {
-        Err(error) if error.status().code() == Code::FailedPrecondition && error.reason() == Reason::Other => Ok(false),
-        result => Ok(etcd.check(result).map(|_| true)?),
-    }
 }

@@ -59,6 +59,18 @@ pub(crate) fn changes(from: &AuthImage, to: &AuthImage) -> Vec<AuthCommand> {
     commands.into_iter().chain(removals).chain(passwords).chain(enable).collect()
 }
 
+/// Whether the commands can lock out a user who has the root role in `present`, or a caller without credentials.
+pub(crate) fn can_end_login(present: &AuthImage, commands: &[AuthCommand]) -> bool {
+    let is_root = |user: &Bytes| present.users.get(user).is_some_and(|record| record.roles.contains(&b"root"[..]));
+    commands.iter().any(|command| match command {
+        AuthCommand::Enable => true,
+        AuthCommand::SetPassword { user, .. }
+        | AuthCommand::DeleteUser { user }
+        | AuthCommand::RevokeRole { user, .. } => present.is_enabled && is_root(user),
+        _ => false,
+    })
+}
+
 fn text(name: &Bytes) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
@@ -171,5 +183,20 @@ mod tests {
         assert_eq!(changes(&from, &to), expected);
         assert_eq!(changes(&to, &to), []);
         assert_eq!(changes(&to, &from)[0], AuthCommand::Disable);
+    }
+
+    #[test]
+    fn only_changes_to_administrators_and_enabling_authentication_can_end_the_login() {
+        let image = |is_enabled, root: &'static str, app: &'static str| AuthImage {
+            is_enabled,
+            users: [("app".into(), user(Some(app), &[])), ("admin".into(), user(Some(root), &["root"]))].into(),
+            ..AuthImage::default()
+        };
+        let ends_login = |from: AuthImage, to: AuthImage| can_end_login(&from, &changes(&from, &to));
+        assert!(ends_login(image(true, "old", "a"), image(true, "new", "a")));
+        assert!(ends_login(image(false, "old", "a"), image(true, "old", "a")));
+        assert!(ends_login(image(true, "old", "a"), AuthImage { is_enabled: true, ..AuthImage::default() }));
+        assert!(!ends_login(image(true, "old", "a"), image(true, "old", "b")));
+        assert!(!ends_login(image(false, "old", "a"), image(false, "new", "a")));
     }
 }

@@ -9,9 +9,8 @@ use axum::extract::State;
 use axum::routing::get;
 use axum::{Json, Router};
 use clap::{Args, ValueEnum};
-use quorate_follower::{
-    FollowPolicy, FollowedSource, Follower, FollowerProgress, LogSource, SourceCluster, display_name,
-};
+use quorate_follower::{FollowedSource, Follower, FollowerProgress, LogSource, SourceCluster, display_name};
+use quorate_handover::FollowPolicy;
 use quorate_migration::EtcdSource;
 use quorate_repository::{HistoryId, RepositoryOptions};
 use tokio::signal::unix::{SignalKind, signal};
@@ -88,10 +87,7 @@ impl FollowArgs {
         );
         let source = match (self.source_kind, cluster, repository) {
             (SourceKind::Etcd, Some(cluster), _) => {
-                ensure!(
-                    self.delay.is_zero() && self.discard_revision.is_none(),
-                    UsageError::new("--delay and --discard-revision need a Quorate source: remove them")
-                );
+                ensure!(self.delay.is_zero(), UsageError::new("--delay needs a Quorate source: remove it"));
                 FollowedSource::External(Box::new(EtcdSource(cluster)))
             }
             (SourceKind::Quorate, Some(cluster), archive) => {

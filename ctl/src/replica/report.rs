@@ -1,6 +1,6 @@
 //! Describes a cluster's role and lag as text and JSON.
 
-use quorate_follower::FollowReason;
+use quorate_follower::{FollowReason, FollowReasonExt};
 use quorate_proto::quorate::v1::ReplicaStatus;
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, bail};
 use clap::Args;
 use quorate_archiver::unix_us;
-use quorate_follower::{ReplicaCall, demote, promote, replica_status};
+use quorate_follower::{ReplicaCall, demote, promote, replica_status, site_state};
+use quorate_handover::{FailoverStep, failover_step};
 use quorate_proto::quorate::v1::replica_promote_request::Proof;
 use quorate_proto::quorate::v1::replica_status::Role;
 use quorate_proto::quorate::v1::{ReplicaDeclineRequest, ReplicaPromoteRequest, ReplicaResumeRequest, ReplicaStatus};
@@ -83,16 +84,8 @@ impl FailoverArgs {
         let client = invocation.client().await?;
         let status = replica_status(client).await?;
         let id = status.cluster_id;
-        match status.role() {
-            Role::Primary if status.predecessor_cluster_id != 0 => return print_primary(invocation, &status),
-            Role::Primary => bail!("cluster {id:x} is not a replica"),
-            Role::Fenced => {
-                bail!("cluster {id:x} is a demoted primary and has lost no writes: use `quoratectl replica resume`")
-            }
-            Role::Replica => ensure!(
-                status.position.is_some() || status.has_earlier_data,
-                "cluster {id:x} has no copy of the source's data yet"
-            ),
+        if failover_step(&site_state(&status))? == FailoverStep::Done {
+            return print_primary(invocation, &status);
         }
         let loss = possible_loss(&status, unix_us());
         if !self.yes {

@@ -121,7 +121,7 @@ pub use model::response::{
 pub use model::restore::{ImageSource, RestoreCommand, RestoreImage, RestorePlan};
 pub use model::setting::SettingChange;
 pub use model::transaction::{BeginTransaction, TransactionAnswer, TransactionCommand};
-pub use model::version::{KeyValue, KeyValueFields};
+pub use model::version::{KeyValue, KeyValueFields, VERSION_OVERHEAD_BYTES};
 pub use snapshot::{RestoreError, Restorer, RunEnd, SnapshotChunks};
 pub use storage::catalog::Catalog;
 pub use storage::catalog::records::CheckMark;

@@ -1,0 +1,29 @@
+//! Decides how the primary role moves between etcd and Quorate clusters, and what to advise when it cannot move.
+//!
+//! A command observes both sides, asks this crate for its next step, executes the step and observes again. Observations can be
+//! outdated when the step executes, so every step is either conditional in Quorate's log or names one mark on etcd.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `site`, `etcd` | the observed state |
+//! | `obstacle` | why a command stops, and the advice that it prints |
+//! | `attempt` | the actions of a migration, and what the command and its guard remember |
+//! | `moves` | `migrate` with its actions, the follower of etcd, and recovery |
+//! | `replicas` | `replica follow`, `switchover` and `failover` |
+
+mod attempt;
+mod etcd;
+mod moves;
+mod obstacle;
+mod replicas;
+mod site;
+
+pub use attempt::{ClusterKind, MoveAction, MoveAttempt};
+pub use etcd::{EtcdMark, EtcdSite, MarkKind};
+pub use moves::{MoveCommand, MoveEnd, MoveObservation, MoveStep, move_step, standstill, unrecovered};
+pub use obstacle::{Advice, FollowReason, Obstacle};
+pub use replicas::{
+    FailoverStep, FollowStep, SourceState, SwitchoverStep, attach_obstacle, failover_step, follow_step, halt_obstacle,
+    switchover_step,
+};
+pub use site::{FollowPolicy, SiteRole, SiteState, SourceId};
