@@ -13,6 +13,7 @@ const CRATES: [&str; 9] = [
     "ctl",
     "ctl/archiver",
     "ctl/follower",
+    "ctl/handover",
     "ctl/migration",
     "ctl/repository",
     "ctl/restore",

@@ -9,7 +9,7 @@ fn root() -> PathBuf {
 }
 
 /// The pure crates, which contain decision logic and perform no I/O, with their directories.
-const PURE: [(&str, &str); 10] = [
+const PURE: [(&str, &str); 11] = [
     ("quorate-api", "operator/api"),
     ("quorate-plan", "operator/plan"),
     ("quorate-raft", "node/raft"),
@@ -19,6 +19,7 @@ const PURE: [(&str, &str); 10] = [
     ("quorate-patterns", "node/patterns"),
     ("quorate-register", "node/register"),
     ("quorate-checker", "ctl/checker"),
+    ("quorate-handover", "ctl/handover"),
     ("quorate-sim", "e2e/sim"),
 ];
 

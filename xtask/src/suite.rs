@@ -135,6 +135,9 @@ pub fn monitoring_suite(programs: &Programs) -> Result<()> {
 pub fn migration_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.arg("migration").arg("--etcd").arg(tools::etcd()?).arg("--etcdctl").arg(tools::etcdctl()?);
+    for etcd in tools::older_etcds()? {
+        command.arg("--older-etcd").arg(etcd);
+    }
     cmd::run(command.arg("--kube-apiserver").arg(tools::kube_apiserver()?))
 }
 

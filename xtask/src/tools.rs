@@ -48,6 +48,9 @@ const KUBERNETES_MODULE: &str = "k8s.io/kubernetes";
 const ETCD: GoProgram = program("etcd", "etcd", "go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/server/v3");
 /// The etcd of kind's control plane. Unlike [`ETCD`], it is not optimized.
 const NODE_ETCD: GoProgram = GoProgram { name: "node/etcd", ..ETCD };
+/// The older etcd releases from which a migration is tested.
+const ETCD_3_5: GoProgram = GoProgram { name: "etcd-3.5", folder: "etcd-3.5", ..ETCD };
+const ETCD_3_6: GoProgram = GoProgram { name: "etcd-3.6", folder: "etcd-3.6", ..ETCD };
 const ETCDCTL: GoProgram = program("etcdctl", "etcd", "go.etcd.io/etcd/etcdctl/v3", "go.etcd.io/etcd/etcdctl/v3");
 const ETCDUTL: GoProgram = program("etcdutl", "etcd", "go.etcd.io/etcd/etcdutl/v3", "go.etcd.io/etcd/etcdutl/v3");
 const BENCHMARK: GoProgram =
@@ -89,6 +92,10 @@ const KUBERNETES: [GoProgram; 6] = [
 
 pub fn etcd() -> Result<PathBuf> {
     ETCD.installed()
+}
+
+pub fn older_etcds() -> Result<[PathBuf; 2]> {
+    Ok([ETCD_3_5.installed()?, ETCD_3_6.installed()?])
 }
 
 pub fn node_etcd() -> Result<PathBuf> {
@@ -390,6 +397,8 @@ mod tests {
     fn every_program_is_pinned_by_its_go_mod() {
         let all = [
             &ETCD,
+            &ETCD_3_5,
+            &ETCD_3_6,
             &ETCDCTL,
             &ETCDUTL,
             &BENCHMARK,

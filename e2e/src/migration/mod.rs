@@ -2,9 +2,11 @@
 
 mod apiserver;
 mod clients;
+mod explorer;
 mod kills;
 mod rig;
 mod scenarios;
+mod sites;
 
 use std::path::PathBuf;
 
@@ -13,13 +15,16 @@ use clap::Args;
 
 use crate::scenario::ScenarioReport;
 
-const SCENARIOS: [&str; 5] = ["refusals", "following", "left-behind", "kills", "kube-apiserver"];
+const SCENARIOS: [&str; 6] = ["refusals", "following", "left-behind", "kills", "kube-apiserver", "explorer"];
 
 #[derive(Args, Debug)]
 pub struct MigrationArgs {
     /// Path of etcd
     #[arg(long)]
     etcd: PathBuf,
+    /// Path of another etcd release, which the explorer uses in turn with --etcd. It can be repeated
+    #[arg(long)]
+    older_etcd: Vec<PathBuf>,
     /// Path of etcdctl
     #[arg(long)]
     etcdctl: PathBuf,
@@ -29,6 +34,12 @@ pub struct MigrationArgs {
     /// Number of keys that etcd holds in the kube-apiserver scenario, in addition to the API server's own
     #[arg(long, default_value = "100000")]
     keys: usize,
+    /// The seed of the explorer's first run
+    #[arg(long, default_value = "0")]
+    seed: u64,
+    /// The number of the explorer's runs
+    #[arg(long, default_value = "200")]
+    runs: u64,
     /// Scenarios to run [default: all]
     #[arg(long, value_delimiter = ',', value_parser = SCENARIOS)]
     only: Vec<String>,
@@ -43,6 +54,7 @@ pub async fn run(args: MigrationArgs) -> Result<()> {
                 "following" => Box::pin(scenarios::following(&args)).await,
                 "left-behind" => Box::pin(scenarios::left_behind(&args)).await,
                 "kills" => Box::pin(kills::run(&args)).await,
+                "explorer" => Box::pin(explorer::run(&args)).await,
                 _ => Box::pin(apiserver::run(&args)).await,
             }
         };

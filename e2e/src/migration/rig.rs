@@ -44,7 +44,7 @@ pub async fn transact(client: &Client, request: impl Into<TxnRequest>) -> Result
 }
 
 /// Starts a proxy that follows the file `route`, which lists ports separated by spaces.
-async fn start_proxy(route: PathBuf) -> Result<TcpProxy> {
+pub async fn start_proxy(route: PathBuf) -> Result<TcpProxy> {
     let ports = move || {
         let text = std::fs::read_to_string(&route).unwrap_or_default();
         text.split_whitespace().filter_map(|port| port.parse().ok()).collect()
@@ -143,11 +143,8 @@ impl MigrationRig {
     }
 
     pub fn spawn(&self, command: &mut Command) -> Result<LoggedProcess> {
-        let log = self.quorate.dir().join(format!("process-{}.log", self.logs.fetch_add(1, Ordering::Relaxed)));
-        let file = File::options().create(true).append(true).open(&log)?;
-        let name = format!("{:?}", command.as_std().get_args().take(6).collect::<Vec<_>>());
-        let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).kill_on_drop(true).spawn();
-        Ok(LoggedProcess { child: child.with_context(|| format!("cannot start {name}"))?, log, name })
+        let name = format!("process-{}.log", self.logs.fetch_add(1, Ordering::Relaxed));
+        LoggedProcess::spawn(command, self.quorate.dir().join(name))
     }
 }
 
@@ -160,6 +157,13 @@ pub struct LoggedProcess {
 }
 
 impl LoggedProcess {
+    pub fn spawn(command: &mut Command, log: PathBuf) -> Result<LoggedProcess> {
+        let file = File::options().create(true).append(true).open(&log)?;
+        let name = format!("{:?}", command.as_std().get_args().take(6).collect::<Vec<_>>());
+        let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).kill_on_drop(true).spawn();
+        Ok(LoggedProcess { child: child.with_context(|| format!("cannot start {name}"))?, log, name })
+    }
+
     pub fn output(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
