@@ -46,10 +46,6 @@ pub enum FailoverStep {
     Done,
 }
 
-fn shares_data(own: SourceId, source: SourceId) -> bool {
-    own.dataset_id != 0 && own.dataset_id == source.dataset_id
-}
-
 /// The obstacle for a replica at `revision` that has halted.
 pub fn halt_obstacle(reason: FollowReason, cause: &str, revision: i64) -> Obstacle {
     match reason {
@@ -70,7 +66,7 @@ pub fn halt_obstacle(reason: FollowReason, cause: &str, revision: i64) -> Obstac
 pub fn attach_obstacle(own: &SiteState, source: &SourceState, cause: &str) -> Obstacle {
     let is_replica = own.role == SiteRole::Replica;
     let reason = if is_replica { SourceChanged } else { TargetNotEmpty };
-    let is_newer = shares_data(own.id, source.id) && own.id.incarnation > source.id.incarnation;
+    let is_newer = own.id.supersedes(source.id);
     match &source.cluster {
         Some(outdated) if is_newer && own.role == SiteRole::Primary => {
             let cause = format!(
@@ -106,7 +102,7 @@ pub fn follow_step(own: &SiteState, source: &SourceState, policy: FollowPolicy) 
     }
     let source_role = source.cluster.as_ref().map_or(SiteRole::Primary, |cluster| cluster.role);
     let upstream = source.cluster.as_ref().and_then(|cluster| cluster.source).unwrap_or_default().cluster_id;
-    if policy.stands_by(own) && source_role == SiteRole::Primary && shares_data(own.id, source.id) {
+    if policy.stands_by(own) && source_role == SiteRole::Primary && own.id.shares_data(source.id) {
         let cause = format!(
             "this cluster (incarnation {}) and the source (incarnation {}) both accept writes to the same data: after a failover, make the \
              one with the lower incarnation a replica with --discard-revision",

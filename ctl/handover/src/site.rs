@@ -20,6 +20,17 @@ pub struct SourceId {
     pub dataset_id: u64,
 }
 
+impl SourceId {
+    pub(crate) fn shares_data(self, other: SourceId) -> bool {
+        self.dataset_id != 0 && self.dataset_id == other.dataset_id
+    }
+
+    /// Whether this history has replaced `other` in a failover or a restore. A copy of `other` must then not replace its data.
+    pub fn supersedes(self, other: SourceId) -> bool {
+        self.shares_data(other) && self.incarnation > other.incarnation
+    }
+}
+
 /// The fields of `quorate.v1.ReplicaStatus` that decisions depend on.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SiteState {

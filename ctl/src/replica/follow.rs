@@ -39,7 +39,7 @@ pub struct FollowArgs {
     #[arg(long)]
     reseed: bool,
     /// Replace the data of a former primary or a halted replica, provided that it is at this revision
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long, env = "QUORATE_DISCARD_REVISION", value_name = "REVISION")]
     discard_revision: Option<i64>,
     /// Serve /status, /metrics and /livez over HTTP at this address, and report every error there instead of exiting
     #[arg(long, value_name = "IP:PORT")]

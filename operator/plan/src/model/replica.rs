@@ -173,6 +173,8 @@ pub struct SourceReport {
     /// The source's replica ID. When this cluster is demoted, the demotion uses this ID to name the source as its successor.
     pub replica_id: u64,
     pub incarnation: u64,
+    #[serde(default)]
+    pub dataset_id: u64,
     /// The ID of the cluster that the source follows, or 0.
     pub source_cluster_id: u64,
     /// The ID of the cluster that the source followed before its promotion, or 0.

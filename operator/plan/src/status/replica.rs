@@ -8,7 +8,7 @@ use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, uni
 
 use super::{ConditionText, StatusFacts, no, number, unknown, yes};
 use crate::concerns::replica::follower::{current_follower, follower_error, source_report};
-use crate::concerns::replica::role::{is_superseded_by, reseed_remedy, switchover_obstacle};
+use crate::concerns::replica::role::{is_outdated_for, is_superseded_by, reseed_remedy, switchover_obstacle};
 use crate::model::intent::{Intent, ValidatedCluster};
 use crate::model::member::ClusterId;
 use crate::model::member_report::MemberReport;
@@ -132,10 +132,19 @@ fn of_primary(facts: &StatusFacts<'_>, cluster: &ValidatedCluster, leader: &Memb
     no(Reason::Primary, format!("this cluster is the primary, and {other} {readiness}"))
 }
 
+fn halt_remedy(facts: &StatusFacts<'_>) -> String {
+    let source = facts.with_replica_spec().and_then(|cluster| source_report(cluster, facts.input.observed));
+    if facts.leader.zip(source).is_some_and(|(leader, source)| is_outdated_for(leader.report, source)) {
+        return "the source has older data than this cluster, so name the current primary in spec.replica.source"
+            .to_owned();
+    }
+    reseed_remedy()
+}
+
 fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
     let source = facts.source_label(state).unwrap_or_else(|| "its source".to_owned());
     if let Some(halt) = state.halt {
-        let remedy = reseed_remedy();
+        let remedy = halt_remedy(facts);
         let reseed = remedy.as_str();
         let (reason, remedy) = match halt {
             HaltCause::Gap => (Reason::LogGap, reseed),
@@ -180,7 +189,9 @@ fn failure(facts: &StatusFacts<'_>, state: &ReplicaReport) -> Option<(Reason, St
     let with_reason = |FollowerError { reason, message }| match reason.as_str() {
         "SourceUnavailable" => (Reason::SourceUnavailable, message),
         "AccessDenied" => (Reason::AccessDenied, message),
-        "SourceChanged" => (Reason::SourceChanged, format!("the source was restored or replaced; {}", reseed_remedy())),
+        "SourceChanged" => {
+            (Reason::SourceChanged, format!("the source was restored or replaced; {}", halt_remedy(facts)))
+        }
         _ => (Reason::FollowerFailing, message),
     };
     error.map(with_reason).or_else(stored)

@@ -4,7 +4,7 @@
 //! cluster's users cannot lock it out.
 
 use k8s_openapi::api::core::v1::{
-    KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
+    EnvVar, KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use quorate_api::replica::RemoteCluster;
@@ -50,6 +50,12 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
     let mut spec = pod.spec_running(CONTAINER, "quoratectl", source_flags(source));
     if let SourceIntent::Quorate(remote) | SourceIntent::Etcd(remote) = source {
         mount_secrets(&mut spec, remote);
+    }
+    // The follower of release 0.4 refuses --discard-revision for an etcd source, but ignores this variable.
+    if let (SourceIntent::Etcd(_), Some(revision)) = (source, template.discard_revision) {
+        let variable =
+            EnvVar { name: "QUORATE_DISCARD_REVISION".to_owned(), value: Some(revision.to_string()), value_from: None };
+        spec.containers[0].env.get_or_insert_default().push(variable);
     }
     // Omit the cluster UID label, so that no Service or disruption budget selects the pod.
     let own_labels = [

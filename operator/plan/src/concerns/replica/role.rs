@@ -11,6 +11,7 @@
 
 use quorate_api::names::ANNOTATION_RESEED;
 use quorate_api::replica::{ObservedRole, ReplicaRole};
+use quorate_handover::SourceId;
 
 use super::follower::{follower_error, source_report};
 use super::is_primary;
@@ -119,7 +120,14 @@ pub(crate) fn reseed_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Opti
     let has_stopped =
         facts.state.is_seeded && (is_replaced || facts.state.halt.is_some_and(|halt| halt != HaltCause::SourceNewer));
     let needs_copy = has_stopped || matches!(verdict(pass, leader), RoleVerdict::NeedsCopy(_));
-    DataRequest::Reseed.token(pass.cluster, leader.report).filter(|_| needs_copy)
+    let is_outdated = facts.source.is_some_and(|source| is_outdated_for(leader.report, source));
+    DataRequest::Reseed.token(pass.cluster, leader.report).filter(|_| needs_copy && !is_outdated)
+}
+
+/// Whether `source` has this cluster's data from before a failover or a restore. A new copy would then erase the newer data.
+pub(crate) fn is_outdated_for(leader: &MemberReport, source: &SourceReport) -> bool {
+    let history = |incarnation, dataset_id| SourceId { incarnation, dataset_id, ..SourceId::default() };
+    history(leader.incarnation, leader.dataset_id).supersedes(history(source.incarnation, source.dataset_id))
 }
 
 /// The remedy for a cluster that cannot follow its source with the data that it has.

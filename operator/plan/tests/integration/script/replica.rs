@@ -101,6 +101,7 @@ impl Stage {
                     cluster_id: 0xc2,
                     replica_id: 7,
                     incarnation: number("incarnation").unwrap_or(1),
+                    dataset_id: number("dataset").unwrap_or(0),
                     source_cluster_id: if role == "Replica" { related } else { 0 },
                     predecessor_cluster_id: if role == "Primary" { related } else { 0 },
                     lag_ms: number("lag").map(|seconds| seconds * 1_000),

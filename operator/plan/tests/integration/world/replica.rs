@@ -205,6 +205,7 @@ fn new_replica(world: &mut World) {
         cluster_id: 0xc2,
         replica_id: OTHER_REPLICA_ID,
         incarnation: 1,
+        dataset_id: 0,
         source_cluster_id: 0,
         predecessor_cluster_id: 0,
         lag_ms: Some(0),
