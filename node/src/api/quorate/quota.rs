@@ -50,6 +50,22 @@ fn to_wire(quota: &Quota) -> pb::Quota {
     }
 }
 
+/// Returns the part of a quota that slows writes to the `writable` ranges: its rate limits, and the prefixes that overlap those ranges.
+/// A refusal would report the same limits, but a bulk writer such as `quoratectl undo` needs them before its first write.
+fn rates_on(quota: &Quota, writable: &[KeyRange]) -> Option<Quota> {
+    let overlaps =
+        |prefix: &&bytes::Bytes| writable.iter().any(|range| range.key.starts_with(prefix) || range.contains(prefix));
+    let mut part = Quota::new(quota.name);
+    part.prefixes = quota.prefixes.iter().filter(overlaps).cloned().collect();
+    for (resource, limit) in quota.limits() {
+        if matches!(resource, Resource::WritesPerSecond | Resource::WriteBytesPerSecond) {
+            part.set_limit(resource, limit);
+        }
+    }
+    let applies = quota.users.is_empty() && !quota.is_report_only && !part.prefixes.is_empty();
+    (applies && part.limits().next().is_some()).then_some(part)
+}
+
 /// Returns a warning for each part of a quota that has no effect yet.
 fn warnings(state: &Overview, quota: &Quota) -> Vec<String> {
     let missing = quota.users.iter().filter(|user| !state.catalog().has_tenant(user));
@@ -127,11 +143,16 @@ impl Quotas for Call<QuotasApi> {
         let name = request.into_inner().name;
         let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
         let breaches = self.tenants().meter().breaches(&self.handle().overview());
-        let is_wanted = |quota: &Quota| (name.is_empty() || name == quota.name.as_str()) && self.may_see(&view, quota);
-        let wanted = view.catalog().quotas().iter().filter(|quota| is_wanted(quota));
-        let measured: Vec<_> = wanted.map(|quota| (quota.clone(), quota_usage(self.tenants(), &view, quota))).collect();
+        let writable = view.share_ranges(self.caller()).unwrap_or_default();
+        let (mut quotas, mut measured) = (Vec::new(), Vec::new());
+        for quota in view.catalog().quotas().iter().filter(|quota| name.is_empty() || name == quota.name.as_str()) {
+            if self.may_see(&view, quota) {
+                measured.push((quota.clone(), quota_usage(self.tenants(), &view, quota)));
+            } else if let Some(part) = rates_on(quota, &writable) {
+                quotas.push(pb::QuotaStatus { quota: Some(to_wire(&part)), ..pb::QuotaStatus::default() });
+            }
+        }
         drop(view);
-        let mut quotas = Vec::new();
         for (quota, mut used) in measured {
             if quota.limit(Resource::RegisterBytes).is_some() {
                 let bytes = self.registers.worker().measure(quota.ranges().collect()).await;
