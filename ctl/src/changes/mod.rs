@@ -5,11 +5,11 @@ pub(crate) mod text;
 use std::ffi::OsString;
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use clap::Args;
 use quorate_archive::ChangeQuery;
-use quorate_client::Keys;
 use quorate_repository::{HistoryId, RepositoryOptions};
-use quorate_undo::{ArchiveAccess, ChangeReader, RemoteArchive, decode_line, encode_line};
+use quorate_undo::{ArchiveAccess, ChangeReader, KeySet, RemoteArchive, decode_line, encode_line};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -21,21 +21,23 @@ const HEADING: &str = "Repository";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KeySelection {
-    /// The key, or with --prefix the beginning of the keys
-    #[arg(value_name = "KEY")]
-    name: OsString,
-    /// Select all keys that begin with KEY
+    /// The keys, or with --prefix the beginnings of the keys
+    #[arg(value_name = "KEY", required = true)]
+    names: Vec<OsString>,
+    /// Select all keys that begin with a KEY
     #[arg(long = "prefix")]
     pub is_prefix: bool,
 }
 
 impl KeySelection {
-    fn keys(&self) -> Result<Keys> {
-        match self.name.as_encoded_bytes() {
-            name if self.is_prefix => Ok(Keys::prefix(name)),
-            [] => Err(UsageError::new("KEY is empty: name a key, or add --prefix to select all keys").into()),
-            name => Ok(name.into()),
+    fn keys(&self) -> Result<KeySet> {
+        // An empty argument is often an unset shell variable, which must not silently widen a list of prefixes to all keys.
+        if self.names.iter().any(|name| name.is_empty()) && (!self.is_prefix || self.names.len() > 1) {
+            let remedy = if self.is_prefix { "remove it, or give it alone" } else { "name a key, or add --prefix" };
+            return Err(UsageError::new(format!("KEY is empty: {remedy} to select all keys")).into());
         }
+        let names = self.names.iter().map(|name| Bytes::copy_from_slice(name.as_encoded_bytes()));
+        KeySet::new(names.collect(), self.is_prefix).context("no KEY is given")
     }
 
     /// Returns a hint about `--prefix`, because omitting that flag is the most likely reason why no change was found.
@@ -67,7 +69,14 @@ impl ArchiveArgs {
         remote: Option<&'a dyn RemoteArchive>,
     ) -> Result<ChangeReader<'a>> {
         let (keys, archive) = (selection.keys()?, self.open(remote)?);
-        ChangeReader::open(invocation.client().await?.clone(), keys, archive, self.history).await
+        ChangeReader::open(
+            invocation.client().await?.clone(),
+            invocation.connection.config()?,
+            keys,
+            archive,
+            self.history,
+        )
+        .await
     }
 
     /// Chooses where to read the archive. A repository that is set on the command line or in the environment takes precedence over

@@ -8,7 +8,7 @@ pub(crate) use quorate_undo::{named_revisions, revisions};
 
 /// Values are shortened to this many characters in tables.
 const VALUE_CHARS_MAX: usize = 48;
-const TIME_FORM: &str = "a time with its zone, such as 2027-01-31T12:00:00Z";
+pub(crate) const TIME_FORM: &str = "a time with its zone, such as 2027-01-31T12:00:00Z";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Point {
@@ -29,7 +29,7 @@ pub(crate) fn parse_revisions(text: &str) -> Result<RangeInclusive<i64>> {
     Ok(first..=last)
 }
 
-pub(crate) fn parse_time(text: &str) -> Result<Timestamp> {
+fn parse_time(text: &str) -> Result<Timestamp> {
     text.parse().ok().with_context(|| format!("use {TIME_FORM}"))
 }
 
@@ -70,6 +70,13 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
     text
 }
 
+/// Formats a name as one word of a shell command.
+pub(crate) fn shell_word(name: &[u8]) -> String {
+    let text = printable(name);
+    let is_plain = text.chars().all(|character| character.is_alphanumeric() || "-_.@/:".contains(character));
+    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
 /// Quotes a value for display. A long value is shortened and followed by its size.
 pub(crate) fn value(bytes: &[u8]) -> String {
     // Escape only the start of the value. A character has at most four bytes, so this many bytes are enough to show whether the value
@@ -89,6 +96,7 @@ mod tests {
     fn keys_and_values_are_escaped_and_shortened_for_display() {
         assert_eq!(printable(b"a\n\x1b[2J\xff\xc3\xa9\""), r#"a\n\u{1b}[2J\xffé""#);
         assert_eq!(value(&[b'x'; 1000]), format!("\"{}...\" (1000 bytes)", "x".repeat(48)));
+        assert_eq!(["deploy", "it's $(x)"].map(|name| shell_word(name.as_bytes())), ["deploy", r"'it'\''s $(x)'"]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use quorate_archive::timestamp;
 use quorate_process::note;
 use quorate_proto::quorate::v1::RevisionChanges;
 use quorate_proto::quorate::v1::revision_changes::Cause;
-use quorate_undo::{ChangeReader, FIRST_CHANGE, RemoteArchive, Scan};
+use quorate_undo::{ChangeReader, FIRST_CHANGE, RemoteArchive, Scan, WriteDetail, WriteOrigin};
 use serde_json::{Value, json};
 
 use self::groups::{BULK_KEYS, HistoryRow, HistoryRows};
@@ -50,12 +50,13 @@ impl KeyHistoryArgs {
             return Err(UsageError::new("--since is later than --until: exchange them").into());
         }
         let mut reader = self.archive.reader(invocation, &self.selection, remote).await?;
-        let (first, last) = self.span(&reader).await?;
+        let (first, last) = self.span(&mut reader).await?;
+        reader.use_archive_for_details(first).await;
         let lists_keys = self.each || !self.selection.is_prefix;
         let (mut printed, mut largest, mut gaps, mut is_cut) = (0, None::<HistoryRow>, Vec::new(), false);
         // Print the revisions that the cluster still has before those from the log archive, because a replay of the archive can take
         // minutes.
-        let split = reader.archived_until(true).max(first - 1).min(last);
+        let split = reader.archived_until().max(first - 1).min(last);
         for (first, last) in [(split + 1, last), (first, split)].into_iter().filter(|(first, last)| first <= last) {
             let limit = (self.limit as usize).saturating_sub(printed);
             // Even after the limit is reached, the search continues until it has found a mass deletion.
@@ -64,12 +65,12 @@ impl KeyHistoryArgs {
                 break;
             }
             let mut rows = HistoryRows::new(limit, lists_keys);
-            let mut scan = Scan::new(first, lists_keys, |changes: RevisionChanges| {
+            let mut scan = Scan::new(first, lists_keys, WriteDetail::UserAndTime, |changes: RevisionChanges| {
                 if self.is_in_period(&changes) {
                     rows.add(&changes);
                 }
             });
-            reader.read(&mut scan, last, true).await?;
+            reader.read(&mut scan, last).await?;
             gaps.append(&mut scan.gaps);
             let (shown, has_more) = rows.newest_first();
             is_cut |= has_more;
@@ -96,7 +97,7 @@ impl KeyHistoryArgs {
 
     /// Returns the first and the last revision to read. If `--since` or `--until` is a time whose revision is unknown, that flag does
     /// not narrow the range.
-    async fn span(&self, reader: &ChangeReader<'_>) -> Result<(i64, i64)> {
+    async fn span(&self, reader: &mut ChangeReader<'_>) -> Result<(i64, i64)> {
         let mut bounds = [FIRST_CHANGE, reader.last_revision];
         // The first change after a given time is one revision above the revision that was current at that time.
         for (bound, (point, offset)) in bounds.iter_mut().zip([(self.since, 1), (self.until, 0)]) {
@@ -122,8 +123,17 @@ impl KeyHistoryArgs {
 
 fn undo_hint(row: &HistoryRow) -> String {
     let filter = if row.writes > 1 && !row.has_puts() { " --only-deletions" } else { "" };
+    // Other users may have written between the writes of a row.
+    let user = match WriteOrigin::new(row.cause, &row.user) {
+        origin @ (WriteOrigin::User(_) | WriteOrigin::AdminPort | WriteOrigin::Transaction) if row.writes > 1 => {
+            format!(" --by-user {}", text::shell_word(origin.name()))
+        }
+        _ => String::new(),
+    };
     let (keys, revisions) = (text::count(row.deleted, "key"), text::revisions(&row.revisions));
-    format!("\nThe largest deletion removed {keys}. To preview its undo, run undo with --revision {revisions}{filter}")
+    format!(
+        "\nThe largest deletion removed {keys}. To preview its undo, run undo with --revision {revisions}{filter}{user}"
+    )
 }
 
 fn print_rows(format: OutputFormat, rows: &[&HistoryRow], has_heading: bool) -> Result<()> {

@@ -1,57 +1,37 @@
 //! The `undo` command.
 
+mod mistake;
 mod print;
 mod saved;
+mod users;
 
 use std::io::IsTerminal;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use clap::{ArgGroup, Args};
-use jiff::Timestamp;
-use quorate_archive::{ChangePage, ChangeQuery};
+use clap::Args;
+use quorate_archive::ChangePage;
 use quorate_client::{Outcome, Reason};
 use quorate_process::note;
 use quorate_undo::{
-    BatchLimit, ChangeReader, Decision, Mistake, MistakeSearch, PlannedKey, RemoteArchive, Scan, UNCERTAINTY_MAX_US,
-    UndoChoices, UndoRun,
+    BatchLimit, CallerAccess, ChangeReader, Decision, Mistake, MistakeSearch, PlannedKey, RemoteArchive, Scan,
+    UndoChoices, UndoLedger, UndoPace, UndoRun, WriteDetail, WriteOrigin,
 };
 use serde_json::Value;
 
+use self::mistake::MistakeArgs;
 use crate::OutputFormat;
-use crate::changes::text::{self, Point};
-use crate::changes::{ArchiveArgs, KeySelection};
+use crate::changes::{ArchiveArgs, KeySelection, text};
 use crate::invocation::Invocation;
 use crate::options::WritePolicy;
 use crate::usage::UsageError;
 
-/// A warning is printed if the mapping from a target time to a revision is more uncertain than this. A restore prints the same kind of
-/// warning.
-const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
-
 #[derive(Args, Clone, Debug)]
-#[command(group(ArgGroup::new("mistake").required(true).args(["revision", "to_revision", "to_time"])))]
 pub struct UndoArgs {
     #[command(flatten)]
     selection: KeySelection,
-    /// Undo the changes of this revision or range of revisions, as `history` lists them
-    #[arg(long, value_name = "FIRST[-LAST]", value_parser = text::parse_revisions)]
-    revision: Option<RangeInclusive<i64>>,
-    /// The last good revision. With --until, all later changes up to that point are undone. Otherwise either the next write or the
-    /// later deletions are undone, whichever affects more keys
-    #[arg(long, value_name = "REVISION", value_parser = text::parse_revision)]
-    to_revision: Option<i64>,
-    /// Like --to-revision, for a time such as 2027-01-31T12:00:00Z
-    // A relative duration is not accepted, because it would select different writes each time the command is repeated.
-    #[arg(long, value_name = "TIME", value_parser = text::parse_time)]
-    to_time: Option<Timestamp>,
-    /// Undo all changes after --to-revision or --to-time, up to this revision or time
-    #[arg(long, value_name = "REVISION|TIME", conflicts_with = "revision", value_parser = text::parse_point)]
-    until: Option<Point>,
-    /// Undo only the deletions in the range, and keep all other writes
-    #[arg(long)]
-    only_deletions: bool,
+    #[command(flatten)]
+    mistake: MistakeArgs,
     /// Also overwrite keys that changed after the mistake, if they changed no later than this revision [default: now, or the start of
     /// an earlier attempt]
     #[arg(long, value_name = "REVISION", num_args = 0..=1, require_equals = true, value_parser = text::parse_revision)]
@@ -85,23 +65,38 @@ pub struct UndoArgs {
 #[error("the undo did not finish; fix the cause of the error, then run the command again")]
 pub(crate) struct PartlyUndone;
 
+/// The result of reading the mistaken writes and all later changes.
+struct ChangesRead {
+    ledger: UndoLedger,
+    /// Whether some revisions after the mistake could not be read.
+    has_gaps: bool,
+    /// The contents of `--changes-file`, if that file does not exist yet.
+    unsaved: Option<ChangePage>,
+}
+
 impl UndoArgs {
     pub(crate) async fn run(&self, invocation: &Invocation, remote: Option<&dyn RemoteArchive>) -> Result<()> {
-        if self.only_deletions && self.revision.is_none() && self.until.is_none() {
-            return Err(
-                UsageError::new("--only-deletions needs a range: add --until, or use --revision FIRST-LAST").into()
-            );
-        }
-        let reader = self.archive.reader(invocation, &self.selection, remote).await?;
-        let mistake = self.mistake(&reader).await?;
-        let mut run = self.prepare(reader, &mistake).await?;
+        self.mistake.validate(self.yes)?;
+        let mut reader = self.archive.reader(invocation, &self.selection, remote).await?;
+        let mistake = self.mistake.resolve(&mut reader).await?;
+        let access = CallerAccess::read(reader.live.client.clone(), &invocation.connection.config()?).await?;
+        let mut run = self.prepare(reader, &mistake, access).await?;
         let previewed = run.plan();
+        warn_about_scope(&run, &previewed);
+        let refusal = users::several_users_refusal(&run, &previewed).filter(|_| !self.mistake.names_users());
         let printed = match invocation.format {
             OutputFormat::Simple => {
                 invocation.format.print_lines(print::preview_text(&run, &previewed, self.all), &Value::Null)
             }
-            OutputFormat::Json => invocation.format.print("", &print::preview_json(&run, &previewed)),
+            OutputFormat::Json => {
+                invocation.format.print("", &print::preview_json(&run, &previewed, refusal.is_some()))
+            }
         };
+        match refusal {
+            Some(refusal) if self.dry_run => note(&format!("warning: {refusal}")),
+            Some(refusal) => return Err(UsageError::new(format!("nothing was written, because {refusal}")).into()),
+            None => {}
+        }
         if self.dry_run {
             return printed;
         }
@@ -118,59 +113,21 @@ impl UndoArgs {
         self.report(invocation.format, &run, &previewed, result)
     }
 
-    async fn mistake(&self, reader: &ChangeReader<'_>) -> Result<Mistake> {
-        let (first, last) = if let Some(revisions) = &self.revision {
-            (*revisions.start(), Some(*revisions.end()))
-        } else {
-            let good = match self.to_time {
-                Some(time) => revision_at(reader, "--to-time", time).await?,
-                None => self.to_revision.unwrap_or_default(),
-            };
-            let last = match self.until {
-                Some(Point::Time(time)) => Some(revision_at(reader, "--until", time).await?),
-                Some(Point::Revision(revision)) => Some(revision),
-                None => None,
-            };
-            (good + 1, last)
-        };
-        let (highest, newest) = (last.unwrap_or_default().max(first - 1), reader.last_revision);
-        if highest > newest {
-            let message =
-                format!("revision {highest} does not exist: the newest is {newest}; `history` lists the revisions");
-            return Err(UsageError::new(message).into());
-        }
-        match last {
-            Some(last) if last < first => {
-                let message = format!(
-                    "--until resolves to revision {last}, which is not after revision {}: specify a later --until",
-                    first - 1
-                );
-                Err(UsageError::new(message).into())
-            }
-            Some(last) => Ok(Mistake::Revisions { revisions: first..=last, only_deletions: self.only_deletions }),
-            None => Ok(Mistake::NextWrite { after: first - 1 }),
-        }
-    }
-
     /// Reads the mistaken writes and all later changes, and plans the undo.
-    async fn prepare(&self, mut reader: ChangeReader<'_>, mistake: &Mistake) -> Result<UndoRun> {
-        let mut search = MistakeSearch::new(mistake, self.overwrite.is_some());
-        let gaps = self.read_changes(&mut reader, mistake, &mut search).await?;
-        if !search.has_found_mistake() {
-            let span = match mistake {
-                Mistake::Revisions { revisions, .. } => format!("in {}", text::named_revisions(revisions)),
-                _ => format!("after revision {}", mistake.first_revision() - 1),
-            };
-            let verb = if self.only_deletions { "deleted" } else { "changed" };
-            bail!("no selected key was {verb} {span}: check `history`{}", self.selection.prefix_hint());
+    async fn prepare(&self, mut reader: ChangeReader<'_>, mistake: &Mistake, access: CallerAccess) -> Result<UndoRun> {
+        let mut read = self.read_changes(&mut reader, mistake).await?;
+        // Replaying the archive can take minutes, so it is asked for users only if the undo depends on them.
+        if self.mistake.lacks_users(&read.ledger, access.has_authentication)
+            && reader.use_archive_for_details(mistake.first_revision()).await
+        {
+            read = self.read_changes(&mut reader, mistake).await?;
         }
-        let ledger = search.finish();
-        if ledger.includes_transaction {
-            note(
-                "warning: the changes to undo include a cross-cluster transaction, whose writes to other clusters are not undone",
-            );
+        let ChangesRead { ledger, has_gaps, unsaved } = read;
+        self.mistake.check_selection(&ledger, self.selection.prefix_hint())?;
+        if let Some((path, page)) = self.changes_file.as_ref().zip(unsaved) {
+            saved::store(path, &saved::heading(&reader, mistake.first_revision()), &page)?;
         }
-        let (position, is_continuous) = (reader.last_revision, gaps.is_empty() && !reader.is_earlier_history);
+        let (position, is_continuous) = (reader.last_revision, !has_gaps && !reader.is_earlier_history);
         let overwrite_until = match self.overwrite {
             None => 0,
             Some(Some(revision)) => revision.min(reader.live.head.revision),
@@ -181,7 +138,8 @@ impl UndoArgs {
             ledger,
             choices: UndoChoices { overwrite_until, without_lease: self.without_lease, ..UndoChoices::default() },
             position,
-            limit: BatchLimit::of_keys(self.batch_keys as usize),
+            access,
+            pace: UndoPace::new(BatchLimit::of_keys(self.batch_keys as usize)),
             transactions: 0,
             has_uncounted_writes: false,
         };
@@ -192,24 +150,17 @@ impl UndoArgs {
             run.read_keys().await?;
         }
         run.check_leases().await?;
+        run.read_rates().await?;
         Ok(run)
     }
 
-    /// Reads the changes into the ledger. Fails if any of the changes to undo are unavailable. Otherwise returns the ranges of later
-    /// revisions whose changes could not be read.
-    async fn read_changes(
-        &self,
-        reader: &mut ChangeReader<'_>,
-        mistake: &Mistake,
-        search: &mut MistakeSearch,
-    ) -> Result<Vec<RangeInclusive<i64>>> {
-        // Omit the dataset ID from the backup history's name. The first backup assigns that ID, so it can change between two attempts
-        // of the undo.
-        let history = format!("{:x}-{}", reader.history.cluster_id, reader.history.incarnation);
-        let query = ChangeQuery { history, first_revision: mistake.first_revision(), ..reader.query() };
-        let loaded = self.changes_file.as_ref().map(|path| saved::load(path, &query)).transpose()?.flatten();
+    /// Reads the changes into a ledger. Fails if any of the changes to undo are unavailable.
+    async fn read_changes(&self, reader: &mut ChangeReader<'_>, mistake: &Mistake) -> Result<ChangesRead> {
+        let mut search = MistakeSearch::new(mistake, &self.mistake.users(), self.overwrite.is_some());
+        let heading = saved::heading(reader, mistake.first_revision());
+        let loaded = self.changes_file.as_ref().map(|path| saved::load(path, &heading)).transpose()?.flatten();
         let (first, last) =
-            (loaded.as_ref().map_or(query.first_revision, |page| page.last_revision + 1), reader.last_revision);
+            (loaded.as_ref().map_or(mistake.first_revision(), |page| page.last_revision + 1), reader.last_revision);
         ensure!(
             first - 1 <= last,
             "--changes-file contains revision {}, which this cluster has not reached",
@@ -218,29 +169,25 @@ impl UndoArgs {
         loaded.iter().flat_map(|page| &page.revisions).for_each(|changes| search.apply(changes));
 
         let (new_file, mut read) = (self.changes_file.as_ref().filter(|_| loaded.is_none()), Vec::new());
-        let mut scan = Scan::new(first, true, |changes| {
+        let mut scan = Scan::new(first, true, WriteDetail::User, |changes| {
             search.apply(&changes);
             read.extend(new_file.map(|_| changes));
         });
-        reader.read(&mut scan, last, false).await?;
+        reader.read(&mut scan, last).await?;
         let gaps = scan.gaps;
         let needed_until = match mistake {
-            Mistake::Revisions { revisions, .. } => *revisions.end(),
+            Mistake::Revisions { revisions, .. } if self.mistake.has_end() => *revisions.end(),
             _ => loaded.map_or(last, |page| page.last_revision),
         };
         if let Some(gap) = gaps.first().filter(|gap| *gap.start() <= needed_until) {
             bail!(reader.explain(&(*gap.start()..=needed_until.min(*gap.end()))).await?);
         }
-        if let Some(path) = new_file.filter(|_| search.has_found_mistake()) {
+        let unsaved = new_file.map(|_| {
             let last_revision = gaps.first().map_or(last, |gap| gap.start() - 1);
             read.retain(|changes| changes.revision <= last_revision);
-            saved::store(
-                path,
-                &query,
-                &ChangePage { first_revision: first, last_revision, revisions: read, ..ChangePage::default() },
-            )?;
-        }
-        Ok(gaps)
+            ChangePage { first_revision: first, last_revision, revisions: read, ..ChangePage::default() }
+        });
+        Ok(ChangesRead { ledger: search.finish(), has_gaps: !gaps.is_empty(), unsaved })
     }
 
     async fn confirm(&self) -> Result<()> {
@@ -272,6 +219,7 @@ impl UndoArgs {
             }
             open_ended => format!("--to-revision {}", open_ended.first_revision() - 1),
         };
+        flags += &self.mistake.filter_flags();
         if self.overwrite.is_some() {
             flags += &format!(" --overwrite={}", run.choices.overwrite_until);
         }
@@ -292,7 +240,7 @@ impl UndoArgs {
             let (lines, json) = print::result(run, previewed, &plan, self.all);
             printed = format.print_lines(lines, &json);
         }
-        if reason == Some(Reason::NoSpace) {
+        if matches!(reason, Some(Reason::NoSpace | Reason::QuotaExceeded)) {
             note(
                 "raise the quota to continue; do not compact first, because without a log archive or --changes-file the values to restore would be lost",
             );
@@ -310,25 +258,19 @@ impl UndoArgs {
     }
 }
 
-async fn revision_at(reader: &ChangeReader<'_>, flag: &str, time: Timestamp) -> Result<i64> {
-    if time > Timestamp::now() {
-        return Err(UsageError::new(format!("{flag} {time} is in the future: check the time zone")).into());
+/// Warns about the parts of the mistake that the undo may miss.
+fn warn_about_scope(run: &UndoRun, plan: &[PlannedKey]) {
+    let ledger = &run.ledger;
+    if ledger.mistaken_changes.contains_key(&WriteOrigin::Transaction) {
+        note(
+            "warning: the changes to undo include a cross-cluster transaction, whose writes to other clusters are not undone",
+        );
+    } else if !ledger.users.is_empty() && ledger.other_changes.contains_key(&WriteOrigin::Transaction) {
+        note("warning: --by-user does not select the writes of cross-cluster transactions, because they name no user");
     }
-    let remedy = "find the revision with `history`, and use --revision";
-    let known = reader.revision_at(text::unix_us(time)).await?;
-    let at = known.with_context(|| {
-        format!("{flag} {time}: neither the member nor a log archive has revision timestamps that old: {remedy}")
-    })?;
-    ensure!(
-        at.uncertainty_us <= UNCERTAINTY_MAX_US,
-        "{flag} {time}: the time of the writes after revision {} is not known: {remedy}",
-        at.revision
-    );
-    if at.uncertainty_us > UNCERTAINTY_WARNING_US {
-        let (revision, seconds) = (at.revision, at.uncertainty_us.div_ceil(1_000_000));
-        note(&format!(
-            "warning: {flag} {time}: the writes after revision {revision} may have begun up to {seconds}s before this time"
-        ));
+    for range in run.live.keys.ranges() {
+        if !plan.iter().any(|planned| planned.is_mistaken && range.contains(&planned.key)) {
+            note(&format!("warning: the mistake changed no key that {} selects", text::shell_word(&range.key)));
+        }
     }
-    Ok(at.revision)
 }

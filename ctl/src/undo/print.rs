@@ -1,8 +1,9 @@
 //! The preview and the result of an undo, as text and as JSON.
 
-use quorate_undo::{Contents, Decision, PlannedKey, UndoRun, write_queue};
+use quorate_undo::{Contents, Decision, PlannedKey, UndoChoices, UndoForecast, UndoRun, WriteRate, write_queue};
 use serde_json::{Value, json};
 
+use super::users;
 use crate::changes::text;
 use crate::output::{base64, hex};
 
@@ -63,7 +64,7 @@ fn key_json(planned: &PlannedKey) -> Value {
     };
     json!({
         "key": base64(&planned.key), "current": contents(&planned.current), "before": contents(&planned.target),
-        "changed_at": planned.changed_at,
+        "changed_at": planned.changed_at, "changed_by": String::from_utf8_lossy(planned.changed_by.name()),
     })
 }
 
@@ -84,12 +85,66 @@ fn kept_summary(plan: &[PlannedKey]) -> String {
     }
 }
 
+/// The keys that are written under `choices` only because of `--overwrite`.
+fn overwritten(run: &UndoRun, choices: &UndoChoices) -> impl Iterator<Item = PlannedKey> + use<> {
+    let without = run.ledger.plan(&UndoChoices { overwrite_until: 0, ..choices.clone() });
+    let pairs = run.ledger.plan(choices).into_iter().zip(without);
+    pairs
+        .filter(|(with, without)| with.decision == Decision::Write && without.decision != Decision::Write)
+        .map(|(with, _)| with)
+}
+
+/// Says what `--overwrite` does to later writes, and how to deal with the conflicts.
+fn overwrite_lines(run: &UndoRun, plan: &[PlannedKey]) -> Vec<String> {
+    let effect = |choices: &UndoChoices| users::overwrite_effect(overwritten(run, choices));
+    let mut lines = Vec::new();
+    if run.choices.overwrite_until > 0 {
+        lines.extend(effect(&run.choices).map(|effect| format!("--overwrite discards later writes: it {effect}.")));
+    }
+    let Some(latest) = with_decision(plan, Decision::Conflict).map(|planned| planned.changed_at).max() else {
+        return lines;
+    };
+    let Some(effect) = effect(&UndoChoices { overwrite_until: latest, ..run.choices.clone() }) else { return lines };
+    if run.ledger.mistake.is_inferred() {
+        lines.push(
+            "The mistake was inferred, so the conflicts may contain more of it. To undo those writes too, select them with --until or --by-user."
+                .to_owned(),
+        );
+        lines.push(format!("--overwrite does not tell them from valid writes: it {effect}."));
+    } else {
+        lines.push(format!(
+            "To replace the conflicts too, add --overwrite={latest}. That discards later writes: it {effect}."
+        ));
+    }
+    lines
+}
+
+fn rate_lines(forecast: &UndoForecast) -> Vec<String> {
+    if forecast.rates.is_empty() || (forecast.transactions == 1 && forecast.longest_block.is_none()) {
+        return Vec::new();
+    }
+    let limit =
+        |rate: &WriteRate| format!("Quota {:?} limits {} to {}.", rate.quota, rate.resource.name(), rate.per_second);
+    let mut lines: Vec<_> = forecast.rates.iter().map(limit).collect();
+    lines.push(format!(
+        "The undo leaves part of the rate to other clients, and takes about {}s or more. Raise the limit to shorten it.",
+        forecast.duration.as_secs().max(1)
+    ));
+    lines.extend(forecast.longest_block.map(|block| {
+        let seconds = block.as_secs();
+        format!("A value is larger than the limit allows in one second. Writing it blocks other puts under the quota for up to {seconds}s.")
+    }));
+    lines
+}
+
 pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) -> Vec<String> {
     let mut lines = Vec::from_iter(run.ledger.mistaken_revisions.as_ref().map(|revisions| {
         let (writes, keys) = (run.ledger.mistaken_writes, plan.iter().filter(|planned| planned.is_mistaken).count());
         let (writes, keys) = (text::count(writes, "write"), text::count(keys, "key"));
         format!("The mistake: {writes} in {} changed {keys}.", text::named_revisions(revisions))
     }));
+    lines.extend(users::counts_text("Changes to undo, by user", &run.ledger.mistaken_changes));
+    lines.extend(users::counts_text("Other changes in the same period, by user", &run.ledger.other_changes));
     if run.ledger.newer_values > 0 {
         lines.push(format!(
             "For {}, the value was updated after the last good revision and then deleted. The updated value will be restored unless you add --until.",
@@ -103,14 +158,14 @@ pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) 
     for (decision, _, heading) in KEPT {
         lines.extend(section(heading, with_decision(plan, decision), lists_all));
     }
-    if let Some(latest) = with_decision(plan, Decision::Conflict).map(|planned| planned.changed_at).max() {
-        lines.push(format!("To replace the conflicts too, add --overwrite={latest}"));
-    }
+    lines.extend(overwrite_lines(run, plan));
     match with_decision(plan, Decision::AlreadyUndone).count() {
         0 => {}
         count => lines.push(format!("Already undone: {}", text::count(count, "key"))),
     }
-    lines.push(match run.limit.batch_count(write_queue(plan)) {
+    let forecast = run.pace.forecast(write_queue(plan));
+    lines.extend(rate_lines(&forecast));
+    lines.push(match forecast.transactions {
         0 => format!("Nothing to write.{}", kept_summary(plan)),
         1 => "The undo is planned as one transaction.".to_owned(),
         count => format!("The undo needs {count} transactions, so clients can see intermediate states."),
@@ -118,12 +173,20 @@ pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) 
     lines
 }
 
-pub(super) fn preview_json(run: &UndoRun, plan: &[PlannedKey]) -> Value {
+pub(super) fn preview_json(run: &UndoRun, plan: &[PlannedKey], needs_all_users: bool) -> Value {
     let (mut json, revisions) = (kept_json(plan), run.ledger.mistaken_revisions.as_ref());
     json["type"] = "preview".into();
     json["revision"] = revisions.map(|revisions| *revisions.start()).into();
     json["last_revision"] = revisions.map(|revisions| *revisions.end()).into();
-    json["transactions"] = run.limit.batch_count(write_queue(plan)).into();
+    json["users"] = users::counts_json(&run.ledger.mistaken_changes);
+    json["other_users"] = users::counts_json(&run.ledger.other_changes);
+    json["needs_all_users"] = needs_all_users.into();
+    let forecast = run.pace.forecast(write_queue(plan));
+    let limit =
+        |rate: &WriteRate| json!({"quota": rate.quota, "resource": rate.resource.name(), "limit": rate.per_second});
+    json["transactions"] = forecast.transactions.into();
+    json["rate_limits"] = forecast.rates.iter().map(limit).collect();
+    json["estimated_seconds"] = forecast.duration.as_secs().into();
     for verb in ["create", "revert", "delete"] {
         json[verb] =
             with_decision(plan, Decision::Write).filter(|planned| action(planned) == verb).map(key_json).collect();

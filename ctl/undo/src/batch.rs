@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
 
-use crate::ledger::{Decision, PlannedKey};
+use crate::ledger::{Contents, Decision, PlannedKey};
 
 /// The size limit of a batch. It is below the default of the members' `--max-request-bytes`.
 const BATCH_BYTES: usize = 5 << 18;
@@ -35,10 +35,6 @@ impl BatchLimit {
         let count = fitting.count().max(1).min(queue.len());
         queue.drain(..count).collect()
     }
-
-    pub fn batch_count(self, mut queue: VecDeque<PlannedKey>) -> usize {
-        std::iter::repeat_with(|| self.take(&mut queue)).take_while(|batch| !batch.is_empty()).count()
-    }
 }
 
 pub fn encoded_bytes(write: &PlannedKey) -> usize {
@@ -51,6 +47,12 @@ pub fn write_queue(plan: &[PlannedKey]) -> VecDeque<PlannedKey> {
     let mut writes: Vec<_> = plan.iter().filter(|planned| planned.decision == Decision::Write).cloned().collect();
     writes.sort_by_key(|write| (!write.is_mistaken, write.target.is_none()));
     writes.into()
+}
+
+/// Moves the writes that free space to the front, so that a quota on bytes admits every undo whose result fits.
+pub fn shrink_first(queue: &mut VecDeque<PlannedKey>) {
+    let size = |contents: &Option<Contents>| contents.as_ref().map(|contents| contents.value.len());
+    queue.make_contiguous().sort_by_key(|write| size(&write.target) > size(&write.current));
 }
 
 /// Builds one transaction that applies each write only if its key is unchanged since the undo was planned.
@@ -89,12 +91,13 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::ledger::Contents;
+    use crate::authors::WriteOrigin;
 
     fn put(number: usize, value_bytes: usize) -> PlannedKey {
         let target = Some(Contents { value: vec![0; value_bytes].into(), lease: -1 });
         let (key, current) = (format!("orders/{number:05}").into(), target.clone());
-        PlannedKey { key, decision: Decision::Write, target, current, changed_at: 1 << 50, is_mistaken: true }
+        let (changed_at, changed_by) = (1 << 50, WriteOrigin::NoUser);
+        PlannedKey { key, decision: Decision::Write, target, current, changed_at, changed_by, is_mistaken: true }
     }
 
     /// The smallest `--max-txn-ops` that admits the transaction.
@@ -122,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_value_above_the_batch_size_is_sent_alone() {
-        let queue = VecDeque::from([put(0, 1), put(1, BATCH_BYTES), put(2, 1), put(3, 1)]);
-        assert_eq!(BatchLimit::of_keys(100).batch_count(queue), 3);
+        let mut queue = VecDeque::from([put(0, 1), put(1, BATCH_BYTES), put(2, 1), put(3, 1)]);
+        assert_eq!([(); 3].map(|()| BatchLimit::of_keys(100).take(&mut queue).len()), [1, 1, 2]);
     }
 }

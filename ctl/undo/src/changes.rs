@@ -1,17 +1,20 @@
-//! Reads the past changes of a key or prefix as one sequence, from the cluster and from its log archive.
+//! Reads the past changes of keys or prefixes as one sequence, from the cluster and from its log archive.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_archive::{ChangePage, ChangeQuery};
-use quorate_client::{Client, Keys, Reason};
+use quorate_client::{Client, ClientConfig, Reason};
 use quorate_process::note;
-use quorate_proto::quorate::v1::history_client::HistoryClient;
 use quorate_proto::quorate::v1::{ChangesRequest, ChangesResponse, LogHistory, RevisionAtTime, RevisionChanges};
 use quorate_repository::HistoryId;
+use quorate_state::KeyRange;
 use tokio::sync::mpsc;
 
 use crate::archive::ArchiveAccess;
+use crate::key_set::KeySet;
+use crate::members::{OtherMembers, UNCERTAINTY_WARNING_US, WriteDetail, call_history, is_same_history};
 
 /// The revision of the first possible change. An empty store is at revision 1.
 pub const FIRST_CHANGE: i64 = 2;
@@ -28,6 +31,7 @@ pub struct Scan<F> {
     /// The first revision that has been neither delivered nor recorded as missing.
     next: i64,
     with_values: bool,
+    detail: WriteDetail,
     /// A callback that receives each complete revision exactly once, in ascending order.
     deliver: F,
     /// The ranges of revisions that neither the cluster nor the archive has, in ascending order.
@@ -35,8 +39,8 @@ pub struct Scan<F> {
 }
 
 impl<F: FnMut(RevisionChanges)> Scan<F> {
-    pub fn new(first: i64, with_values: bool, deliver: F) -> Scan<F> {
-        Scan { next: first.max(FIRST_CHANGE), with_values, deliver, gaps: Vec::new() }
+    pub fn new(first: i64, with_values: bool, detail: WriteDetail, deliver: F) -> Scan<F> {
+        Scan { next: first.max(FIRST_CHANGE), with_values, detail, deliver, gaps: Vec::new() }
     }
 
     fn skip_to(&mut self, last: i64) {
@@ -52,19 +56,22 @@ impl<F: FnMut(RevisionChanges)> Scan<F> {
 #[derive(Debug)]
 pub struct LiveChanges {
     pub client: Client,
-    pub keys: Keys,
+    pub keys: KeySet,
+    others: OtherMembers,
     /// The cluster's position at the last [`LiveChanges::refresh`]. Its compact revision is updated from later responses too.
     pub head: ChangesResponse,
 }
 
+fn request_for(range: &KeyRange) -> ChangesRequest {
+    ChangesRequest { key: range.key.clone(), range_end: range.range_end.clone(), ..ChangesRequest::default() }
+}
+
 impl LiveChanges {
-    async fn call(&self, request: ChangesRequest) -> Result<ChangesResponse> {
-        let request = ChangesRequest { key: self.keys.key.clone(), range_end: self.keys.range_end.clone(), ..request };
-        let stub = |connection| HistoryClient::new(connection).max_decoding_message_size(usize::MAX);
+    async fn call(&self, request: &ChangesRequest) -> Result<ChangesResponse> {
         let mut tried = 0;
         let response = loop {
             tried += 1;
-            match self.client.call_read(|via| async { stub(via).changes(request.clone()).await }).await {
+            match call_history(&self.client, request).await {
                 Err(error) if error.reason() != Reason::Unsupported => return Err(error.into()),
                 Err(_) if tried < MEMBERS_TRIED_MAX => self.client.connection().fail_over(),
                 result => {
@@ -74,50 +81,61 @@ impl LiveChanges {
                 }
             }
         };
-        // Do not compare the dataset ID. It can change while the command runs, because the cluster's first backup assigns it.
-        let identity = |response: &ChangesResponse| response.history.map(|id| (id.cluster_id, id.incarnation));
         ensure!(
-            identity(&self.head).is_none_or(|known| Some(known) == identity(&response)),
+            self.head.history.is_none() || is_same_history(&self.head, &response),
             "the cluster was restored or replaced while this command ran: run `quoratectl history` again to check the revisions"
         );
         Ok(response)
     }
 
+    /// Reads the cluster's position. Fails unless the caller may read all selected keys.
     pub async fn refresh(&mut self) -> Result<()> {
-        self.head = self.call(ChangesRequest::default()).await?;
+        let mut locked_keys = Vec::new();
+        for range in self.keys.ranges() {
+            self.head = self.call(&request_for(range)).await?;
+            locked_keys.append(&mut self.head.locked_keys);
+        }
+        self.head.locked_keys = locked_keys;
         Ok(())
+    }
+
+    /// The revision that was current at a time, from the member that knows it most precisely.
+    async fn revision_at(&mut self, time_us: u64) -> Result<Option<RevisionAtTime>> {
+        let request = ChangesRequest { time_us, ..request_for(&self.keys.ranges()[0]) };
+        let known = self.call(&request).await?.at_time;
+        if known.is_some_and(|at| at.uncertainty_us <= UNCERTAINTY_WARNING_US) {
+            return Ok(known);
+        }
+        let others = self.others.ask(&request, &self.head).await.into_iter().filter_map(|response| response.at_time);
+        Ok(known.into_iter().chain(others).min_by_key(|at| at.uncertainty_us))
     }
 
     /// Continues `scan` up to `last`, and stops early if its next revision is compacted.
     async fn read_retained(&mut self, scan: &mut Scan<impl FnMut(RevisionChanges)>, last: i64) -> Result<()> {
-        // The events of a revision that continues on the next page.
-        let mut partial: Option<RevisionChanges> = None;
+        let (start_revision, with_values) = (scan.next, scan.with_values);
+        let first_page =
+            |range| ChangesRequest { start_revision, end_revision: last, with_values, ..request_for(range) };
+        let mut requests: Vec<_> = self.keys.ranges().iter().map(first_page).collect();
+        // The revisions that some range has not been read beyond. Reading the range that is furthest behind keeps them few.
+        let mut incomplete = BTreeMap::<i64, RevisionChanges>::new();
         while scan.next <= last && scan.next > self.head.compact_revision {
-            let request = ChangesRequest {
-                start_revision: scan.next,
-                skip: partial.as_ref().map_or(0, |changes| changes.events.len() as u64),
-                end_revision: last,
-                with_values: scan.with_values,
-                ..ChangesRequest::default()
-            };
-            let page = self.call(request).await?;
+            let request =
+                requests.iter_mut().min_by_key(|request| request.start_revision).context("no key is selected")?;
+            let mut page = self.call(request).await?;
             self.head.compact_revision = page.compact_revision;
             if scan.next <= page.compact_revision {
                 break;
             }
             ensure!(page.revision >= last, "the cluster's revision fell from {last} to {}", page.revision);
+            self.others.complete(request, &mut page, scan.detail).await;
+            (request.start_revision, request.skip) = (page.next_revision, page.next_skip);
             for mut changes in page.revisions {
-                if let Some(mut begun) = partial.take() {
-                    begun.events.append(&mut changes.events);
-                    changes = begun;
-                }
-                if changes.revision < page.next_revision {
-                    (scan.deliver)(changes);
-                } else {
-                    partial = Some(changes);
-                }
+                let mut events = std::mem::take(&mut changes.events);
+                incomplete.entry(changes.revision).or_insert(changes).events.append(&mut events);
             }
-            scan.next = page.next_revision.min(last + 1);
+            scan.next = requests.iter().map(|request| request.start_revision).fold(last + 1, i64::min);
+            let later = incomplete.split_off(&scan.next);
+            std::mem::replace(&mut incomplete, later).into_values().for_each(&mut scan.deliver);
         }
         Ok(())
     }
@@ -141,22 +159,34 @@ pub struct ChangeReader<'a> {
     pub is_earlier_history: bool,
     /// The last revision of `history` when the command began.
     pub last_revision: i64,
+    /// The last revision that is read from the archive because no member has its time and user.
+    undetailed_until: i64,
 }
 
 impl<'a> ChangeReader<'a> {
     /// Opens the reader. It queries the cluster first, so that the archive is read only if the caller has permission to read the keys.
+    /// `config` is the configuration of `client`, which is also used for other members.
     pub async fn open(
         client: Client,
-        keys: Keys,
+        config: ClientConfig,
+        keys: KeySet,
         archive: Option<ArchiveAccess<'a>>,
         history: Option<HistoryId>,
     ) -> Result<ChangeReader<'a>> {
-        let mut live = LiveChanges { client, keys, head: ChangesResponse::default() };
+        let others = OtherMembers::new(config, client.clone());
+        let mut live = LiveChanges { client, keys, others, head: ChangesResponse::default() };
         live.refresh().await?;
         let LogHistory { cluster_id, incarnation, dataset_id } = live.head.history.unwrap_or_default();
         let current = HistoryId { dataset_id, incarnation, cluster_id };
         let (history, last_revision) = (history.unwrap_or(current), live.head.revision);
-        let mut reader = ChangeReader { live, archive, history, is_earlier_history: history != current, last_revision };
+        let mut reader = ChangeReader {
+            live,
+            archive,
+            history,
+            is_earlier_history: history != current,
+            last_revision,
+            undetailed_until: 0,
+        };
         if history.dataset_id != current.dataset_id {
             note(&format!("warning: --history {history} selects the data of an unrelated cluster"));
         }
@@ -169,9 +199,10 @@ impl<'a> ChangeReader<'a> {
         Ok(reader)
     }
 
-    /// Returns a query for the selected keys and history, with no revision range.
-    pub fn query(&self) -> ChangeQuery {
-        let Keys { key, range_end } = self.live.keys.clone();
+    /// Returns a query for the selected history, with no revision range. Its one key range spans all selected keys, so that the archive
+    /// is replayed only once.
+    fn query(&self) -> ChangeQuery {
+        let KeyRange { key, range_end } = self.live.keys.span();
         ChangeQuery { history: self.history.to_string(), key, range_end, ..ChangeQuery::default() }
     }
 
@@ -182,11 +213,11 @@ impl<'a> ChangeReader<'a> {
         Ok(pages.recv().await.unwrap_or_default())
     }
 
-    /// The revision that was current at a time, if the member or the archive knows it.
-    pub async fn revision_at(&self, time_us: u64) -> Result<Option<RevisionAtTime>> {
+    /// The revision that was current at a time, if a member or the archive knows it.
+    pub async fn revision_at(&mut self, time_us: u64) -> Result<Option<RevisionAtTime>> {
         let mut known = None;
         if !self.is_earlier_history {
-            known = self.live.call(ChangesRequest { time_us, ..ChangesRequest::default() }).await?.at_time;
+            known = self.live.revision_at(time_us).await?;
         }
         if known.is_none_or(|at| at.uncertainty_us > UNCERTAINTY_MAX_US) {
             known = self.describe_archive(time_us).await?.at_time.or(known);
@@ -194,27 +225,34 @@ impl<'a> ChangeReader<'a> {
         Ok(known.map(|at| RevisionAtTime { revision: at.revision.min(self.last_revision), ..at }))
     }
 
-    /// Returns the last revision that must be read from the log archive instead of the cluster. If `needs_times` is set, the archive is
-    /// also used for revisions whose time and user the member no longer retains.
-    pub fn archived_until(&self, needs_times: bool) -> i64 {
-        let head = &self.live.head;
-        match self.archive {
-            _ if self.is_earlier_history => self.last_revision,
-            Some(_) if needs_times => head.compact_revision.max(head.timed_revision - 1),
-            _ => head.compact_revision,
+    /// Makes later reads use the log archive also for the revisions from `first` on whose times and users no member retains. Returns
+    /// whether there are such revisions.
+    pub async fn use_archive_for_details(&mut self, first: i64) -> bool {
+        let first = first.max(FIRST_CHANGE).max(self.archived_until() + 1);
+        let LiveChanges { keys, others, head, .. } = &mut self.live;
+        if self.archive.is_none() || self.is_earlier_history || head.timed_revision <= first {
+            return false;
+        }
+        let answers = others.ask(&request_for(&keys.ranges()[0]), head).await;
+        self.undetailed_until =
+            answers.iter().map(|other| other.timed_revision).fold(head.timed_revision, i64::min) - 1;
+        self.undetailed_until >= first
+    }
+
+    /// Returns the last revision that is read from the log archive instead of the cluster.
+    pub fn archived_until(&self) -> i64 {
+        if self.is_earlier_history {
+            self.last_revision
+        } else {
+            self.live.head.compact_revision.max(self.undetailed_until)
         }
     }
 
     /// Continues `scan` up to `last`. It uses the archive up to [`ChangeReader::archived_until`], and the cluster for the rest.
-    pub async fn read(
-        &mut self,
-        scan: &mut Scan<impl FnMut(RevisionChanges)>,
-        last: i64,
-        needs_times: bool,
-    ) -> Result<()> {
+    pub async fn read(&mut self, scan: &mut Scan<impl FnMut(RevisionChanges)>, last: i64) -> Result<()> {
         // Recompute the boundary between the archive and the cluster in each iteration, because a compaction can overtake the scan.
         while scan.next <= last {
-            let until = self.archived_until(needs_times).min(last);
+            let until = self.archived_until().min(last);
             if scan.next <= until {
                 self.read_archive(scan, until).await?;
             } else {
@@ -241,7 +279,14 @@ impl<'a> ChangeReader<'a> {
                     page.warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
                     if page.first_revision > 0 {
                         fill(live, is_earlier_history, scan, page.first_revision - 1).await?;
-                        page.revisions.into_iter().for_each(&mut scan.deliver);
+                        for mut changes in page.revisions {
+                            changes
+                                .events
+                                .retain(|event| event.kv.as_ref().is_some_and(|kv| live.keys.contains(&kv.key)));
+                            if !changes.events.is_empty() {
+                                (scan.deliver)(changes);
+                            }
+                        }
                         scan.next = page.last_revision + 1;
                     }
                 }

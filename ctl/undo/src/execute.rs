@@ -6,18 +6,34 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate_client::{Client, Outcome, Reason};
+use quorate_client::{Client, Keys, Outcome, Reason};
 use quorate_process::note;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
 
-use crate::batch::{self, BatchLimit};
+use crate::access::CallerAccess;
+use crate::batch;
 use crate::changes::{LiveChanges, Scan};
 use crate::ledger::{PlannedKey, UndoChoices, UndoLedger};
+use crate::members::WriteDetail;
+use crate::pace::{UndoPace, WriteRate};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a running undo reads the rate limits again, so that it follows a change of a quota.
+const RATES_INTERVAL: Duration = Duration::from_secs(5);
 const KEYS_PER_PAGE: i64 = 1_000;
 const LEASES_CHECKED_AT_ONCE: usize = 32;
+
+/// The rate limit that a refusal reports in its trailers.
+fn refusing_rate(error: &quorate_client::Error) -> Option<WriteRate> {
+    let trailer = |name: &str| error.status().metadata().get(name)?.to_str().ok();
+    WriteRate::new(
+        trailer("quorate-quota")?,
+        trailer("quorate-resource")?,
+        trailer("quorate-limit")?.parse().ok()?,
+        None,
+    )
+}
 
 #[derive(Debug)]
 pub struct UndoRun {
@@ -26,7 +42,8 @@ pub struct UndoRun {
     pub choices: UndoChoices,
     /// The ledger includes all changes up to this revision.
     pub position: i64,
-    pub limit: BatchLimit,
+    pub access: CallerAccess,
+    pub pace: UndoPace,
     /// The number of transactions that wrote at least one key.
     pub transactions: usize,
     /// Whether an undo transaction has been applied but its writes are not yet reflected in the ledger.
@@ -42,7 +59,7 @@ impl UndoRun {
     pub async fn catch_up(&mut self) -> Result<()> {
         self.live.refresh().await?;
         let (last, ledger) = (self.live.head.revision, &mut self.ledger);
-        let mut scan = Scan::new(self.position + 1, true, |changes| ledger.apply(&changes));
+        let mut scan = Scan::new(self.position + 1, true, WriteDetail::None, |changes| ledger.apply(&changes));
         self.live.read(&mut scan, last).await?;
         if scan.gaps.is_empty() {
             self.position = last;
@@ -55,22 +72,26 @@ impl UndoRun {
     pub async fn read_keys(&mut self) -> Result<()> {
         self.live.refresh().await?;
         let (position, mut existing) = (self.live.head.revision, BTreeMap::new());
-        // Read at an explicit revision, because such a read does not wait for prepared transactions.
-        let mut request = RangeRequest { revision: position, limit: KEYS_PER_PAGE, ..self.live.keys.clone().into() };
-        loop {
-            let page = match self.live.client.range(request.clone()).await {
-                Err(error) if error.reason() == Reason::Compacted => {
-                    self.live.refresh().await?;
-                    request.revision = self.live.head.revision;
-                    continue;
-                }
-                page => page?,
-            };
-            let next = page.kvs.last().filter(|_| page.more).map(|kv| [&kv.key[..], b"\0"].concat());
-            existing
-                .extend(page.kvs.into_iter().filter(|kv| self.ledger.contains(&kv.key)).map(|kv| (kv.key.clone(), kv)));
-            let Some(next) = next else { break };
-            request.key = next.into();
+        for range in self.live.keys.ranges().to_vec() {
+            let keys = Keys { key: range.key, range_end: range.range_end };
+            // Read at an explicit revision, because such a read does not wait for prepared transactions.
+            let mut request = RangeRequest { revision: self.live.head.revision, limit: KEYS_PER_PAGE, ..keys.into() };
+            loop {
+                let page = match self.live.client.range(request.clone()).await {
+                    Err(error) if error.reason() == Reason::Compacted => {
+                        self.live.refresh().await?;
+                        request.revision = self.live.head.revision;
+                        continue;
+                    }
+                    page => page?,
+                };
+                let next = page.kvs.last().filter(|_| page.more).map(|kv| [&kv.key[..], b"\0"].concat());
+                existing.extend(
+                    page.kvs.into_iter().filter(|kv| self.ledger.contains(&kv.key)).map(|kv| (kv.key.clone(), kv)),
+                );
+                let Some(next) = next else { break };
+                request.key = next.into();
+            }
         }
         self.ledger.observe(&existing, position);
         self.position = position;
@@ -94,6 +115,12 @@ impl UndoRun {
         Ok(self.choices.ended_leases.len() > known)
     }
 
+    /// Reads the rate limits that apply to the undo.
+    pub async fn read_rates(&mut self) -> Result<()> {
+        self.pace.set_listed(self.access.write_rates().await?);
+        Ok(())
+    }
+
     /// Executes the planned writes through `writer`. If the cluster refuses individual keys, the other keys are still written, and the
     /// error is returned at the end.
     pub async fn execute(&mut self, writer: &Client) -> Result<()> {
@@ -101,34 +128,61 @@ impl UndoRun {
         // then deleted again.
         self.catch_up().await?;
         let mut queue = batch::write_queue(&self.plan());
-        let (total, mut written, mut progress_due) = (queue.len(), 0, Instant::now());
-        let (mut refused, mut first_refusal) = (BTreeSet::<Bytes>::new(), None);
+        let (total, mut written, mut progress_due, mut rates_due) = (queue.len(), 0, Instant::now(), Instant::now());
+        let (mut refused, mut first_refusal, mut shrinks_first) = (BTreeSet::<Bytes>::new(), None, false);
         while !queue.is_empty() {
-            let mut writes = self.limit.take(&mut queue);
+            if Instant::now() >= rates_due {
+                self.read_rates().await?;
+                rates_due = Instant::now() + RATES_INTERVAL;
+            }
+            let mut writes = self.pace.take(&mut queue);
             writes.retain(|write| self.ledger.is_current(write));
             if writes.is_empty() {
                 continue;
             }
-            let result = self.send(writer, &writes).await?;
+            let (result, mut resume_at) = self.send(writer, &writes).await?;
             written += writes.iter().filter(|write| self.ledger.written_at(&write.key).is_some()).count();
-            if let Err(error) = result {
-                let unwritable = self.recover(&error, &writes, &queue).await?.ok_or_else(|| error.clone())?;
-                first_refusal = first_refusal.or((!unwritable.is_empty()).then_some(error));
-                refused.extend(unwritable);
-                queue = batch::write_queue(&self.plan());
-                queue.retain(|write| !refused.contains(&write.key));
-            } else if !queue.is_empty() && Instant::now() >= progress_due {
+            let mut status = String::new();
+            match result {
+                Ok(()) => {}
+                Err(error) if error.reason() == Reason::RateLimited => {
+                    resume_at += self.pace.refused(&writes, refusing_rate(&error));
+                    writes.into_iter().rev().for_each(|write| queue.push_front(write));
+                    status = format!("; waiting for a rate limit: {}", error.message());
+                }
+                Err(error) => {
+                    if error.reason() == Reason::QuotaExceeded && !shrinks_first && !queue.is_empty() {
+                        shrinks_first = true;
+                    } else {
+                        let unwritable = self.recover(&error, &writes, &queue).await?.ok_or_else(|| error.clone())?;
+                        first_refusal = first_refusal.or((!unwritable.is_empty()).then_some(error));
+                        refused.extend(unwritable);
+                    }
+                    queue = batch::write_queue(&self.plan());
+                    queue.retain(|write| !refused.contains(&write.key));
+                    if shrinks_first {
+                        batch::shrink_first(&mut queue);
+                    }
+                    continue;
+                }
+            }
+            if !queue.is_empty() && Instant::now() >= progress_due {
                 progress_due = Instant::now() + PROGRESS_INTERVAL;
-                note(&format!("{written} of {total} keys are written"));
+                note(&format!("{written} of {total} keys are written{status}"));
+            }
+            if !queue.is_empty() && Instant::now() < resume_at {
+                tokio::time::sleep_until(resume_at.into()).await;
+                self.catch_up().await?;
             }
         }
         first_refusal.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Sends one transaction, and reads the change history to find out which of its writes took effect. The inner `Result` is the
-    /// result of the transaction.
-    async fn send(&mut self, writer: &Client, writes: &[PlannedKey]) -> Result<quorate_client::Result<()>> {
+    /// Sends one transaction, and reads the change history to find out which of its writes took effect. Returns the result of the
+    /// transaction, and the earliest time for the next one.
+    async fn send(&mut self, writer: &Client, writes: &[PlannedKey]) -> Result<(quorate_client::Result<()>, Instant)> {
         writes.iter().for_each(|write| self.ledger.expect(write));
+        let sent_at = Instant::now();
         let result = match writer.txn(batch::transaction(writes)).await {
             Ok(written) => {
                 if let Some(skipped) = written.degraded.filter(|_| self.transactions == 0) {
@@ -141,13 +195,15 @@ impl UndoRun {
             Err(error) if error.reason() == Reason::ResponseLost => Ok(()),
             Err(error) => Err(error),
         };
+        let pause = if result.is_ok() { self.pace.admitted(writes, sent_at.elapsed()) } else { Duration::ZERO };
+        let resume_at = Instant::now() + pause;
         self.has_uncounted_writes = result.as_ref().err().is_none_or(|error| error.outcome() == Outcome::Applied);
         if let Err(unreadable) = self.catch_up().await {
             return Err(result.err().map_or(unreadable, anyhow::Error::from));
         }
         self.has_uncounted_writes = false;
         self.transactions += usize::from(writes.iter().any(|write| self.ledger.written_at(&write.key).is_some()));
-        Ok(result)
+        Ok((result, resume_at))
     }
 
     /// Handles a rejected transaction. Returns the keys to skip, or `None` if the undo cannot continue.
@@ -169,7 +225,7 @@ impl UndoRun {
             }
             // Retry with smaller batches, because the members' limits on request size and operation count are not known in advance.
             Reason::InvalidArgument if writes.len() > 1 => {
-                self.limit.bytes = bytes / 2;
+                self.pace.limit.bytes = bytes / 2;
                 Some(Vec::new())
             }
             Reason::InvalidArgument => {

@@ -13,8 +13,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use quorate_client::{Event, KeyValue};
 use quorate_proto::quorate::v1::RevisionChanges;
-use quorate_proto::quorate::v1::revision_changes::Cause;
 use quorate_state::HolderLimit;
+
+use crate::authors::{ChangesByOrigin, WriteOrigin, WriteOrigins};
 
 /// The changes to undo.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,6 +38,18 @@ impl Mistake {
             Mistake::NextWrite { after } | Mistake::Deletions { after, .. } => after + 1,
         }
     }
+
+    /// Whether the changes to undo are inferred, because the user gave only the last good revision.
+    pub fn is_inferred(&self) -> bool {
+        !matches!(self, Mistake::Revisions { .. })
+    }
+
+    fn spans(&self, revision: i64) -> bool {
+        match self {
+            Mistake::Revisions { revisions, .. } => revisions.contains(&revision),
+            Mistake::NextWrite { .. } | Mistake::Deletions { .. } => true,
+        }
+    }
 }
 
 /// The parts of a key that an undo can restore. The revisions and the version cannot be restored, because every write changes them.
@@ -57,12 +70,27 @@ fn is_lock_key(key: &[u8], lease: i64) -> bool {
     HolderLimit::stated_by(key, lease).is_some()
 }
 
+fn extend_to(revisions: &mut Option<RangeInclusive<i64>>, last: i64) {
+    *revisions = Some(revisions.as_ref().map_or(last, |known| *known.start())..=last);
+}
+
+/// What all changes of one revision have in common.
+struct ObservedWrite {
+    revision: i64,
+    origin: WriteOrigin,
+    /// Whether the write may be part of the mistake, regardless of its user.
+    is_suspect: bool,
+    /// Whether the write's user is selected.
+    is_selected: bool,
+}
+
 #[derive(Clone, Default, Debug)]
 struct KeyRecord {
     before: Option<Contents>,
     current: Option<Contents>,
     /// The revision of the last change. For an existing key, it is the key's `mod_revision`.
     changed_at: i64,
+    changed_by: WriteOrigin,
     /// Whether the write that is being undone changed this key.
     is_mistaken: bool,
     /// Whether the key's last change came from a write other than the write that is being undone.
@@ -74,11 +102,12 @@ struct KeyRecord {
 }
 
 impl KeyRecord {
-    fn change(&mut self, revision: i64, contents: Option<Contents>, is_mistake: bool) {
+    fn change(&mut self, revision: i64, origin: &WriteOrigin, contents: Option<Contents>, is_mistake: bool) {
         if self.sent.take().is_some_and(|sent| sent == contents) {
             self.written_at = Some(revision);
         }
         (self.current, self.changed_at, self.changed_later) = (contents, revision, !is_mistake);
+        self.changed_by = origin.clone();
         self.is_mistaken |= is_mistake;
     }
 
@@ -116,6 +145,7 @@ impl KeyRecord {
             target,
             current,
             changed_at,
+            changed_by: self.changed_by.clone(),
             is_mistaken: self.is_mistaken,
         }
     }
@@ -169,36 +199,56 @@ pub struct PlannedKey {
     pub target: Option<Contents>,
     pub current: Option<Contents>,
     pub changed_at: i64,
+    pub changed_by: WriteOrigin,
     pub is_mistaken: bool,
 }
 
 #[derive(Debug)]
 pub struct UndoLedger {
     pub mistake: Mistake,
+    /// Unless this is empty, only the writes of these users can be part of the mistake.
+    pub users: Vec<Bytes>,
     keys: BTreeMap<Bytes, KeyRecord>,
     /// The first and the last revision that contain a change to undo. `mistaken_writes` counts the revisions that contain such a
     /// change.
     pub mistaken_revisions: Option<RangeInclusive<i64>>,
     pub mistaken_writes: usize,
-    pub includes_transaction: bool,
+    pub mistaken_changes: ChangesByOrigin,
+    /// The changes in the mistake's range of revisions, or after its start if it has no end, that are not part of the mistake.
+    pub other_changes: ChangesByOrigin,
+    /// The origins of the mistaken writes, except those that changed only lock keys, which an undo never writes.
+    origins: WriteOrigins,
+    /// The first and the last revision that may belong to one of `users`, because its user is not known.
+    pub unattributed_revisions: Option<RangeInclusive<i64>>,
     /// The number of deleted keys that are restored with a value that was written after the last good revision.
     pub newer_values: usize,
     /// The first revision that restored a key changed by the mistaken write. An earlier attempt at this undo may have begun at that
     /// revision.
     pub undo_began_at: Option<i64>,
+    /// Like `undo_began_at`, but it is kept if the mistake continues afterwards.
+    first_put_back: Option<i64>,
+    /// The value of `first_put_back`, if the mistake continues after that revision. A range without an end is then ambiguous, because
+    /// the later writes may be valid ones that followed an earlier undo.
+    pub continues_after: Option<i64>,
     is_sealed: bool,
 }
 
 impl UndoLedger {
-    pub fn new(mistake: Mistake) -> UndoLedger {
+    pub fn new(mistake: Mistake, users: Vec<Bytes>) -> UndoLedger {
         UndoLedger {
             mistake,
+            users,
             keys: BTreeMap::new(),
             mistaken_revisions: None,
             mistaken_writes: 0,
-            includes_transaction: false,
+            mistaken_changes: ChangesByOrigin::new(),
+            other_changes: ChangesByOrigin::new(),
+            origins: WriteOrigins::default(),
+            unattributed_revisions: None,
             newer_values: 0,
             undo_began_at: None,
+            first_put_back: None,
+            continues_after: None,
             is_sealed: false,
         }
     }
@@ -210,18 +260,18 @@ impl UndoLedger {
 
     /// Updates the ledger with the changes of one complete revision. Revisions must be passed in ascending order.
     pub fn apply(&mut self, changes: &RevisionChanges) {
-        let (revision, is_suspect, mut has_mistake) = (changes.revision, self.is_suspect(changes), false);
+        let (revision, origin) = (changes.revision, WriteOrigin::of(changes));
+        let is_selected = self.users.is_empty() || self.users.iter().any(|user| origin.is_named(user));
+        let write = ObservedWrite { revision, origin, is_suspect: self.is_suspect(changes), is_selected };
+        let mut has_mistake = false;
         for event in &changes.events {
             if let Some(kv) = &event.kv {
-                has_mistake |=
-                    self.apply_change(revision, is_suspect, kv, event.prev_kv.as_ref().and_then(Contents::of));
+                has_mistake |= self.apply_change(&write, kv, event.prev_kv.as_ref().and_then(Contents::of));
             }
         }
         if has_mistake {
-            let first = self.mistaken_revisions.as_ref().map_or(revision, |known| *known.start());
-            self.mistaken_revisions = Some(first..=revision);
+            extend_to(&mut self.mistaken_revisions, revision);
             self.mistaken_writes += 1;
-            self.includes_transaction |= changes.cause() == Cause::Transaction;
         }
     }
 
@@ -244,8 +294,8 @@ impl UndoLedger {
     }
 
     /// Records one change of a key, and returns whether it is one of the changes to undo.
-    fn apply_change(&mut self, revision: i64, is_suspect: bool, kv: &KeyValue, previous: Option<Contents>) -> bool {
-        let (contents, known) = (Contents::of(kv), self.keys.get(&kv.key));
+    fn apply_change(&mut self, write: &ObservedWrite, kv: &KeyValue, previous: Option<Contents>) -> bool {
+        let (revision, contents, known) = (write.revision, Contents::of(kv), self.keys.get(&kv.key));
         // Skip a change that the ledger already reflects. `observe` reads the current keys, so it can move the ledger ahead of the
         // change history.
         if known.is_some_and(|record| revision <= record.changed_at) {
@@ -258,13 +308,37 @@ impl UndoLedger {
                 (contents.is_none() && known.is_none_or(|record| !record.is_mistaken), keeps_newer_values)
             }
         };
-        let is_mistake = is_suspect && is_eligible;
-        let is_open_ended = !matches!(self.mistake, Mistake::Revisions { .. });
+        // If a key expires in the state that the mistake gave it, the expiry is not another writer's decision about the key.
+        let is_expiry = write.origin == WriteOrigin::LeaseExpiry;
+        let is_consequence = is_expiry && known.is_some_and(|record| record.is_mistaken && !record.changed_later);
+        let is_candidate = write.is_suspect && is_eligible;
+        let is_mistake = is_candidate && (write.is_selected || is_consequence);
+        let is_lock = previous.iter().chain(&contents).any(|contents| is_lock_key(&kv.key, contents.lease));
+        if is_mistake && !is_lock {
+            self.origins.add(&write.origin, revision);
+        } else if is_candidate && !is_lock && write.origin == WriteOrigin::Unknown {
+            extend_to(&mut self.unattributed_revisions, revision);
+        }
+        if !self.is_sealed && self.mistake.spans(revision) {
+            let counts = if is_mistake { &mut self.mistaken_changes } else { &mut self.other_changes };
+            counts.entry(write.origin.clone()).or_default().add(previous.is_some(), contents.is_some());
+        }
+        let is_open_ended = self.mistake.is_inferred();
         if known.is_none() && !is_mistake && (self.is_sealed || !is_open_ended) {
             return false;
         }
         let new_record = || KeyRecord { before: previous.clone(), ..KeyRecord::default() };
         let record = self.keys.entry(kv.key.clone()).or_insert_with(new_record);
+        if !is_expiry && !is_lock {
+            let restores = record.is_mistaken && record.is_put_back_by(&contents);
+            // A user that deletes a key that it has created is more likely cleaning up than undoing.
+            if restores && (contents.is_some() || !is_mistake) {
+                self.first_put_back.get_or_insert(revision);
+            }
+            if is_mistake && (!restores || record.changed_later) {
+                self.continues_after = self.first_put_back;
+            }
+        }
         if is_mistake && record.changed_later && keeps_newer_value {
             // A valid write changed the key before this mistaken deletion, so restore the value from that write.
             self.newer_values += usize::from(is_open_ended && record.before != previous);
@@ -278,12 +352,22 @@ impl UndoLedger {
         } else if record.is_mistaken && is_put_back {
             self.undo_began_at.get_or_insert(revision);
         }
-        record.change(revision, contents, is_mistake);
+        record.change(revision, &write.origin, contents, is_mistake);
         is_mistake
     }
 
     pub fn mistaken_keys(&self) -> usize {
         self.keys.values().filter(|record| record.is_mistaken).count()
+    }
+
+    /// The origins of the writes that `plan` reverts. They include the last writer of each key that the plan overwrites although the
+    /// mistake did not change it.
+    pub fn reverted_origins(&self, plan: &[PlannedKey]) -> WriteOrigins {
+        let mut origins = self.origins.clone();
+        for planned in plan.iter().filter(|planned| planned.decision == Decision::Write && !planned.is_mistaken) {
+            origins.add(&planned.changed_by, planned.changed_at);
+        }
+        origins
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -297,7 +381,7 @@ impl UndoLedger {
             let found = existing.get(key);
             let contents = found.and_then(Contents::of);
             if contents != record.current || found.is_some_and(|kv| kv.mod_revision != record.changed_at) {
-                record.change(found.map_or(revision, |kv| kv.mod_revision), contents, false);
+                record.change(found.map_or(revision, |kv| kv.mod_revision), &WriteOrigin::Unknown, contents, false);
             } else if found.is_none() {
                 // Cap the recorded revision. A deletion that happened before a restore can have a revision that the restored cluster
                 // has not reached yet.

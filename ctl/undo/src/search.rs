@@ -4,6 +4,7 @@
 //! deletion. Each possibility is tracked in its own ledger (a record of the affected keys), and the ledger that covers more keys is
 //! chosen. On a tie the deletions are chosen, because undoing them replaces no existing value.
 
+use bytes::Bytes;
 use quorate_proto::quorate::v1::RevisionChanges;
 
 use crate::ledger::{Mistake, UndoLedger};
@@ -16,13 +17,14 @@ pub struct MistakeSearch {
 
 impl MistakeSearch {
     /// Creates the search. Only [`Mistake::NextWrite`] needs a second ledger, which tracks deletions. `overwrites` is true if the user
-    /// asked to overwrite conflicts.
-    pub fn new(mistake: &Mistake, overwrites: bool) -> MistakeSearch {
+    /// asked to overwrite conflicts. Unless `users` is empty, only their writes can be the mistake.
+    pub fn new(mistake: &Mistake, users: &[Bytes], overwrites: bool) -> MistakeSearch {
         let deletions = match *mistake {
             Mistake::NextWrite { after } => Some(Mistake::Deletions { after, keeps_newer_values: !overwrites }),
             _ => None,
         };
-        MistakeSearch { ledger: UndoLedger::new(mistake.clone()), deletions: deletions.map(UndoLedger::new) }
+        let ledger = |mistake| UndoLedger::new(mistake, users.to_vec());
+        MistakeSearch { ledger: ledger(mistake.clone()), deletions: deletions.map(ledger) }
     }
 
     pub fn apply(&mut self, changes: &RevisionChanges) {
@@ -30,10 +32,6 @@ impl MistakeSearch {
         if let Some(deletions) = &mut self.deletions {
             deletions.apply(changes);
         }
-    }
-
-    pub fn has_found_mistake(&self) -> bool {
-        self.ledger.mistaken_writes > 0
     }
 
     /// Returns the final ledger for the changes that were chosen to be undone.

@@ -44,8 +44,10 @@ pub struct HistoryCommand {
 Examples:
   kubectl quorate undo orders shop/ --prefix --revision 4711                   undo one write, after a preview
   kubectl quorate undo orders shop/ --prefix --to-time 2027-01-31T12:00:00Z    bring back the keys deleted since
+  kubectl quorate undo orders a/ b/ --prefix --to-time 1h --by-user deploy     undo one user's writes under two prefixes
 
-Keys that changed after the mistake are kept. If the command is interrupted, run it again.")]
+Keys that changed after the mistake are kept. The writes of several users are undone only with --by-user or --all-users.
+If the command is interrupted, run it again with the flags that it has printed.")]
 pub struct UndoCommand {
     /// Name of the cluster
     pub cluster: String,

@@ -7,6 +7,7 @@ use quorate_testbed::Testbed;
 use serde_json::Value;
 
 use super::{ArchiveRig, all_keys, connect, put};
+use crate::quoratectl::undo::{enable_auth, forget_writes};
 
 /// Runs `quoratectl` with the rig's repository. Returns the printed objects, or else the error output.
 fn quoratectl(rig: &ArchiveRig, cluster: &Testbed, words: &str) -> Result<Vec<Value>, String> {
@@ -77,4 +78,30 @@ async fn compacted_deletions_can_be_found_and_undone_even_after_a_restore() {
         quoratectl(&rig, &restored, &format!("undo a/ --prefix --revision 4 --yes --history {history}")).unwrap();
     assert_eq!((&printed[1]["written"], printed[1]["conflicts"].as_array().unwrap().len()), (&Value::from(2), 1));
     assert_eq!(contents(&connect(&restored).await).await, "a/1=1 a/2=a/2 a/3=3");
+}
+
+#[tokio::test]
+async fn the_archive_supplies_the_users_that_no_member_has_and_only_the_selected_prefixes() {
+    let (mut rig, mut cluster) = (ArchiveRig::new(), Testbed::start(1, &["--bcrypt-cost=4", "--snapshot-count=5"]));
+    enable_auth(&cluster).await;
+    rig.env.push(("ETCDCTL_USER", "root:p".to_owned()));
+    let archiver = rig.archive(&cluster.endpoints(), "--max-lag 1s");
+    archiver.catch_up();
+    for words in [
+        "--user writer:p txn put a/1/k=good put a/2/k=good put a/3/k=good",
+        "--user deploy:p txn put a/1/k=bad put a/2/k=bad",
+        "--user writer:p put a/1/order paid",
+        "--user deploy:p put a/3/k bad",
+    ] {
+        quoratectl(&rig, &cluster, words).unwrap();
+    }
+    archiver.catch_up();
+    archiver.terminate();
+    forget_writes(&mut cluster, 0);
+    let undo = "undo a/1/ a/3/ --prefix --revision 3-5 --by-user deploy --yes";
+    let refused = quoratectl(&rig, &cluster, &format!("{undo} --no-archive")).unwrap_err();
+    assert!(refused.contains("knows their users"), "{refused}");
+    let printed = quoratectl(&rig, &cluster, undo).unwrap();
+    assert_eq!(printed[0]["users"], serde_json::json!([{"user": "deploy", "created": 0, "updated": 2, "deleted": 0}]));
+    assert_eq!(printed[1]["written"], 2);
 }

@@ -5,7 +5,7 @@ mod locks;
 mod quota;
 mod reference;
 mod tx_watch;
-mod undo;
+pub(crate) mod undo;
 mod usage;
 
 use std::path::Path;

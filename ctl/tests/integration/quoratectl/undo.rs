@@ -9,12 +9,30 @@ use quorate_client::{Client, ClientConfig, Keys, Txn};
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use quorate_testbed::Testbed;
+use quorate_testbed::{Testbed, wait_for};
 
-use super::{PROGRAM, check};
+use super::{PROGRAM, check, shell};
 
 async fn connect(cluster: &Testbed) -> Client {
     Client::connect(ClientConfig::new(cluster.endpoints())).await.unwrap()
+}
+
+/// Creates `root`, and the users `writer`, `deploy` and `reader` with access to `a/`. Every password is `p`.
+pub(crate) async fn enable_auth(cluster: &Testbed) {
+    let mut auth = AuthClient::new(connect(cluster).await.connection());
+    let (read, write) = (Some(permission::Type::Read), Some(permission::Type::Readwrite));
+    for (name, access) in [("root", None), ("writer", write), ("deploy", write), ("reader", read)] {
+        auth.user_add(pb::AuthUserAddRequest { name: name.into(), password: "p".into(), ..Default::default() })
+            .await
+            .unwrap();
+        if let Some(access) = access {
+            auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.unwrap();
+            let perm = Some(Permission { perm_type: access.into(), key: "a/".into(), range_end: "a0".into() });
+            auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name.into(), perm }).await.unwrap();
+        }
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() }).await.unwrap();
+    }
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 }
 
 #[test]
@@ -97,21 +115,7 @@ fn an_undo_obeys_request_limits_replication_policies_and_the_quota() {
 #[tokio::test]
 async fn history_shows_users_and_both_history_and_undo_enforce_permissions() {
     let cluster = Testbed::start(1, &["--bcrypt-cost=4"]);
-    let mut auth = AuthClient::new(connect(&cluster).await.connection());
-    for (name, access) in
-        [("root", None), ("writer", Some(permission::Type::Readwrite)), ("reader", Some(permission::Type::Read))]
-    {
-        auth.user_add(pb::AuthUserAddRequest { name: name.into(), password: "p".into(), ..Default::default() })
-            .await
-            .unwrap();
-        if let Some(access) = access {
-            auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.unwrap();
-            let perm = Some(Permission { perm_type: access.into(), key: "a/".into(), range_end: "a0".into() });
-            auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name.into(), perm }).await.unwrap();
-        }
-        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() }).await.unwrap();
-    }
-    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    enable_auth(&cluster).await;
     let steps = [
         ("quoratectl --user root:p txn put a/1=v put b/1=secret", 0, "SUCCESS\n"),
         // Under a rollback policy, the log entry that executes the write does not contain the user's name.
@@ -123,6 +127,7 @@ async fn history_shows_users_and_both_history_and_undo_enforce_permissions() {
         ),
         ("quoratectl --user reader:p history '' --prefix", 1, "permission denied"),
         ("quoratectl history a/1", 1, "user name is empty"),
+        ("quoratectl --user reader:p history a/ b/ --prefix", 1, "permission denied"),
         ("quoratectl --user writer:p undo b/1 --revision 2 --dry-run", 1, "permission denied"),
         ("quoratectl --user reader:p undo a/ --prefix --revision 3 --yes", 1, "permission denied"),
         ("quoratectl --user writer:p undo a/ --prefix --revision 3 --yes", 0, "Wrote 1 key in revision 4"),
@@ -176,4 +181,175 @@ async fn an_undo_that_is_killed_repeatedly_completes_and_keeps_later_writes() {
         found.iter().map(|kv| (text(&kv.key), text(&kv.value))).eq(expected),
         "a key is missing, or a later write was overwritten"
     );
+}
+
+#[tokio::test]
+async fn an_undo_reverts_several_users_only_with_a_flag_that_allows_it() {
+    const UNDO: &str = "quoratectl --user root:p undo a/ --prefix";
+    const VALUES: &str = "quoratectl --user root:p get a/ --prefix --print-value-only | xargs";
+    let cluster = Testbed::start(1, &["--bcrypt-cost=4"]);
+    enable_auth(&cluster).await;
+    let steps = [
+        ("quoratectl --user writer:p txn put a/1=good put a/2=good put a/3=good put a/4=good", 0, "SUCCESS\n"),
+        ("quoratectl --user deploy:p put a/1 bad && quoratectl --user writer:p put a/order paid", 0, "OK\nOK\n"),
+        ("for n in 2 3; do quoratectl --user deploy:p del a/$n; done", 0, "1\n1\n"),
+        (
+            "quoratectl --user root:p history a/ --prefix | tail -1",
+            0,
+            "--revision 5-6 --only-deletions --by-user deploy",
+        ),
+        (&format!("{UNDO} --revision 3-6 --yes"), 2, "more than one user: deploy, writer; add --by-user NAME"),
+        (
+            &format!("{UNDO} --revision 3-6 --dry-run"),
+            0,
+            "by user:\n  deploy: 1 updated, 2 deleted\n  writer: 1 created\nTo",
+        ),
+        (&format!("{UNDO} --revision 3-6 --dry-run -w json"), 0, r#""needs_all_users":true"#),
+        (&format!("{UNDO} --to-revision 2 --overwrite --yes"), 2, "more than one user: deploy, writer"),
+        (&format!("{UNDO} --revision 3-6 --by-user deplyo --yes"), 1, "other changes are by deploy, writer"),
+        (&format!("{UNDO} --revision 3-6 --by-user '' --yes"), 2, "--by-user"),
+        (VALUES, 0, "bad good paid\n"),
+        (
+            &format!("{UNDO} --to-revision 2 --by-user deploy --yes"),
+            0,
+            "with --revision 3-6 --by-user deploy\nWrote 3 keys",
+        ),
+        (&format!("{UNDO} --to-revision 2 --by-user deploy --yes"), 0, "Nothing to write."),
+        (VALUES, 0, "good good good good paid\n"),
+        // A repeated command must not revert the corrected deployment.
+        ("quoratectl --user deploy:p put a/1 fixed", 0, "OK\n"),
+        (&format!("{UNDO} --to-revision 2 --by-user deploy --yes"), 2, "add --until 6"),
+        (&format!("{UNDO} --revision 3-6 --yes"), 2, "more than one user"),
+        (&format!("{UNDO} --revision 3-6 --all-users --yes > /dev/null 2>&1 && {VALUES}"), 0, "fixed good good good\n"),
+    ];
+    check(&cluster, &steps);
+}
+
+#[test]
+fn one_undo_takes_several_prefixes_and_its_advice_names_the_keys_at_risk() {
+    let steps = [
+        ("quoratectl txn put a/1=1 put b/1=1 put c/1=1 put c/2=1 put c/3=1", 0, "SUCCESS\n"),
+        ("quoratectl txn put a/1=bad put b/1=bad put c/1=bad && quoratectl del c/ --prefix", 0, "SUCCESS\n3\n"),
+        ("quoratectl put a/order paid && quoratectl history c/ a/ a/1 --prefix | grep '^3 '", 0, " 2 updated "),
+        ("quoratectl undo a/ c/ --prefix --to-revision 2 --dry-run", 0, "select them with --until or --by-user"),
+        ("quoratectl undo a/ c/ --prefix --to-revision 2 --dry-run", 0, "it deletes 1 key and reverts 1 key"),
+        ("quoratectl undo a/ c/ --prefix --to-time 1ms --yes", 2, "cannot be combined with --yes: use --to-time 2"),
+        ("quoratectl undo a/ c/ --prefix --to-revision 2 --until 1ms --dry-run", 0, "3 writes in revisions 3-5"),
+        ("quoratectl undo a/ '' --prefix --revision 3 --yes", 2, "KEY is empty"),
+        ("quoratectl undo a/ --prefix --revision 3 --by-user deploy --yes", 1, "other changes are by (no user)"),
+        ("quoratectl undo a/ typo/ --prefix --revision 3 --dry-run", 0, "changed no key that typo/ selects"),
+        (
+            "quoratectl undo a/ c/ --prefix --revision 3-4 --dry-run --changes-file f && quoratectl compact 5",
+            0,
+            "4 keys",
+        ),
+        ("quoratectl undo a/ b/ c/ --prefix --revision 3-4 --yes --changes-file f", 2, "name a new file"),
+        ("quoratectl undo c/ a/ --prefix --revision 3-4 --yes --changes-file f", 0, "Wrote 4 keys in revision 6."),
+        ("quoratectl get '' --prefix --print-value-only | xargs", 0, "1 paid bad 1 1 1\n"),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+#[tokio::test]
+async fn revisions_that_span_several_pages_and_prefixes_are_undone_completely() {
+    let cluster = Testbed::start(1, &[]);
+    let (client, value) = (connect(&cluster).await, "v".repeat(400_000));
+    for key in ["a/1", "a/2", "a/3", "a/4", "b/1", "c/1", "c/2", "c/3", "c/4"] {
+        client.put(key, &value).await.unwrap();
+    }
+    client.delete(Keys::prefix("")).await.unwrap();
+    let undo = "quoratectl undo a/ c/ --prefix --revision 11 --yes";
+    check(
+        &cluster,
+        &[(undo, 0, "1 write in revision 11 changed 8 keys"), ("quoratectl get '' --prefix --count-only", 0, "8\n")],
+    );
+}
+
+#[tokio::test]
+async fn an_undo_under_a_rate_limit_finishes_without_blocking_the_application() {
+    // The application writes until the undo ends, and once more afterwards.
+    const UNDO_BESIDE_WRITES: &str = "quoratectl --user deploy:p undo a/ --prefix --revision $(<deletion) --yes & \
+        while kill -0 $! 2> /dev/null; do quoratectl --user $WRITER put a/new v > /dev/null || exit 9; sleep 0.1; done; \
+        wait $! && quoratectl --user $WRITER put a/new v";
+    const DELETE: &str =
+        "quoratectl --user root:p del a/k --prefix -w json | grep -o '\"revision\":[0-9]*' | cut -d: -f2 > deletion";
+    const COUNT: &str = "quoratectl --user root:p get a/k --prefix --count-only";
+    let cluster = Testbed::start(1, &["--bcrypt-cost=4"]);
+    let fill = (0..120).fold(Txn::new(), |txn, number| txn.put(format!("a/k{number:03}"), "value"));
+    connect(&cluster).await.txn(fill).await.unwrap();
+    enable_auth(&cluster).await;
+    // The user `deploy` may not read all prefixes of the first quota.
+    for (limit, writer) in [
+        ("--prefix a/ --prefix secret/ --writes-per-second 40", "writer:p"),
+        ("--for-user deploy --write-bytes-per-second 440", "deploy:p"),
+    ] {
+        let steps = [
+            (&format!("quoratectl --user root:p quota set q {limit} && {DELETE}")[..], 0, "OK\n"),
+            ("quoratectl --user deploy:p quota list | grep -c secret", 1, "0\n"),
+            (&format!("WRITER={writer}; {UNDO_BESIDE_WRITES}"), 0, "Quota \"q\" limits write"),
+            (&format!("{COUNT} && quoratectl --user root:p quota delete q"), 0, "120\nOK\n"),
+        ];
+        check(&cluster, &steps);
+    }
+    // The mistake itself has used up the limit, so the undo has to wait.
+    let steps = [
+        ("quoratectl --user root:p quota set q --prefix a/ --writes-per-second 30", 0, "OK\n"),
+        ("quoratectl --user root:p txn $(seq -f 'put a/k%03g=value' 0 119)", 0, "SUCCESS\n"),
+        (DELETE, 0, ""),
+        (&format!("quoratectl --user root:p undo a/ --prefix --revision $(<deletion) --yes"), 0, "Wrote 120 keys"),
+    ];
+    check(&cluster, &steps);
+}
+
+#[test]
+fn an_undo_in_several_transactions_frees_space_under_a_quota_before_it_needs_it() {
+    let steps = [
+        ("quoratectl txn put a/1=v put a/2=v put a/3=v && quoratectl quota set q --prefix a/ --bytes 800", 0, "OK"),
+        ("quoratectl del a/ --prefix && quoratectl txn put a/4=v put a/5=v put a/6=v", 0, "3\nSUCCESS\n"),
+        ("quoratectl undo a/ --prefix --revision 3 --yes", 1, "raise the quota to continue; do not compact first"),
+        ("quoratectl undo a/ --prefix --revision 3-4 --batch-keys 1 --yes", 0, "Wrote 6 keys"),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+/// Restarts a member from a checkpoint that contains all earlier writes, so that it knows neither their times nor their users.
+pub(crate) fn forget_writes(cluster: &mut Testbed, index: usize) {
+    let history = format!("quoratectl --user root:p --endpoints {} get a/1", cluster.members[index].client_url);
+    check(cluster, &[("for n in $(seq 12); do quoratectl --user root:p put filler v; done | uniq", 0, "OK\n")]);
+    wait_for("the member to catch up", || (shell(cluster, &history).0 == 0).then_some(()));
+    cluster.members[index].stop().unwrap();
+    cluster.members[index].start();
+    wait_for("the member to serve", || (shell(cluster, &history).0 == 0).then_some(()));
+}
+
+#[tokio::test]
+async fn times_and_users_come_from_any_member_that_has_them() {
+    let mut cluster = Testbed::start(3, &["--bcrypt-cost=4", "--snapshot-count=5"]);
+    enable_auth(&cluster).await;
+    let writes = "quoratectl --user writer:p put a/1 good && sleep 1 && date -u +%FT%T.%NZ > time && \
+                  quoratectl --user deploy:p put a/1 bad && quoratectl --user writer:p put a/order paid";
+    check(&cluster, &[(writes, 0, "OK\nOK\nOK\n")]);
+    forget_writes(&mut cluster, 0);
+    let all = "quoratectl --user root:p".to_owned();
+    let first = format!("{all} --endpoints {}", cluster.members[0].client_url);
+    for command in [&all, &first] {
+        let steps = [
+            (&format!("{command} history a/1 | awk '$2 ~ /Z$/ {{print $3}}'")[..], 0, "deploy\nwriter\n"),
+            (
+                &format!("{command} undo a/ --prefix --to-time $(<time) --by-user deploy --dry-run"),
+                0,
+                "\"bad\" -> \"good\"",
+            ),
+        ];
+        check(&cluster, &steps);
+    }
+    forget_writes(&mut cluster, 1);
+    cluster.members[2].kill();
+    let steps = [
+        (&format!("{all} history a/1")[..], 0, "warning: cannot ask"),
+        (&format!("{all} undo a/ --prefix --revision 3-4 --by-user deploy --yes"), 1, "knows their users"),
+        (&format!("{all} undo a/ --prefix --revision 3-4 --yes"), 2, "more than one user: (unknown)"),
+        (&format!("{all} undo a/ --prefix --revision 3 --yes"), 0, "Wrote 1 key"),
+    ];
+    check(&cluster, &steps);
 }

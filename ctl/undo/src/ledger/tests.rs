@@ -1,5 +1,7 @@
 //! Each script is a sequence of revisions from 2 on, separated by `;`. In a revision, `k=v` puts a key, `k=v@7` puts it with
-//! lease 7, and `-k` deletes it.
+//! lease 7, and `-k` deletes it. A revision that begins with `NAME:` is written by that user, and `expiry:` is a lease expiry.
+
+use quorate_proto::quorate::v1::revision_changes::Cause;
 
 use super::Decision::{AlreadyUndone, Conflict, LeaseEnded, Leased, Lock, Unchanged, Write};
 use super::*;
@@ -11,6 +13,8 @@ const AFTER_FIRST_WRITE: Mistake = Mistake::NextWrite { after: 2 };
 struct Store {
     keys: BTreeMap<Bytes, KeyValue>,
     history: Vec<RevisionChanges>,
+    /// The users whose writes are undone.
+    users: Vec<Bytes>,
 }
 
 impl Store {
@@ -26,6 +30,7 @@ impl Store {
 
     fn run(&mut self, words: &str) {
         let bytes = |text: &str| Bytes::from(text.to_owned());
+        let (user, words) = words.trim().split_once(':').unwrap_or(("", words));
         self.write(words.split_whitespace().map(|word| match word.split_once('=') {
             Some((key, rest)) => {
                 let (value, lease) = rest.split_once('@').unwrap_or((rest, "0"));
@@ -33,6 +38,12 @@ impl Store {
             }
             None => (bytes(&word[1..]), None),
         }));
+        let changes = self.history.last_mut().unwrap();
+        match user {
+            "" => {}
+            "expiry" => changes.set_cause(Cause::LeaseExpired),
+            _ => (changes.cause, changes.user) = (Cause::Request.into(), bytes(user)),
+        }
     }
 
     fn write(&mut self, writes: impl IntoIterator<Item = (Bytes, Option<Contents>)>) {
@@ -52,7 +63,7 @@ impl Store {
     }
 
     fn search(&self, mistake: &Mistake, overwrites: bool) -> UndoLedger {
-        let mut search = MistakeSearch::new(mistake, overwrites);
+        let mut search = MistakeSearch::new(mistake, &self.users, overwrites);
         let relevant = self.history.iter().filter(|changes| changes.revision >= mistake.first_revision());
         relevant.for_each(|changes| search.apply(changes));
         search.finish()
@@ -74,6 +85,10 @@ impl Store {
         let pairs = self.keys.values().map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()));
         pairs.collect::<Vec<_>>().join(" ")
     }
+}
+
+fn by_deploy(script: &str) -> Store {
+    Store { users: vec!["deploy".into()], ..Store::of(script) }
 }
 
 fn revisions(revisions: RangeInclusive<i64>) -> Mistake {
@@ -199,4 +214,57 @@ fn a_repeated_undo_does_not_revert_later_deletions() {
     store.run("-x -y -z");
     store.undo(&AFTER_FIRST_WRITE, false, usize::MAX);
     assert_eq!(store.contents(), "a=1 b=1");
+}
+
+#[test]
+fn an_undo_by_user_keeps_every_write_of_other_users() {
+    let mut store = by_deploy(
+        "a=1 b=1 c=1 d=1; deploy: a=x b=x c=x new=x; shop: b=2 c=2 order=2; deploy: c=x d=x@7; expiry: -d; shop: order=3",
+    );
+    let ledger = store.ledger(&revisions(3..=7));
+    let counts = |changes: &ChangesByOrigin, name: &'static str| {
+        let counts = changes[&WriteOrigin::User(name.into())];
+        [counts.created, counts.updated, counts.deleted]
+    };
+    assert_eq!(
+        [counts(&ledger.mistaken_changes, "deploy"), counts(&ledger.other_changes, "shop")],
+        [[1, 5, 0], [1, 3, 0]]
+    );
+    store.undo(&revisions(3..=7), false, usize::MAX);
+    assert_eq!(store.contents(), "a=1 b=2 c=2 d=1 order=3");
+}
+
+#[test]
+fn a_write_of_an_unknown_user_is_reported_unless_it_cannot_be_the_mistake() {
+    let store = by_deploy("a=1; deploy: -a; b=1; lock/7=@7");
+    assert_eq!(store.ledger(&revisions(3..=5)).unattributed_revisions, Some(4..=4));
+    let deletions = Mistake::Revisions { revisions: 3..=5, only_deletions: true };
+    assert_eq!(store.ledger(&deletions).unattributed_revisions, None);
+}
+
+#[test]
+fn writes_of_the_selected_user_that_follow_an_earlier_undo_are_detected() {
+    for (later, expected) in [
+        ("root: a=1", None),
+        ("deploy: a=1 b=1", None),
+        ("deploy: -new; deploy: a=2", None),
+        ("root: a=1; deploy: a=2", Some(4)),
+        ("root: -new; deploy: new=2", Some(4)),
+        ("deploy: a=1 b=1; deploy: a=2", Some(4)),
+    ] {
+        let store = by_deploy(&format!("a=1 b=1; deploy: a=x b=x new=x; {later}"));
+        assert_eq!(store.ledger(&revisions(3..=store.revision())).continues_after, expected, "{later}");
+    }
+}
+
+#[test]
+fn overwritten_keys_count_toward_the_reverted_users_but_locks_do_not() {
+    let store = Store::of("a=1 b=1; deploy: -a -b; shop: lock/7=@7; shop: order=1");
+    let has_several = |mistake: &Mistake, overwrite_until| {
+        let ledger = store.ledger(mistake);
+        let plan = ledger.plan(&UndoChoices { overwrite_until, ..UndoChoices::default() });
+        ledger.reverted_origins(&plan).may_have_several_users(true)
+    };
+    assert_eq!([has_several(&revisions(3..=4), 0), has_several(&revisions(3..=5), 0)], [false, true]);
+    assert_eq!([has_several(&AFTER_FIRST_WRITE, 0), has_several(&AFTER_FIRST_WRITE, 5)], [false, true]);
 }
