@@ -296,7 +296,7 @@ async fn an_undo_under_a_rate_limit_finishes_without_blocking_the_application() 
         ("quoratectl --user root:p quota set q --prefix a/ --writes-per-second 30", 0, "OK\n"),
         ("quoratectl --user root:p txn $(seq -f 'put a/k%03g=value' 0 119)", 0, "SUCCESS\n"),
         (DELETE, 0, ""),
-        (&format!("quoratectl --user root:p undo a/ --prefix --revision $(<deletion) --yes"), 0, "Wrote 120 keys"),
+        ("quoratectl --user root:p undo a/ --prefix --revision $(<deletion) --yes", 0, "Wrote 120 keys"),
     ];
     check(&cluster, &steps);
 }
