@@ -32,6 +32,9 @@ pub struct MemberSettings {
     pub first_token: u64,
     pub timeouts: RequestTimeouts,
     pub batches: BatchLimits,
+    /// The size limit of a write that this member proposes as the leader. Replica commands are exempt, because they carry writes that
+    /// the source has accepted under its own limit.
+    pub write_bytes_max: usize,
     pub space: OwnSpace,
     /// The highest cluster version that this member proposes as the leader.
     pub version_max: ClusterVersion,
@@ -46,6 +49,7 @@ impl MemberSettings {
             first_token: OWN_TOKENS,
             timeouts: RequestTimeouts::of(election_us),
             batches: BatchLimits::default(),
+            write_bytes_max: usize::MAX,
             space: OwnSpace::default(),
             version_max: ClusterVersion::SUPPORTED,
         }

@@ -33,6 +33,11 @@ pub fn decode_proposal(mut payload: Bytes) -> Option<Proposal> {
     Some(Proposal { origin, token, command: Command::decode(payload).ok()? })
 }
 
+/// Whether the payload holds a replica command.
+pub(crate) fn is_replica_proposal(payload: &[u8]) -> bool {
+    payload.get(HEADER_BYTES..).is_some_and(Command::is_encoded_replica_command)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,7 +12,7 @@ use quorate_state::Command;
 use crate::changes::transfer_effect;
 use crate::io::{CallError, ForwardRefusal, MemberEffect, PeerMessage};
 use crate::member::{Member, OWN_TOKENS};
-use crate::proposal::encode_proposal;
+use crate::proposal::{encode_proposal, is_replica_proposal};
 
 /// The initial and the maximum delay before retrying a request that found no leader. The delay grows with each retry, because every
 /// attempt to forward a write sends its whole payload again.
@@ -338,8 +338,14 @@ impl Member {
                 // The caller has cancelled this request.
                 _ => continue,
             };
+            let (bytes, limit_bytes) = (payload.len(), self.settings.write_bytes_max);
+            if bytes > limit_bytes && !is_replica_proposal(&payload) {
+                let error = CallError::TooLarge { bytes, limit_bytes };
+                self.refuse_write(token, ForwardRefusal::TooLarge { limit_bytes }, error, out);
+                continue;
+            }
             if !self.has_capacity_for(token, &payload) {
-                self.refuse_for_space(token, out);
+                self.refuse_write(token, ForwardRefusal::NoSpace, CallError::NoSpace, out);
                 continue;
             }
             if let Some(Request::Write(write)) = self.requests.get_mut(&token) {
@@ -354,10 +360,11 @@ impl Member {
         self.note_fullness(now, out);
     }
 
-    fn refuse_for_space(&mut self, token: Token, out: &mut Vec<MemberEffect>) {
+    /// Refuses a write: with `refusal` if another member forwarded it, and with `error` otherwise.
+    fn refuse_write(&mut self, token: Token, refusal: ForwardRefusal, error: CallError, out: &mut Vec<MemberEffect>) {
         match self.requests.get(&token) {
-            Some(Request::ForwardedWrite { .. }) => self.refuse_forward(token, ForwardRefusal::NoSpace, out),
-            _ => self.fail(token, CallError::NoSpace, out),
+            Some(Request::ForwardedWrite { .. }) => self.refuse_forward(token, refusal, out),
+            _ => self.fail(token, error, out),
         }
     }
 

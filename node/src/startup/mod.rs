@@ -251,6 +251,11 @@ pub(crate) fn stall_us(args: &Args) -> u64 {
     (args.election_timeout * 1_000).max(500_000)
 }
 
+/// The size limit of the log entry for a client's write.
+fn write_bytes_max(args: &Args) -> usize {
+    args.max_request_bytes + (64 << 10)
+}
+
 fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Settings {
     let et_us = args.election_timeout * 1_000;
     let mut cfg = Settings {
@@ -258,7 +263,8 @@ fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Setting
         start_refusal_us,
         heartbeat_us: args.heartbeat_interval * 1_000,
         stall_us: stall_us(args),
-        entry_bytes_max: args.max_request_bytes + (64 << 10),
+        // Members of every release accept entries of this size. `MemberSettings::write_bytes_max` limits the writes of clients.
+        entry_bytes_max: quorate_raft::codec::ENTRY_DATA_BYTES_MAX,
         keep_entries: args.snapshot_catchup_entries,
         leases: args.lease_reads.then_some(LeaseSettings::DEFAULT),
         ..Settings::lan(id)
@@ -296,7 +302,7 @@ impl Origin<'_> {
             }
         });
         let mut settings = settings_of_core(args, self.id(), refusal_us);
-        memory.bounds().lower(&mut settings);
+        memory.bounds().lower(&mut settings, write_bytes_max(args));
         Ok(Node::restart(settings, self.opened.recovered.clone(), clock::now(), random()?))
     }
 
@@ -360,6 +366,7 @@ impl Origin<'_> {
                 requests_max: self.args.max_batch_size,
                 delay_max_us: u64::try_from(self.args.max_batch_delay.as_micros()).unwrap_or(u64::MAX),
             },
+            write_bytes_max: write_bytes_max(self.args),
             space: driver::own_space(shared),
             version_max: self.args.version_max(),
             ..MemberSettings::of(self.args.election_timeout * 1_000)

@@ -65,10 +65,10 @@ impl Bounds {
 
     /// Lowers the Raft core's buffer limits to fractions of the memory. One limit can instead rise above its default: the size of the
     /// log that is retained during a snapshot transfer. A larger state takes longer to transfer.
-    pub(crate) fn lower(&self, cfg: &mut Settings) {
+    pub(crate) fn lower(&self, cfg: &mut Settings, write_bytes_max: usize) {
         let part = |of: u64| usize::try_from(self.memory_bytes / of).unwrap_or(usize::MAX);
-        // Always leave space for a few entries of the maximum size.
-        let least = 4 * cfg.entry_bytes_max;
+        // Always leave space for a few writes of the maximum size. The core accepts a larger replica command when its buffers are empty.
+        let least = 4 * write_bytes_max;
         let lower = |bound: &mut usize, of: u64| *bound = (*bound).min(part(of).max(least));
         lower(&mut cfg.keep_bytes, 32);
         lower(&mut cfg.inflight_bytes_max, 32);
@@ -443,7 +443,7 @@ mod tests {
         let lan = Settings::lan(quorate_raft::types::MemberId(1));
         let with = |memory_bytes| {
             let mut cfg = lan.clone();
-            Bounds { memory_bytes, volume_bytes: 0 }.lower(&mut cfg);
+            Bounds { memory_bytes, volume_bytes: 0 }.lower(&mut cfg, lan.entry_bytes_max);
             cfg
         };
         assert_eq!(with(4 << 30), lan);

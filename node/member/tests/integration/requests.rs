@@ -8,6 +8,7 @@ use quorate_member::{
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::Token;
 use quorate_raft::wire::Msg;
+use quorate_state::replica::{FollowerReport, ReplicaCommand};
 use quorate_state::{ClusterVersion, Command};
 
 const FIRST: Token = Token(1);
@@ -23,6 +24,18 @@ fn a_leader_accepts_only_forwards_for_its_own_term() {
     assert!(output.messages == [(OTHER, refused)], "a forward for term {} in term {term}: {output:?}", term - 1);
     let output = bench.hear(OTHER, forward(8, term));
     assert!(output.messages.is_empty() && output.appended == 1, "a forward for the current term: {output:?}");
+}
+
+#[test]
+fn the_size_limit_of_writes_does_not_apply_to_replica_commands() {
+    let mut bench = Bench::new(MemberSettings { write_bytes_max: 1_000, ..MemberSettings::default() });
+    let term = bench.lead();
+    let output = bench.hear(OTHER, PeerMessage::Forward { number: 7, term, payload: put(OTHER, FIRST, "key", 2_000) });
+    let refusal = ForwardRefusal::TooLarge { limit_bytes: 1_000 };
+    assert!(output.messages == [(OTHER, PeerMessage::ForwardRefused { number: 7, term, refusal })], "{output:?}");
+    assert_eq!(bench.write(FIRST, "key", 2_000).appended, 0);
+    let report = FollowerReport { problem: vec![b'p'; 2_000].into(), ..FollowerReport::default() };
+    assert_eq!(bench.propose(SECOND, &ReplicaCommand::Report { report }.into()).appended, 1);
 }
 
 #[test]

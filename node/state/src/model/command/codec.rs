@@ -57,6 +57,11 @@ impl Command {
         if input.is_empty() { Ok(command) } else { Err(DecodeError::Trailing { left: input.len() }) }
     }
 
+    /// Whether `encoded` is a replica command. Only its first bytes are read.
+    pub fn is_encoded_replica_command(encoded: &[u8]) -> bool {
+        encoded.starts_with(&[FORMAT_VERSION, REPLICA_KIND])
+    }
+
     /// A hash of the encoded command, used to recognize retries.
     pub(crate) fn content_hash(&self) -> u64 {
         let mut bytes = BytesMut::with_capacity(512);
