@@ -5,7 +5,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use quorate_backup::partial::PIECE_WITHIN;
-use quorate_backup::{BackupError, BackupFile, SavedVersion};
+use quorate_backup::{BackupFile, SavedVersion};
 use quorate_follower::{FollowError, FollowReason, FollowReasonExt};
 use quorate_handover::EtcdMark;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -13,11 +13,15 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AuthUserListRequest, SnapshotRequest};
 use quorate_state::auth::AuthImage;
 use quorate_state::replica::EtcdHistory;
+use quorate_state::snapshot::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 use quorate_state::{KeyValue, KeyValueFields, Machine};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::store::{ClusterConnection, ClusterKind, Result, SideErrors, call};
+
+/// The size limit of a key and its value. A version must fit into one chunk of a checkpoint, together with the versions before it.
+const VERSION_BYTES_MAX: usize = CHUNK_BYTES_MAX - 2 * CHUNK_BYTES;
 
 fn unreadable(side: ClusterKind, error: impl Into<anyhow::Error>) -> FollowError {
     FollowReason::Failed.error(format!("cannot use the snapshot of {side}: {:#}", error.into()))
@@ -72,14 +76,25 @@ pub(crate) async fn checkpoint(etcd: &ClusterConnection) -> Result<impl Iterator
     Ok(machine.map_err(|error| unreadable(ClusterKind::Etcd, error))?.view().snapshot_chunks(b""))
 }
 
-fn history(file: &BackupFile, auth_revision: u64) -> Result<EtcdHistory, BackupError> {
+fn history(file: &BackupFile, auth_revision: u64) -> anyhow::Result<EtcdHistory> {
     let versions = file.versions().map(|saved| saved.map(|saved| version(&saved)));
     let versions: Vec<KeyValue> = versions.collect::<Result<_, _>>()?;
-    let compact_revision = file.compact_revision();
-    // An empty store is at revision 1.
-    let revision = versions.last().map_or(1, |last| last.mod_revision()).max(compact_revision);
+    versions.iter().try_for_each(check_size)?;
+    let (revision, compact_revision) = (file.revision()?, file.compact_revision());
     let (leases, auth) = (file.leases().clone(), users_without_claims(file));
     Ok(EtcdHistory { versions, revision, compact_revision, leases, auth, auth_revision })
+}
+
+fn check_size(version: &KeyValue) -> anyhow::Result<()> {
+    let (key, bytes) = (version.key(), version.key().len() + version.value().len());
+    anyhow::ensure!(
+        bytes <= VERSION_BYTES_MAX,
+        "key {} has {bytes} bytes at revision {}, and Quorate stores at most {VERSION_BYTES_MAX}: store a smaller value in etcd, then \
+         compact etcd's history past that revision",
+        key[..key.len().min(256)].escape_ascii(),
+        version.mod_revision()
+    );
+    Ok(())
 }
 
 fn version(saved: &SavedVersion) -> KeyValue {
@@ -92,4 +107,26 @@ fn version(saved: &SavedVersion) -> KeyValue {
         version: if saved.is_deletion { 0 } else { saved.version },
         lease: saved.lease,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sized(key: &str, mod_revision: i64, bytes: usize) -> KeyValue {
+        let (key, value) = (key.as_bytes(), &vec![7; bytes - key.len()][..]);
+        let fields = KeyValueFields { key, value, mod_revision, ..KeyValueFields::default() };
+        KeyValue::new(KeyValueFields { create_revision: mod_revision, version: 1, ..fields })
+    }
+
+    #[test]
+    fn the_largest_version_fits_a_checkpoint_and_a_larger_one_is_named() {
+        let versions = vec![sized("a", 2, CHUNK_BYTES - 1_024), sized("b", 3, VERSION_BYTES_MAX)];
+        versions.iter().try_for_each(check_size).unwrap();
+        let (leases, auth) = Default::default();
+        let history = EtcdHistory { versions, revision: 3, compact_revision: 0, leases, auth, auth_revision: 0 };
+        Machine::restore(Machine::from_etcd(history).unwrap().view().snapshot_chunks(b"")).unwrap();
+        let error = check_size(&sized("c", 4, VERSION_BYTES_MAX + 1)).unwrap_err().to_string();
+        assert!(error.starts_with("key c has 18874369 bytes at revision 4"), "{error}");
+    }
 }

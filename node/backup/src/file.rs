@@ -48,6 +48,14 @@ pub struct SavedVersion {
     pub is_deletion: bool,
 }
 
+impl SavedVersion {
+    /// Whether this is the empty record that `etcdutl snapshot restore --bump-revision` stores to raise the revision. It belongs to no
+    /// key, and etcd never removes it.
+    fn is_revision_bump(&self) -> bool {
+        self.key.is_empty() && self.value.is_empty() && self.version == 0
+    }
+}
+
 /// An open Quorate backup or etcd snapshot.
 #[derive(Debug)]
 pub struct BackupFile {
@@ -249,8 +257,26 @@ impl BackupFile {
         self.pages.size_bytes()
     }
 
+    /// Returns the latest revision in the file. Reads the whole file.
+    ///
+    /// # Errors
+    /// Fails if the file is damaged or cannot be read.
+    pub fn revision(&self) -> Result<i64, BackupError> {
+        self.records().try_fold(self.lowest_revision(), |revision, record| Ok(revision.max(record?.made_at.0)))
+    }
+
+    /// A lower bound on the latest revision. An empty store is at revision 1.
+    fn lowest_revision(&self) -> i64 {
+        self.compact_revision.max(1)
+    }
+
     /// Returns all versions in revision order.
     pub fn versions(&self) -> impl Iterator<Item = Result<SavedVersion, BackupError>> {
+        self.records().filter(|record| !record.as_ref().is_ok_and(SavedVersion::is_revision_bump))
+    }
+
+    /// Returns the records of the `key` bucket, including those that only raise the revision.
+    fn records(&self) -> impl Iterator<Item = Result<SavedVersion, BackupError>> {
         self.pages.entries(self.keys.clone()).map(|entry| {
             let TreeEntry { page, key, value, .. } = entry?;
             let damaged = |what| BackupError::Damaged { page, what };
@@ -268,11 +294,15 @@ impl BackupFile {
     /// Fails if the file is damaged or cannot be read.
     pub fn living(&self) -> Result<Living<'_>, BackupError> {
         let (mut newest, mut version_count) = (HashMap::new(), 0);
-        // An empty store is at revision 1.
-        let mut revision = self.compact_revision.max(1);
-        for version in self.versions() {
-            let SavedVersion { key, made_at, lease, is_deletion, .. } = version?;
-            (revision, version_count) = (revision.max(made_at.0), version_count + 1);
+        let mut revision = self.lowest_revision();
+        for record in self.records() {
+            let record = record?;
+            revision = revision.max(record.made_at.0);
+            if record.is_revision_bump() {
+                continue;
+            }
+            let SavedVersion { key, made_at, lease, is_deletion, .. } = record;
+            version_count += 1;
             if is_deletion {
                 newest.remove(&key);
             } else {
@@ -310,4 +340,39 @@ pub fn lease_warning(leases: usize) -> Option<String> {
             "{leases} restored leases cannot be renewed or used for request IDs: they expire with their keys after their TTL, and clients must open new sessions"
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bolt::{Bucket, Database};
+    use crate::records::{Few, revision_key};
+
+    /// Builds a file with one record for each revision. A record without a key is empty.
+    fn file_of(records: &[(i64, Option<&'static str>)]) -> BackupFile {
+        let entry = |&(revision, key): &(i64, Option<&'static str>)| {
+            let version = |key: &'static str| mvccpb::KeyValue {
+                key: key.into(),
+                create_revision: revision,
+                mod_revision: revision,
+                version: 1,
+                ..mvccpb::KeyValue::default()
+            };
+            (revision_key(revision, 0, false).to_vec(), key.map(version).unwrap_or_default().encode_to_vec().into())
+        };
+        let keys = Bucket { name: KEYS, entries: Box::new(Few(records.iter().map(entry).collect())) };
+        let bytes: Vec<u8> = Database::new(vec![keys]).pieces().flatten().collect();
+        let size = bytes.len() as u64;
+        BackupFile::read(Box::new(bytes), size, true).unwrap()
+    }
+
+    #[test]
+    fn the_record_of_a_bumped_revision_raises_the_revision_but_is_not_a_key() {
+        let file = file_of(&[(2, Some("a")), (1_002, None), (1_003, Some("b")), (2_003, None)]);
+        let keys: Vec<Bytes> = file.versions().map(|version| version.unwrap().key).collect();
+        assert_eq!(keys, ["a", "b"]);
+        let living = file.living().unwrap();
+        assert_eq!((living.key_count(), living.version_count(), living.image().unwrap().keys.len()), (2, 2, 2));
+        assert_eq!((living.revision(), file.revision().unwrap()), (2_003, 2_003));
+    }
 }

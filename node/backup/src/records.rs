@@ -106,7 +106,7 @@ fn meta(view: &View) -> Few {
 }
 
 /// Returns the bucket key of a version. Keys sort in revision order.
-fn revision_key(revision: i64, sub_revision: u32, is_deletion: bool) -> BytesMut {
+pub fn revision_key(revision: i64, sub_revision: u32, is_deletion: bool) -> BytesMut {
     let mut key = BytesMut::with_capacity(REVISION_BYTES + 1);
     key.put_i64(revision);
     key.put_u8(BETWEEN);
@@ -143,7 +143,7 @@ pub struct SavedLease {
 
 /// The entries of a small bucket, already encoded in memory.
 #[derive(Default, Debug)]
-struct Few(Vec<(Vec<u8>, Bytes)>);
+pub struct Few(pub Vec<(Vec<u8>, Bytes)>);
 
 impl BucketEntries for Few {
     fn len(&self) -> usize {
