@@ -172,6 +172,10 @@ impl FeedReader {
                 connection.reauthenticate();
                 return Err(side.unavailable(response.cancel_reason));
             }
+            // etcd's gRPC proxy confirms a watch without a cluster ID if the watch joins an existing one.
+            if response.events.is_empty() {
+                continue;
+            }
             self.store.check_header(response.header)?;
             let revisions = split(self.next, response.events).map_err(|(expected, found)| {
                 FollowReason::LogGap.error(format!("{side} sent revision {found} when revision {expected} was due"))
