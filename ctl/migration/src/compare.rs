@@ -7,6 +7,7 @@ use quorate_client::KeyValue;
 use quorate_follower::{FollowError, FollowReason, FollowReasonExt};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
+use crate::limits::is_oversized_response;
 use crate::store::{CONCURRENT_CALLS, Clusters, Result, ZERO};
 
 const FIRST_PAGE_KEYS: i64 = 100;
@@ -36,7 +37,14 @@ impl Comparison {
     pub async fn next_page(&mut self, clusters: &Clusters, revision: i64) -> Result<()> {
         let Some(key) = self.next_key.clone() else { return Ok(()) };
         let request = RangeRequest { key, range_end: ZERO, limit: self.page_keys, ..RangeRequest::default() };
-        let page = compare_range(clusters, revision, request).await?;
+        let page = match compare_range(clusters, revision, request).await {
+            // Small values were followed by large ones. The next call reads the same page with fewer keys.
+            Err(error) if self.page_keys > 1 && is_oversized_response(&error) => {
+                self.page_keys = (self.page_keys / 16).max(1);
+                return Ok(());
+            }
+            page => page?,
+        };
         self.compared += page.kvs.len();
         self.next_key = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], b"\0"].concat().into());
         self.page_keys = next_page_keys(self.page_keys, page.encoded_len());

@@ -9,12 +9,14 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quorate_follower::{FollowError, FollowReason, FollowReasonExt, FollowerProgress, ReplicaCall, upload_seed};
+use quorate_process::{note, size};
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{EtcdChange, EtcdUsers, ReplicaApplyRequest, ReplicaStatus};
 
 use crate::compare::{Comparison, compare_keys};
 use crate::feed::{ChangeFeed, Revision};
+use crate::limits::is_over_limit;
 use crate::snapshot;
 use crate::store::{ClusterKind, Clusters, Result, SideErrors};
 
@@ -22,11 +24,24 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between two replication steps. It limits the rate of reads on etcd while changes keep arriving.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
-/// The size limit for the changes of one revision, because a revision must fit into one log entry of the replica.
+/// A revision must fit into one log entry of the replica. A revision above this size is copied as part of a new snapshot instead.
 const REVISION_BYTES_MAX: usize = 14 << 20;
+const SNAPSHOT_ATTEMPTS: usize = 3;
+/// An upload by another follower counts as abandoned if it makes no progress for this long.
+const UPLOAD_OBSERVATION: Duration = Duration::from_secs(3);
 /// The TTL for a lease that has already ended in etcd, but that a key being copied still refers to. The watch later delivers the
 /// deletion of that key.
 pub(crate) const ENDED_LEASE_TTL: i64 = 60;
+
+/// The replica's response to a request with changes.
+#[derive(Debug)]
+enum Delivery {
+    Accepted,
+    /// The replica's position had changed, so the changes must be built again.
+    Outdated,
+    /// A change does not fit into a log entry. A leader of release 0.4 limits entries to its `--max-request-bytes`.
+    TooLarge(FollowError),
+}
 
 #[derive(Debug)]
 pub(crate) struct EtcdFollower<'a> {
@@ -188,9 +203,8 @@ impl<'a> EtcdFollower<'a> {
                 );
             }
             if let Some(large) = batch.iter().find(|revision| revision.size_bytes() > REVISION_BYTES_MAX) {
-                let problem =
-                    format!("revision {} of etcd changes too many keys to be copied in one request", large.number);
-                return Err(FollowReason::LogGap.error(problem));
+                Box::pin(self.skip_by_snapshot(large)).await?;
+                continue;
             }
             let named = puts(&batch).into_iter().map(|(_, lease)| lease);
             let new: BTreeSet<i64> = named.filter(|id| *id != 0 && !self.leases.contains_key(id)).collect();
@@ -202,10 +216,58 @@ impl<'a> EtcdFollower<'a> {
             if let Some(first) = changes.first_mut() {
                 first.granted_leases.clone_from(&granted);
             }
-            if self.apply(changes, complete_us).await? {
-                self.leases.extend(granted);
+            match self.apply(changes, complete_us).await? {
+                Delivery::Accepted => {
+                    self.leases.extend(granted);
+                    return Ok(());
+                }
+                Delivery::Outdated => {}
+                Delivery::TooLarge(error) => {
+                    let largest = batch.iter().max_by_key(|revision| revision.size_bytes()).ok_or(error)?;
+                    Box::pin(self.skip_by_snapshot(largest)).await?;
+                }
+            }
+        }
+    }
+
+    /// Brings the replica to `large` or a later revision by replacing its data with a new snapshot of etcd. The snapshot continues the
+    /// replica's history, so this needs no permission to discard data.
+    async fn skip_by_snapshot(&mut self, large: &Revision) -> Result<()> {
+        let (Clusters { etcd, quorate }, number) = (self.clusters, large.number);
+        let what = format!("revision {number} of etcd changes {}", size(large.size_bytes() as u64));
+        note(&format!("{what}, which is too much for one log entry: copying a new snapshot of etcd"));
+        self.progress.seeding();
+        let mut failure = ClusterKind::Etcd.unavailable("the snapshot does not contain that revision");
+        for _ in 0..SNAPSHOT_ATTEMPTS {
+            let copy = async {
+                let chunks = stream::iter(snapshot::checkpoint(etcd).await?.map(Ok)).boxed();
+                let status = self.status_after_other_upload().await?;
+                if status.revision < number && status.halt() != Halt::Diverged {
+                    upload_seed(&quorate.client, etcd.as_source(), true, chunks).await?;
+                }
+                Ok(())
+            };
+            failure = copy.await.err().unwrap_or(failure);
+            (self.status, self.leases) = quorate.status_with_leases().await?;
+            if self.status.role() != Role::Replica || self.status.halt() == Halt::Diverged {
+                return refusal(&self.status, false).map_or(Ok(()), Err);
+            } else if self.status.revision >= number {
                 return Ok(());
             }
+        }
+        Err(failure.reason.error(format!("{what} and needs a new snapshot, which failed: {}", failure.message)))
+    }
+
+    /// Waits while another follower uploads a snapshot, because a new upload would discard that one. Returns the replica's status.
+    async fn status_after_other_upload(&self) -> Result<ReplicaStatus> {
+        let mut staged_bytes = 0;
+        loop {
+            let status = self.clusters.quorate.status().await?;
+            if [0, staged_bytes].contains(&status.staged_bytes) {
+                return Ok(status);
+            }
+            staged_bytes = status.staged_bytes;
+            tokio::time::sleep(UPLOAD_OBSERVATION).await;
         }
     }
 
@@ -230,7 +292,17 @@ impl<'a> EtcdFollower<'a> {
             change.users = Some(EtcdUsers { image: snapshot::users(etcd).await?.encode().into(), auth_revision });
         }
         if change != EtcdChange::default() {
-            while !self.apply(vec![change.clone()], 0).await? {}
+            loop {
+                match self.apply(vec![change.clone()], 0).await? {
+                    Delivery::Accepted => break,
+                    Delivery::Outdated => {}
+                    Delivery::TooLarge(error) => {
+                        return Err(error
+                            .reason
+                            .error(format!("cannot copy etcd's users and leases: {}", error.message)));
+                    }
+                }
+            }
             self.leases.extend(change.granted_leases);
             for id in &change.ended_leases {
                 self.leases.remove(id);
@@ -249,18 +321,29 @@ impl<'a> EtcdFollower<'a> {
         }
     }
 
-    /// Sends changes to the replica. Returns false if the replica's position had changed, in which case the caller must build the
-    /// changes again.
-    async fn apply(&mut self, changes: Vec<EtcdChange>, complete_us: u64) -> Result<bool> {
+    /// Sends changes to the replica.
+    async fn apply(&mut self, changes: Vec<EtcdChange>, complete_us: u64) -> Result<Delivery> {
         let (quorate, request) =
             (&self.clusters.quorate, ReplicaApplyRequest { changes, complete_us, ..self.request() });
         let after = request.after;
-        let response = quorate.check(ReplicaCall::Apply(request).send(&quorate.client).await)?;
+        let response = match ReplicaCall::Apply(request).send(&quorate.client).await {
+            Ok(response) => response,
+            Err(error) if is_over_limit(&error) => return Ok(Delivery::TooLarge(ClusterKind::Quorate.error(&error))),
+            Err(error) => {
+                let error = ClusterKind::Quorate.error(&error);
+                if !error.is_transient() {
+                    // Ignore a failure to record the error, because the caller needs the original error.
+                    let report = ReplicaApplyRequest { problem: error.message.clone(), ..self.request() };
+                    let _ = quorate.send(ReplicaCall::Apply(report)).await;
+                }
+                return Err(error);
+            }
+        };
         self.status = response.status.unwrap_or_default();
         if response.accepted {
-            return Ok(true);
+            return Ok(Delivery::Accepted);
         }
-        refusal(&self.status, self.status.position != after).map_or(Ok(false), Err)
+        refusal(&self.status, self.status.position != after).map_or(Ok(Delivery::Outdated), Err)
     }
 
     /// Records a log gap or a divergence in the replica's status, so that it is still reported after this process exits.

@@ -2,7 +2,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `store`, `feed`, `snapshot`, `compare`, `marks`, `login` | reading and comparing the clusters, and changing their roles |
+//! | `store`, `feed`, `snapshot`, `compare`, `marks`, `login`, `limits` | reading and comparing the clusters, and changing their roles |
 //! | `follower`, `follow` | Quorate follows etcd |
 //! | `sync`, `replay`, `users`, `lapsed`, `renewals` | etcd follows Quorate |
 //! | `execute`, `check`, `forward`, `back`, `switch` | executing the steps that `quorate_handover` decides |
@@ -21,6 +21,7 @@ mod forward;
 mod guard;
 mod guarding;
 mod lapsed;
+mod limits;
 mod login;
 mod marks;
 mod migration;
