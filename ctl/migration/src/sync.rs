@@ -240,12 +240,7 @@ impl<'a> EtcdSync<'a> {
             }
         }
         for revision in pending {
-            let mut span = replay::deleted_span(&revision);
-            if let Some(range) = span.clone() {
-                let count = etcd.range_at(revision.number - 1, range).await?.count;
-                span.take_if(|_| usize::try_from(count) != Ok(revision.events.len()));
-            }
-            let response = match call!(etcd, KvClient::txn, replay::transaction(&revision, span)) {
+            let response = match replay::write(etcd, &revision).await? {
                 Err(error) if error.reason() == Reason::LeaseNotFound => {
                     self.etcd_leases.clear();
                     return Err(ClusterKind::Etcd.unavailable(error).into());
