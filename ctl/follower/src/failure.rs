@@ -64,16 +64,19 @@ impl FollowError {
     }
 
     fn of_call(error: &quorate_client::Error, side: &str, unavailable: FollowReason, login: &str) -> FollowError {
+        // The errors of the `Replica` service already begin with "replica: ".
+        let prefix = format!("{side}: ");
+        let named = |text: &str| format!("{prefix}{}", text.strip_prefix(&prefix).unwrap_or(text));
         let message = error.message();
         match error.reason() {
-            Reason::Configuration => FollowReason::InvalidConfiguration.error(format!("{side}: {message}")),
+            Reason::Configuration => FollowReason::InvalidConfiguration.error(named(message)),
             Reason::Unauthenticated | Reason::PermissionDenied => {
-                FollowReason::AccessDenied.error(format!("{side}: {message}: {login}"))
+                FollowReason::AccessDenied.error(format!("{}: {login}", named(message)))
             }
             Reason::Unsupported => FollowReason::Unsupported
                 .error(format!("{side}: expected a Quorate cluster at cluster version 0.4 or later ({error})")),
-            _ if error.is_transient() => unavailable.error(format!("{side}: {error}")),
-            _ => FollowReason::Failed.error(format!("{side}: {error}")),
+            _ if error.is_transient() => unavailable.error(named(&error.to_string())),
+            _ => FollowReason::Failed.error(named(&error.to_string())),
         }
     }
 
@@ -99,5 +102,16 @@ impl From<RepositoryError> for FollowError {
             _ => FollowReason::Failed,
         };
         reason.error(format!("source: {message}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_names_its_side_once() {
+        let message = |text: &str| FollowError::of_replica(&tonic::Status::failed_precondition(text).into()).message;
+        assert_eq!([message("replica: no space"), message("no space")], ["replica: no space"; 2]);
     }
 }

@@ -23,13 +23,14 @@ use tokio::time::{sleep, timeout};
 use crate::failure::{FollowError, FollowReason, FollowReasonExt};
 use crate::pending::PendingLog;
 use crate::progress::FollowerProgress;
-use crate::service::{Refusal, ReplicaCall, identity};
+use crate::service::{Refusal, ReplicaCall, identity, replica_status};
 use crate::source::{LogSource, SourceCluster, history_of, is_restored, newest_successor};
 
 /// The interval at which the follower sends heartbeats to an idle replica. The replica's reported lag and its watches depend on these
 /// heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which all members of the source are polled. The poll finds the leader, and makes every member retain its recent
 /// entries.
@@ -292,10 +293,30 @@ impl<'a> LogStream<'a> {
         (request, state.problem.clone())
     }
 
+    /// Shows in the replica's status why it has refused a request, and how far the source is ahead. The report carries no entries, so
+    /// a replica that is out of space accepts it.
+    async fn report(&self, error: &FollowError, source_revision: i64) {
+        let replica = self.replica.with_timeout(REPORT_TIMEOUT);
+        // Read the position again, because the replica may have applied a part of the refused request.
+        let status = replica_status(&replica).await;
+        let Some(status) = status.ok().filter(|status| status.source == Some(self.id)) else { return };
+        self.progress.record_position(status.revision, locked(&self.state).source_revision, None);
+        let report = ReplicaApplyRequest {
+            source: status.source,
+            after: status.position,
+            source_revision,
+            delay_ms: u64::try_from(self.timing.delay.as_millis()).unwrap_or(u64::MAX),
+            problem: error.message.clone(),
+            ..ReplicaApplyRequest::default()
+        };
+        // Ignore a failure of this call, because the follower's own status and log also report the error.
+        let _ = ReplicaCall::Apply(report).send(&replica).await;
+    }
+
     /// Applies buffered entries to the replica as they arrive. Returns `Ok` if the replica's role, source or position has changed, in
     /// which case the caller must choose its next step again.
     pub async fn apply(&self) -> Result<(), FollowError> {
-        let mut sent = Instant::now();
+        let (mut sent, mut has_failed) = (Instant::now(), false);
         loop {
             let is_last = {
                 let state = locked(&self.state);
@@ -309,15 +330,22 @@ impl<'a> LogStream<'a> {
                 continue;
             }
             (sent, locked(&self.state).has_contact) = (Instant::now(), false);
+            let source_revision = request.source_revision;
             let response = match ReplicaCall::Apply(request).send(self.replica).await {
                 Ok(response) => response,
                 Err(error) if Refusal::of(&error).is_some() => return Err(FollowError::of_replica(&error)),
                 Err(error) => {
-                    self.progress.failing(&FollowError::of_replica(&error));
+                    let error = FollowError::of_replica(&error);
+                    self.progress.failing(&error);
+                    // Do not report a single transient error, which an election in the replica can cause.
+                    if std::mem::replace(&mut has_failed, true) || !error.is_transient() {
+                        self.report(&error, source_revision).await;
+                    }
                     sleep(RETRY_PAUSE).await;
                     continue;
                 }
             };
+            has_failed = false;
             let status = response.status.unwrap_or_default();
             if status.role() != Role::Replica || status.source != Some(self.id) {
                 return Ok(());
