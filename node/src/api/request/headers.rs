@@ -58,10 +58,11 @@ pub(crate) const EXECUTE: &str = "/quorate.v1.Transactions/Execute";
 const LOCK: &str = "/v3lockpb.Lock/Lock";
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+const CHANGES: &str = "/quorate.v1.History/Changes";
 
 /// The calls that honor each header. The handler of a call then checks whether the header is valid for the specific request.
 const HONOURED_BY: &[(&str, &[&str])] = &[
-    (CONSISTENCY, &[RANGE, RANGE_STREAM, TXN, SNAPSHOT]),
+    (CONSISTENCY, &[RANGE, RANGE_STREAM, TXN, SNAPSHOT, CHANGES]),
     (SESSION, &[RANGE, RANGE_STREAM, PUT, DELETE_RANGE, TXN, COMPACT, EXECUTE]),
     (FENCE, &[PUT, DELETE_RANGE, TXN, EXECUTE]),
     (REQUEST_ID, &[PUT, DELETE_RANGE, TXN]),
@@ -159,7 +160,7 @@ mod tests {
         assert_eq!(
             put.message(),
             "quorate-consistency: KV.Put does not honour it, so nothing was done; KV.Range, KV.RangeStream, KV.Txn, \
-             Maintenance.Snapshot do"
+             Maintenance.Snapshot, History.Changes do"
         );
         let unknown = refusal(RANGE, &asking("quorate-fenec")).unwrap();
         assert!(unknown.message().starts_with("quorate-fenec: there is no such header"), "{unknown:?}");
