@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use quorate_client::proto::etcdserverpb as pb;
 use quorate_client::proto::etcdserverpb::auth_client::AuthClient;
+use quorate_client::proto::quorate::v1::ChangesRequest;
+use quorate_client::proto::quorate::v1::history_client::HistoryClient;
 use quorate_client::{Client, ClientConfig, Consistency, Lock, Outcome, Reason, Watcher};
 use quorate_testbed::{OwnedProcess, TempCa, Testbed, wait_for};
 use serde_json::Value;
@@ -207,6 +209,49 @@ async fn a_writer_a_watch_and_a_lock_survive_a_switchover_and_a_switchback() {
     b.fail(&format!("replica promote --timeout=0s --token={}", token.as_str().unwrap()), "declined");
     assert_eq!(b.status()["role"], "replica");
     application.finish().await;
+}
+
+#[tokio::test]
+async fn a_replica_copies_writes_above_its_own_request_limit() {
+    let a = Site::new(Testbed::start(1, &["--max-request-bytes=8388608"]));
+    let b = Site::new(Testbed::start(3, &["--max-request-bytes=100000"]));
+    let client = a.client().await;
+    let write = async |key| client.put(key, vec![b'v'; 8_000_000]).await.unwrap().header.unwrap().revision;
+    let seeded = write("in-the-seed").await;
+    let _follower = b.spawn(&format!("replica follow {}", a.as_source()));
+    b.wait_for_revision(seeded);
+    let streamed = write("in-the-log").await;
+    b.wait_for_revision(streamed);
+}
+
+#[tokio::test]
+async fn a_replica_lists_past_changes_if_the_caller_accepts_stale_data() {
+    let (a, b) = (Site::new(Testbed::start(1, &[])), Site::new(Testbed::start(1, &[])));
+    let _follower = b.spawn(&format!("replica follow {}", a.as_source()));
+    let revision = put(&a.client().await, "key").await;
+    b.wait_for_revision(revision);
+    let mut history = HistoryClient::new(b.client().await.connection());
+    let changes = ChangesRequest { key: "key".into(), start_revision: 1, ..ChangesRequest::default() };
+    assert!(history.changes(changes.clone()).await.unwrap_err().message().contains("read-only replica"));
+    let mut request = tonic::Request::new(changes);
+    request.metadata_mut().insert("quorate-consistency", "eventual".parse().unwrap());
+    assert_eq!(history.changes(request).await.unwrap().into_inner().revisions[0].revision, revision);
+}
+
+#[tokio::test]
+async fn the_status_and_a_switchover_name_the_reason_why_a_replica_is_stuck() {
+    let a = Site::new(Testbed::start(1, &[]));
+    let b = Site::new(Testbed::start(1, &["--quota-backend-bytes=300000"]));
+    let client = a.client().await;
+    let _follower = b.spawn(&format!("replica follow {}", a.as_source()));
+    b.wait_for_revision(put(&client, "first").await);
+    b.wait_for_revision(client.put("large", vec![b'v'; 400_000]).await.unwrap().header.unwrap().revision);
+    let last = put(&client, "refused").await;
+    let status = wait_for("the report", || Some(b.status()).filter(|status| status["source"]["revision"] == last));
+    let problem = status["problem"].as_str().unwrap_or_default();
+    assert!(problem.starts_with("replica: the replica needs more than its quota"), "{status}");
+    b.fail(&format!("replica switchover --timeout=3s {}", a.as_source()), "--quota-backend-bytes");
+    put(&client, "still-primary").await;
 }
 
 #[tokio::test]

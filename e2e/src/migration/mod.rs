@@ -6,6 +6,7 @@ mod explorer;
 mod kills;
 mod rig;
 mod scenarios;
+mod shapes;
 mod sites;
 
 use std::path::PathBuf;
@@ -15,7 +16,8 @@ use clap::Args;
 
 use crate::scenario::ScenarioReport;
 
-const SCENARIOS: [&str; 6] = ["refusals", "following", "left-behind", "kills", "kube-apiserver", "explorer"];
+const SCENARIOS: [&str; 9] =
+    ["refusals", "following", "left-behind", "large-there", "large-back", "proxy", "kills", "kube-apiserver", "explorer"];
 
 #[derive(Args, Debug)]
 pub struct MigrationArgs {
@@ -53,6 +55,9 @@ pub async fn run(args: MigrationArgs) -> Result<()> {
                 "refusals" => Box::pin(scenarios::refusals(&args)).await,
                 "following" => Box::pin(scenarios::following(&args)).await,
                 "left-behind" => Box::pin(scenarios::left_behind(&args)).await,
+                "large-there" => Box::pin(shapes::there(&args)).await,
+                "large-back" => Box::pin(shapes::back(&args)).await,
+                "proxy" => Box::pin(shapes::through_proxy(&args)).await,
                 "kills" => Box::pin(kills::run(&args)).await,
                 "explorer" => Box::pin(explorer::run(&args)).await,
                 _ => Box::pin(apiserver::run(&args)).await,
