@@ -12,13 +12,13 @@ use crate::poll;
 
 /// Counts the acknowledged writes of a group of clients, and measures the gaps between them.
 #[derive(Debug, Default)]
-pub struct WriteProgress {
+pub struct WriteLoopProgress {
     count: u64,
     last: Option<Instant>,
     longest_gap: Duration,
 }
 
-impl WriteProgress {
+impl WriteLoopProgress {
     pub fn acknowledge(&mut self) {
         self.longest_gap = self.longest_gap.max(self.open_gap().unwrap_or_default());
         self.last = Some(Instant::now());
@@ -104,7 +104,7 @@ pub struct ClientProgress {
 
 #[derive(Debug, Default)]
 struct WriteLog {
-    total: WriteProgress,
+    total: WriteLoopProgress,
     clients: Vec<ClientProgress>,
     latencies: Vec<Duration>,
 }

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use super::cluster::BenchCluster;
 use super::lag::LagReporter;
-use super::load::LoadSample;
+use super::load::LoadRound;
 use super::rounds::PairedRounds;
 use super::setup::{BenchSetup, number, output};
 use super::table::ResultTable;
@@ -21,7 +21,7 @@ const FREEZE: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
 struct ArchiveSample {
-    load: LoadSample,
+    load: LoadRound,
     lag: f64,
     frozen_lag: f64,
     replay_rate: f64,

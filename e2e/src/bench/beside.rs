@@ -7,14 +7,14 @@ use anyhow::Result;
 use clap::Args;
 
 use super::cluster::BenchCluster;
-use super::load::LoadSample;
+use super::load::LoadRound;
 use super::rounds::PairedRounds;
 use super::setup::BenchSetup;
 use super::table::ResultTable;
 
 const OPERATIONS: [&str; 3] = ["put", "range", "keep-alive"];
 const PREPARATION: Duration = Duration::from_millis(200);
-const FIGURES: [fn(&LoadSample) -> f64; 5] =
+const FIGURES: [fn(&LoadRound) -> f64; 5] =
     [|one| one.rate, |one| one.p50_us, |one| one.p99_us, |one| one.server_cpu_us, |one| one.rss_mib];
 
 #[derive(Args, Debug)]

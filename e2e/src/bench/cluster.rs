@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use quorate_testbed::{LOOPBACK, MemberPorts, OwnedProcess, TempCa, TestbedMember, free_port, initial_cluster};
 use tonic::transport::{Channel, Endpoint};
 
-use super::load::LoadSample;
+use super::load::LoadRound;
 use super::setup::{BenchSetup, output, wait_for};
 
 const FLAGS: [&str; 3] = ["--initial-cluster-state=new", "--heartbeat-interval=100", "--election-timeout=1000"];
@@ -130,12 +130,12 @@ impl BenchCluster {
     }
 
     /// Measures a load on all members. `flags` are those of `quorate-e2e load`.
-    pub fn load(&self, clients: usize, duration: Duration, flags: &[&str]) -> Result<LoadSample> {
+    pub fn load(&self, clients: usize, duration: Duration, flags: &[&str]) -> Result<LoadRound> {
         self.measure(self.generator(&self.endpoints(), clients).args(flags), duration)
     }
 
-    /// Runs any load generator that has a `--duration` flag and prints a [`LoadSample`].
-    pub fn measure(&self, generator: &mut Command, duration: Duration) -> Result<LoadSample> {
+    /// Runs any load generator that has a `--duration` flag and prints a [`LoadRound`].
+    pub fn measure(&self, generator: &mut Command, duration: Duration) -> Result<LoadRound> {
         let cpu_before = self.cpu_us()?;
         self.sample(&output(generator.arg(format!("--duration={}ms", duration.as_millis())))?, cpu_before)
     }
@@ -146,7 +146,7 @@ impl BenchCluster {
         clients: usize,
         flags: &[&str],
         work: impl Future<Output = Result<T>>,
-    ) -> Result<(LoadSample, T)> {
+    ) -> Result<(LoadRound, T)> {
         let (cpu_before, generator) = (self.cpu_us()?, self.background_generator(clients, flags).spawn()?);
         let result = work.await;
         // `wait_with_output` closes the load generator's standard input, which makes it exit.
@@ -155,10 +155,10 @@ impl BenchCluster {
         Ok((self.sample(str::from_utf8(&printed.stdout)?, cpu_before)?, result))
     }
 
-    fn sample(&self, printed: &str, cpu_before: f64) -> Result<LoadSample> {
-        let sample: LoadSample = serde_json::from_str(printed)?;
+    fn sample(&self, printed: &str, cpu_before: f64) -> Result<LoadRound> {
+        let sample: LoadRound = serde_json::from_str(printed)?;
         let server_cpu_us = (self.cpu_us()? - cpu_before) / sample.operations as f64;
-        Ok(LoadSample { server_cpu_us, rss_mib: self.rss_mib()?, ..sample })
+        Ok(LoadRound { server_cpu_us, rss_mib: self.rss_mib()?, ..sample })
     }
 
     /// User and system time of all members so far, in microseconds.

@@ -16,7 +16,7 @@ use quorate_testbed::{LOOPBACK, OwnedProcess, TempCa, TestIdentity, free_port};
 use super::OtherServerArgs;
 use super::cluster::BenchCluster;
 use super::costs::picture::{Picture, PictureRow};
-use super::load::LoadSample;
+use super::load::LoadRound;
 use super::rounds::PairedRounds;
 use super::setup::{BenchSetup, output};
 use super::table::ResultTable;
@@ -122,7 +122,7 @@ impl GoClientBench<'_> {
         OwnedProcess::spawn(command.stdin(Stdio::null()).stderr(log))
     }
 
-    fn sample(&self, target: &GoLoadTarget, row: &GoClientRow, duration: Duration) -> Result<LoadSample> {
+    fn sample(&self, target: &GoLoadTarget, row: &GoClientRow, duration: Duration) -> Result<LoadRound> {
         let mut command = Command::new(&self.options.go_load);
         command.args(&target.flags).arg(format!("-duration={duration:?}")).arg("-cacert").arg(self.ca.ca());
         command.arg("-cert").arg(&self.client.cert).arg("-key").arg(&self.client.key);
@@ -131,7 +131,7 @@ impl GoClientBench<'_> {
 }
 
 /// Returns the figures of one table row.
-fn summarize(rounds: &PairedRounds<LoadSample>, cores: f64) -> [f64; 8] {
+fn summarize(rounds: &PairedRounds<LoadRound>, cores: f64) -> [f64; 8] {
     [
         rounds.subject(|one| one.rate),
         rounds.subject(|one| one.p50_us / 1e3),
@@ -183,9 +183,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_result_row_shows_the_ratios_and_the_highest_ratio_that_the_generator_allows() {
-        let common = LoadSample { p50_us: 2e3, p99_us: 9e3, generator_cpu_us: 100.0, ..LoadSample::default() };
+        let common = LoadRound { p50_us: 2e3, p99_us: 9e3, generator_cpu_us: 100.0, ..LoadRound::default() };
         let sides =
-            [(8e3, 50.0), (4e3, 200.0)].map(|(rate, server_cpu_us)| LoadSample { rate, server_cpu_us, ..common });
+            [(8e3, 50.0), (4e3, 200.0)].map(|(rate, server_cpu_us)| LoadRound { rate, server_cpu_us, ..common });
         let rounds = PairedRounds::run(std::num::NonZeroUsize::MIN, &sides, async |side| Ok(*side)).await.unwrap();
         assert_eq!(summarize(&rounds, 2.0), [8e3, 2.0, 9.0, 50.0, 2.0, 5.0, 1.0, 0.25]);
     }

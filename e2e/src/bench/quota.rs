@@ -18,7 +18,7 @@ use tonic::{Code, Request, Status};
 use super::admin::{Administrator, HIGH_RATES};
 use super::cluster::BenchCluster;
 use super::fill::StoreFill;
-use super::load::{EVEN_CLIENTS, LoadSample};
+use super::load::{EVEN_CLIENTS, LoadRound};
 use super::rounds::PairedRounds;
 use super::setup::BenchSetup;
 use super::table::ResultTable;
@@ -61,7 +61,7 @@ impl BenchUser {
     }
 
     /// Puts new keys in a closed loop.
-    async fn measure(&self, clients: usize, duration: Duration) -> Result<LoadSample> {
+    async fn measure(&self, clients: usize, duration: Duration) -> Result<LoadRound> {
         let began = Instant::now();
         let write = |(client, user): (usize, BenchUser)| async move {
             let mut latencies = Vec::new();
@@ -73,7 +73,7 @@ impl BenchUser {
             anyhow::Ok(latencies)
         };
         let writers = try_join_all((0..clients).map(|client| tokio::spawn(write((client, self.clone()))))).await?;
-        Ok(LoadSample::new(writers.into_iter().collect::<Result<Vec<_>>>()?.concat(), began.elapsed()))
+        Ok(LoadRound::new(writers.into_iter().collect::<Result<Vec<_>>>()?.concat(), began.elapsed()))
     }
 
     /// Sends puts at a fixed rate without waiting for their responses. Returns the fraction that was refused.

@@ -12,7 +12,7 @@ use quorate_testbed::{LOOPBACK, OwnedProcess, free_port};
 
 use super::cluster::BenchCluster;
 use super::lag::LagReporter;
-use super::load::LoadSample;
+use super::load::LoadRound;
 use super::rounds::PairedRounds;
 use super::setup::{BenchSetup, number, output};
 use super::table::ResultTable;
@@ -25,7 +25,7 @@ const FLAGS: [&str; 1] = ["--auto-compaction-retention=2s"];
 
 #[derive(Default)]
 struct ReplicaSample {
-    load: LoadSample,
+    load: LoadRound,
     lag: f64,
     pause: f64,
 }

@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 
 use crate::chaos::members::channel;
 use crate::poll;
-use crate::write_loop::{WriteProgress, await_writes};
+use crate::write_loop::{WriteLoopProgress, await_writes};
 use crate::writer::plain;
 
 /// The number of contended keys.
@@ -57,7 +57,7 @@ pub struct ChaosRecorder {
     acks: Mutex<BTreeMap<u64, Vec<Ack>>>,
     order: AtomicU64,
     started: Instant,
-    writes: Mutex<WriteProgress>,
+    writes: Mutex<WriteLoopProgress>,
     reads: AtomicU64,
     refused: AtomicU64,
     /// Bytes of padding to add to each value.
@@ -92,7 +92,7 @@ impl ChaosRecorder {
         self.lines.lock().expect("the lock is not poisoned").push(line);
     }
 
-    fn writes(&self) -> MutexGuard<'_, WriteProgress> {
+    fn writes(&self) -> MutexGuard<'_, WriteLoopProgress> {
         self.writes.lock().expect("the lock is not poisoned")
     }
 

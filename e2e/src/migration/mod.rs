@@ -16,8 +16,17 @@ use clap::Args;
 
 use crate::scenario::ScenarioReport;
 
-const SCENARIOS: [&str; 9] =
-    ["refusals", "following", "left-behind", "large-there", "large-back", "proxy", "kills", "kube-apiserver", "explorer"];
+const SCENARIOS: [&str; 9] = [
+    "refusals",
+    "following",
+    "left-behind",
+    "large-there",
+    "large-back",
+    "proxy",
+    "kills",
+    "kube-apiserver",
+    "explorer",
+];
 
 #[derive(Args, Debug)]
 pub struct MigrationArgs {

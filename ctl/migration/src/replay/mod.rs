@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quorate_client::{Connection, Outcome, Reason};
-use quorate_follower::FollowReason;
+use quorate_follower::{FollowReason, FollowReasonExt};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request;

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::cluster::BenchCluster;
-use super::load::LoadSample;
+use super::load::LoadRound;
 use super::rounds::PairedRounds;
 use super::setup::{BenchSetup, output};
 use super::table::ResultTable;
@@ -139,7 +139,7 @@ impl CostRunner<'_> {
         Ok(())
     }
 
-    fn sample(&self, choice: &Choice, member: usize, clients: usize) -> Result<LoadSample> {
+    fn sample(&self, choice: &Choice, member: usize, clients: usize) -> Result<LoadRound> {
         let Choice { name, cluster, flags, synchronous_commit } = choice;
         let attempt = || {
             let mut prepare = self.setup.command("quorate-e2e");

@@ -48,7 +48,7 @@ pub struct LoadArgs {
 /// The result of one period of load, which every load generator prints as JSON. CPU times are per operation.
 #[derive(Serialize, Deserialize, Clone, Copy, Default, Debug)]
 #[serde(rename_all = "camelCase", default)]
-pub struct LoadSample {
+pub struct LoadRound {
     pub operations: usize,
     pub rate: f64,
     pub p50_us: f64,
@@ -60,11 +60,11 @@ pub struct LoadSample {
     pub rss_mib: f64,
 }
 
-impl LoadSample {
-    pub fn new(latencies: Vec<Duration>, elapsed: Duration) -> LoadSample {
+impl LoadRound {
+    pub fn new(latencies: Vec<Duration>, elapsed: Duration) -> LoadRound {
         let operations = latencies.len();
         let [p50_us, p99_us] = percentiles_ms(latencies, [50, 99]).map(|ms| ms * 1e3);
-        LoadSample { operations, rate: operations as f64 / elapsed.as_secs_f64(), p50_us, p99_us, ..Default::default() }
+        LoadRound { operations, rate: operations as f64 / elapsed.as_secs_f64(), p50_us, p99_us, ..Default::default() }
     }
 }
 
@@ -104,7 +104,7 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
         latencies.extend(worker.await.context("a client panicked")?.context("a request failed")?);
     }
     ensure!(!latencies.is_empty(), "no request was sent");
-    println!("{}", serde_json::to_string(&LoadSample::new(latencies, started.elapsed()))?);
+    println!("{}", serde_json::to_string(&LoadRound::new(latencies, started.elapsed()))?);
     Ok(())
 }
 
