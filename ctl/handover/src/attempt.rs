@@ -49,6 +49,8 @@ pub enum MoveAction {
     /// Copy the changes to users that can end this process's login to etcd. It always follows a new fence, and another process lifts
     /// that fence only after it has seen these changes too.
     CopyLogins,
+    /// Disarm etcd's NOSPACE alarms. It follows the removal of the fences, because etcd 3.5 would stop enforcing them.
+    DisarmNoSpace,
     TakeReplayLease,
     ReleaseReplayLease,
     /// Replay or verify Quorate's writes on etcd for a while.
@@ -95,6 +97,7 @@ pub struct MoveAttempt {
     pub needs_fence: bool,
     pub is_demoting: bool,
     pub is_handing_back: bool,
+    pub has_handed_back: bool,
     pub switched_to: Option<ClusterKind>,
     /// Whether the command has undone a change of the cluster's role.
     pub has_reverted: bool,
@@ -168,6 +171,7 @@ impl MoveAttempt {
         match action {
             MoveAction::Copy { .. } | MoveAction::Compare => self.is_verified = true,
             MoveAction::Promote => self.has_promoted = true,
+            MoveAction::HandBack => self.has_handed_back = true,
             MoveAction::PrepareEtcd => return !self.needs_fence,
             MoveAction::CopyLogins => self.needs_fence = false,
             MoveAction::Add(mark) => self.is_fenced |= mark.kind == MarkKind::Fence,

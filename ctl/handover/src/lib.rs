@@ -20,7 +20,9 @@ mod site;
 
 pub use attempt::{ClusterKind, MoveAction, MoveAttempt};
 pub use etcd::{EtcdMark, EtcdSite, MarkKind};
-pub use moves::{MoveCommand, MoveEnd, MoveObservation, MoveStep, move_step, standstill, unrecovered};
+pub use moves::{
+    MoveCommand, MoveEnd, MoveObservation, MoveStep, etcd_full, move_step, resumption, standstill, unrecovered,
+};
 pub use obstacle::{Advice, FollowReason, Obstacle};
 pub use replicas::{
     FailoverStep, FollowStep, SourceState, SwitchoverStep, attach_obstacle, failover_step, follow_step, halt_obstacle,

@@ -102,10 +102,10 @@ pub fn move_step(command: MoveCommand, seen: &MoveObservation, attempt: &MoveAtt
         (None, None) if attempt.has_promoted => return switch_to(ClusterKind::Quorate, attempt),
         (None, Some(_)) if attempt.has_promoted && command == MoveCommand::Recover => return done(MoveEnd::Unchanged),
         (None, Some(_)) if attempt.has_promoted => return Err(role_changed()),
-        (None, Some(Relation::MovingBack)) if command == MoveCommand::Recover && attempt.is_demoting => {
-            return act([Resume]);
-        }
         _ => {}
+    }
+    if let Some(step) = resumption(command, seen, attempt) {
+        return Ok(step);
     }
     let sides = match (command, &seen.etcd, seen.cluster.as_ref().zip(relation)) {
         (MoveCommand::Recover, None, _) if attempt.is_fenced && !attempt.is_pausing() => return done(MoveEnd::Fenced),
@@ -114,6 +114,7 @@ pub fn move_step(command: MoveCommand, seen: &MoveObservation, attempt: &MoveAtt
             return done(MoveEnd::Serving(ClusterKind::Etcd));
         }
         (MoveCommand::ForceAbort, Some(etcd), _) => return act(removals(etcd, |_| true)),
+        (_, Some(etcd), None) if attempt.has_handed_back => return finish_back_alone(etcd, attempt),
         (MoveCommand::Recover, Some(etcd), None) => return recover_etcd(etcd, attempt),
         (_, Some(_), None) => return Err(cluster_unreachable()),
         (_, Some(etcd), Some((cluster, relation))) => Sides { cluster, etcd, attempt, relation },
@@ -132,11 +133,30 @@ pub fn move_step(command: MoveCommand, seen: &MoveObservation, attempt: &MoveAtt
     }
 }
 
+/// The steps that cancel a move back. They do not need etcd, so that an outage of etcd cannot prolong the pause.
+pub fn resumption(command: MoveCommand, seen: &MoveObservation, attempt: &MoveAttempt) -> Option<MoveStep> {
+    let is_cancelling = command == MoveCommand::Abort || (command == MoveCommand::Recover && attempt.is_demoting);
+    let is_finished = if command == MoveCommand::Abort { attempt.has_reverted } else { attempt.claim.is_none() };
+    match seen.relation().filter(|_| is_cancelling)? {
+        Relation::MovingBack => Some(MoveStep::Act(vec![Resume])),
+        Relation::Promoted | Relation::Unrelated if is_finished => {
+            Some(MoveStep::Done(MoveEnd::Serving(ClusterKind::Quorate)))
+        }
+        _ => None,
+    }
+}
+
 /// Describes the state of the clusters after the recovery of `attempt` has failed.
 pub fn unrecovered(attempt: &MoveAttempt) -> Obstacle {
     if attempt.cutover_fence.is_some() {
         Obstacle::new(Failed, "Possibly neither cluster accepts writes", &[Advice::Migrate, Advice::Abort])
-    } else if attempt.is_demoting {
+    } else if attempt.has_handed_back {
+        Obstacle::new(
+            Failed,
+            "etcd is the primary, but it may be fenced, and the clients have not been switched",
+            &[Advice::Back, Advice::ForceAbort],
+        )
+    } else if attempt.is_demoting && !attempt.has_reverted {
         Obstacle::new(Failed, "Possibly neither cluster accepts writes", &[Advice::Back, Advice::Abort])
     } else {
         let cause = "Quorate is the primary, but etcd could not be fenced, so both may accept writes: keep clients away from etcd";
@@ -147,15 +167,17 @@ pub fn unrecovered(attempt: &MoveAttempt) -> Obstacle {
 /// If an unfinished move leaves neither side accepting writes, describes that state. Every command prints it when it ends.
 pub fn standstill(seen: &MoveObservation) -> Option<Obstacle> {
     let cluster = seen.cluster.as_ref()?;
-    let is_fenced = |etcd: &EtcdSite| etcd.marks_of(MarkKind::Fence).any(|fence| fence.is_for(cluster.id.cluster_id));
+    let marks = seen.etcd.as_ref().map_or(&[][..], |etcd| &etcd.marks);
+    let is_own = |mark: &EtcdMark| mark.is_for(cluster.id.cluster_id);
     let (cause, advice): (_, &[Advice]) = match seen.relation()? {
-        Relation::Following if seen.etcd.as_ref().is_some_and(is_fenced) => {
+        Relation::Following if marks.iter().any(|mark| is_own(mark) && mark.kind == MarkKind::Fence) => {
+            if !marks.iter().all(is_own) {
+                return Some(Obstacle::new(Failed, "This cluster has also left a fence on etcd", &[Advice::Abort]));
+            }
             ("etcd is fenced, and Quorate is its replica", &[Advice::Migrate, Advice::Abort])
         }
         Relation::MovingBack => ("Quorate is demoted for a move back to etcd", &[Advice::Back, Advice::Abort]),
-        Relation::Occupied
-            if cluster.role == SiteRole::Demoted && seen.etcd.as_ref().is_some_and(|etcd| !etcd.marks.is_empty()) =>
-        {
+        Relation::Occupied if cluster.role == SiteRole::Demoted && !marks.is_empty() => {
             ("Quorate is demoted, so that its successor can take over", &[Advice::Switchover])
         }
         _ => return None,
@@ -166,6 +188,13 @@ pub fn standstill(seen: &MoveObservation) -> Option<Obstacle> {
 fn replayed_by_other() -> Obstacle {
     let cause =
         "a `migrate sync` keeps etcd in step with another Quorate cluster, or has stopped in the last 10 seconds";
+    Obstacle::new(Failed, cause, &[])
+}
+
+/// The obstacle for an etcd that has no space for the replay.
+pub fn etcd_full() -> Obstacle {
+    let cause = "etcd is out of space: restart its members with a higher --quota-backend-bytes, and run this command again. Do not \
+                 disarm the NOSPACE alarm, because that also ends the fence. This command disarms it";
     Obstacle::new(Failed, cause, &[])
 }
 
@@ -190,6 +219,15 @@ fn removals(etcd: &EtcdSite, selects: impl Fn(EtcdMark) -> bool) -> Vec<MoveActi
     let of = |kind| etcd.marks_of(kind).filter(|mark| selects(*mark)).map(Remove);
     let release = etcd.has_replayer && etcd.marks.iter().all(|mark| selects(*mark));
     of(MarkKind::Fence).chain(release.then_some(ReleaseReplayLease)).chain(of(MarkKind::Claim)).collect()
+}
+
+/// Completes a committed move back while Quorate is unreachable. Without Quorate, only the process's own claim is known to be obsolete.
+fn finish_back_alone(etcd: &EtcdSite, attempt: &MoveAttempt) -> Decision {
+    match etcd.marks[..] {
+        [] => switch_to(ClusterKind::Etcd, attempt),
+        [mark] if Some(mark) == attempt.claim => act(removals(etcd, |_| true)),
+        _ => Err(cluster_unreachable()),
+    }
 }
 
 /// The part of recovery that needs only etcd, so that an outage of Quorate leaves etcd neither paused nor open.
@@ -258,8 +296,8 @@ impl Sides<'_> {
             return Err(not_primary());
         }
         let cause = format!(
-            "etcd is {} the Quorate cluster whose ID ends in {:05x}, so its data may be outdated. Run `migrate` commands against the \
-             current primary. After more than one switchover, first switch back to that cluster",
+            "etcd is {} the Quorate cluster whose ID ends in {:05x}, so its data may be outdated. Run `migrate` commands against that \
+             cluster, or against its successor after a switchover. After more than one switchover, first switch back",
             if mark.kind == MarkKind::Fence { "fenced by a migration to" } else { "kept in step with" },
             mark.owner()
         );
@@ -357,24 +395,18 @@ impl Sides<'_> {
                 return refuse("the Quorate cluster has not taken over from etcd", &[Advice::Migrate]);
             }
         }
-        if etcd.is_full {
-            return refuse(
-                "etcd has a NOSPACE alarm: raise its quota, and disarm only that alarm, because `etcdctl alarm disarm` also lifts the fence",
-                &[],
-            );
-        }
         if attempt.claim.is_some() && !etcd.has(MarkKind::Claim) {
             return refuse("another command has opened etcd for clients, so it can no longer be kept in step", &[]);
         }
         let is_fenced = etcd.has(MarkKind::Fence);
-        let holds_claim = attempt.holds_claim(etcd);
+        let (holds_claim, disarm) = (attempt.holds_claim(etcd), etcd.is_full.then_some(DisarmNoSpace));
         let is_inherited = etcd.marks.iter().any(|mark| !mark.is_for(self.cluster.id.cluster_id));
         Ok(if !attempt.is_verified {
             Some(vec![Compare])
         } else if holds_claim && attempt.needs_fence {
             Some(vec![Add(self.new_mark(MarkKind::Fence)), CopyLogins])
         } else if !is_fenced && etcd.has_replayer && !is_inherited {
-            None
+            return if etcd.is_full { Err(etcd_full()) } else { Ok(None) };
         } else if attempt.is_behind_etcd {
             Some(vec![Replay])
         } else if !holds_claim || etcd.marks_of(MarkKind::Claim).any(|claim| !claim.is_for(self.cluster.id.cluster_id))
@@ -389,9 +421,16 @@ impl Sides<'_> {
         } else if is_fenced {
             // The replay lease of an earlier process could not expire under the fence.
             let lifts = etcd.marks_of(MarkKind::Fence).map(Remove);
-            Some([PrepareEtcd].into_iter().chain(lifts).chain([ReleaseReplayLease, TakeReplayLease]).collect())
+            Some(
+                [PrepareEtcd]
+                    .into_iter()
+                    .chain(lifts)
+                    .chain(disarm)
+                    .chain([ReleaseReplayLease, TakeReplayLease])
+                    .collect(),
+            )
         } else {
-            Some(vec![TakeReplayLease])
+            Some(disarm.into_iter().chain([TakeReplayLease]).collect())
         })
     }
 
@@ -431,7 +470,7 @@ impl Sides<'_> {
                 if self.etcd.has(MarkKind::Fence) {
                     return stop("etcd was fenced during the pause", &[]);
                 }
-                act([DrainBack, HandBack])
+                if self.etcd.is_full { Err(etcd_full()) } else { act([DrainBack, HandBack]) }
             }
             _ if attempt.is_demoting => stop("another command has cancelled this move", &[]),
             _ => {
@@ -445,14 +484,12 @@ impl Sides<'_> {
         let (cluster, has_reverted) = (self.cluster, self.attempt.has_reverted);
         let is_blank = cluster.role == SiteRole::Replica && !cluster.is_seeded && !cluster.has_earlier_data;
         match self.relation {
-            Relation::Following if !self.etcd.marks.is_empty() => self.check_etcd().and_then(|()| self.open_etcd()),
+            Relation::Following if self.etcd.marks.iter().any(|mark| self.owns(*mark)) => self.open_etcd(),
             Relation::Following | Relation::Empty if is_blank => act([Abandon]),
-            Relation::Following => done(MoveEnd::Serving(ClusterKind::Etcd)),
+            Relation::Following => self.check_etcd().and(done(MoveEnd::Serving(ClusterKind::Etcd))),
             Relation::Empty if has_reverted => self.check_etcd().and(done(MoveEnd::Unchanged)),
-            Relation::MovingBack => act([Resume]),
-            Relation::Promoted | Relation::Unrelated if has_reverted => done(MoveEnd::Serving(ClusterKind::Quorate)),
             Relation::Promoted => stop("Quorate has been promoted, so the move cannot be aborted", &[Advice::Back]),
-            Relation::Empty | Relation::Unrelated | Relation::Occupied => {
+            Relation::Empty | Relation::Unrelated | Relation::Occupied | Relation::MovingBack => {
                 self.check_etcd()?;
                 stop("no migration from this etcd to this Quorate cluster is in progress", &[])
             }

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use quorate_follower::{FollowReason, ReplicaCall};
-use quorate_handover::{EtcdSite, MarkKind};
+use quorate_handover::{EtcdSite, MarkKind, etcd_full};
 use quorate_process::note;
 use quorate_proto::quorate::v1::replica_demote_request::Successor;
 use quorate_proto::quorate::v1::replica_status::Role;
@@ -37,6 +37,9 @@ impl MigrationRun<'_> {
         if !is_replayed(etcd) {
             self.watch_leases(true);
         }
+        // etcd 3.5 does not report its quota. The replay then fails instead.
+        let member = self.migration.clusters.etcd.member_status().await?;
+        ensure!(!etcd.is_full || member.db_size_quota <= 0 || member.db_size < member.db_size_quota, etcd_full());
         let sync = EtcdSync::start(&self.migration.clusters).await?;
         sync.compare().await?;
         self.sync = Some(sync);

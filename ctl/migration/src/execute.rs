@@ -6,6 +6,7 @@ use anyhow::{Result, anyhow};
 use quorate_follower::{FollowError, FollowReason, site_state};
 use quorate_handover::{
     ClusterKind, MarkKind, MoveAction, MoveAttempt, MoveCommand, MoveEnd, MoveObservation, MoveStep, move_step,
+    resumption,
 };
 use quorate_process::note;
 use tokio::time::{sleep, timeout};
@@ -14,6 +15,8 @@ use crate::migration::MigrationRun;
 use crate::store::Clusters;
 use crate::switch::{SwitchFailed, switch_clients};
 
+/// How long a command waits for Quorate if it can fence etcd or switch the clients without an answer.
+const BRIEF_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a request may still take effect after the process that sent it has stopped.
 const IN_FLIGHT: Duration = Duration::from_secs(2);
@@ -63,7 +66,7 @@ impl MigrationRun<'_> {
 
     /// Undoes or completes the attempt.
     pub async fn recover(&mut self, is_frozen: bool) -> Result<MoveEnd> {
-        (self.follower, self.sync, self.monitor, self.paused_at) = (None, None, None, None);
+        (self.follower, self.sync, self.paused_at) = (None, None, None);
         self.attempt = self.attempt.for_recovery(fastrand::u64(..), is_frozen);
         // A call can fail because another process has changed the state since the observation.
         let end = match self.drive(MoveCommand::Recover).await {
@@ -118,10 +121,9 @@ impl MigrationRun<'_> {
         let Clusters { etcd, quorate } = &self.migration.clusters;
         let (mut seen, mut failure) = (MoveObservation { etcd_id: etcd.cluster_id, etcd: None, cluster: None }, None);
         let (attempt, is_recovery) = (&mut self.attempt, command == MoveCommand::Recover);
-        // Quorate resumes before etcd is contacted, so that an outage of etcd cannot prolong the pause.
-        if is_recovery && attempt.is_demoting {
+        if command == MoveCommand::Abort || (is_recovery && attempt.is_demoting) {
             seen.cluster = quorate.status().await.ok().as_ref().map(site_state);
-            if move_step(command, &seen, attempt).is_ok() {
+            if resumption(command, &seen, attempt).is_some() {
                 return (seen, None);
             }
         }
@@ -135,8 +137,11 @@ impl MigrationRun<'_> {
             };
             seen.etcd = observed.await.map_err(|error| failure = Some(error)).ok();
         }
-        // A fence that no promotion has followed is lifted without Quorate, for the same reason.
+        // A fence that no promotion has followed is lifted without Quorate, so that an outage of Quorate cannot prolong the pause.
         if !is_recovery || attempt.cutover_fence.is_none() || attempt.is_promoting {
+            let can_do_without =
+                attempt.has_promoted || attempt.has_handed_back || (is_recovery && !attempt.is_pausing());
+            let quorate = if can_do_without { &quorate.with_timeout(BRIEF_WAIT) } else { quorate };
             let status = quorate.status().await.map_err(|error| failure = failure.take().or(Some(error)));
             seen.cluster = status.ok().as_ref().map(site_state);
         }
@@ -173,6 +178,7 @@ impl MigrationRun<'_> {
             | MoveAction::Pause(_)
             | MoveAction::Add(_)
             | MoveAction::Remove(_)
+            | MoveAction::DisarmNoSpace
             | MoveAction::TakeReplayLease
             | MoveAction::ReleaseReplayLease
             | MoveAction::Resume

@@ -71,5 +71,5 @@ async fn recover(migration: &Migration, attempt: MoveAttempt) -> Result<()> {
         }
         sleep(Duration::from_secs(1)).await;
     }
-    Err(unrecovered(&attempt).into())
+    Err(unrecovered(&run.attempt).into())
 }

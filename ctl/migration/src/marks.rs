@@ -16,8 +16,7 @@ pub(crate) const REPLAY_LEASE: i64 = 0x51_55_4F_52_41_54_45;
 const REPLAY_LEASE_TTL: i64 = 10;
 
 impl ClusterConnection {
-    async fn alarm(&self, action: AlarmAction, member_id: u64) -> Result<Vec<AlarmMember>> {
-        let alarm = if action == AlarmAction::Get { AlarmType::None } else { AlarmType::Corrupt };
+    async fn alarm(&self, action: AlarmAction, alarm: AlarmType, member_id: u64) -> Result<Vec<AlarmMember>> {
         let request = AlarmRequest { action: action.into(), member_id, alarm: alarm.into() };
         let response = self.check(call!(self, MaintenanceClient::alarm, request))?;
         self.check_header(response.header).map(|_| response.alarms)
@@ -25,7 +24,7 @@ impl ClusterConnection {
 
     /// Reads the marks on etcd. A claim is added before a fence is lifted, so the fences are read first.
     pub async fn observe(&self) -> Result<EtcdSite> {
-        let alarms = self.alarm(AlarmAction::Get, 0).await?;
+        let alarms = self.alarm(AlarmAction::Get, AlarmType::None, 0).await?;
         let (roles, lease) = tokio::try_join!(self.roles(), self.lease(REPLAY_LEASE, false))?;
         let corrupt = || alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt).map(|alarm| alarm.member_id);
         let claims = roles.iter().filter_map(|role| EtcdMark::of_role(role.as_bytes()));
@@ -43,8 +42,12 @@ impl ClusterConnection {
             self.revision().await?;
         }
         let changed = match (mark.kind, is_present) {
-            (MarkKind::Fence, true) => return self.alarm(AlarmAction::Activate, mark.member_id()).await.map(drop),
-            (MarkKind::Fence, false) => return self.alarm(AlarmAction::Deactivate, mark.member_id()).await.map(drop),
+            (MarkKind::Fence, true) => {
+                return self.alarm(AlarmAction::Activate, AlarmType::Corrupt, mark.member_id()).await.map(drop);
+            }
+            (MarkKind::Fence, false) => {
+                return self.alarm(AlarmAction::Deactivate, AlarmType::Corrupt, mark.member_id()).await.map(drop);
+            }
             (MarkKind::Claim, true) => {
                 call!(self, AuthClient::role_add, AuthRoleAddRequest { name: mark.role() }).map(drop)
             }
@@ -64,6 +67,11 @@ impl ClusterConnection {
         match action {
             MoveAction::Pause(mark) | MoveAction::Add(mark) => self.set_mark(mark, true).await?,
             MoveAction::Remove(mark) => self.set_mark(mark, false).await?,
+            MoveAction::DisarmNoSpace => {
+                for raised in self.alarm(AlarmAction::Get, AlarmType::Nospace, 0).await? {
+                    self.alarm(AlarmAction::Deactivate, AlarmType::Nospace, raised.member_id).await?;
+                }
+            }
             MoveAction::TakeReplayLease => self.grant(REPLAY_LEASE, REPLAY_LEASE_TTL).await?,
             MoveAction::ReleaseReplayLease => self.revoke(REPLAY_LEASE).await?,
             _ => bail!("this command cannot execute the action {action:?}"),

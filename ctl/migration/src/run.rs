@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use quorate_client::{ClientConfig, Outcome};
-use quorate_follower::{FollowError, FollowReason, FollowerProgress};
+use quorate_follower::{FollowError, FollowReason, FollowerProgress, site_state};
 use quorate_handover::{
-    ClusterKind, MoveAttempt, MoveCommand, MoveEnd, MoveObservation, MoveStep, Obstacle, move_step, standstill,
+    ClusterKind, MarkKind, MoveAction, MoveAttempt, MoveCommand, MoveEnd, MoveObservation, MoveStep, Obstacle,
+    move_step, standstill,
 };
 use quorate_process::{note, size};
+use quorate_proto::etcdserverpb::StatusResponse;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
@@ -46,7 +48,15 @@ pub async fn migrate(
     options: MigrationOptions,
     print: fn(MigrationResult) -> Result<()>,
 ) -> Result<()> {
-    let etcd = ClusterConnection::etcd(&etcd_config).await.map_err(|error| anyhow!(error.message))?;
+    let etcd = ClusterConnection::etcd(&etcd_config).await.map_err(|error| match options.action {
+        Some(MigrateAction::Abort | MigrateAction::Back) if error.is_transient() && !options.force => {
+            anyhow!(
+                "{}. If a move back has left Quorate demoted, `quoratectl replica resume` makes it the primary again",
+                error.message
+            )
+        }
+        _ => anyhow!(error.message),
+    })?;
     if options.force {
         return print(force_open(&etcd).await?);
     }
@@ -85,8 +95,10 @@ async fn force_open(etcd: &ClusterConnection) -> Result<MigrationResult> {
         let MoveStep::Act(actions) = move_step(MoveCommand::ForceAbort, &seen, &MoveAttempt::default())? else { break };
         for action in actions {
             etcd.change(action).await?;
+            if matches!(action, MoveAction::Remove(mark) if mark.kind == MarkKind::Fence) {
+                done = "Lifted the fence";
+            }
         }
-        done = "Lifted the fence";
     }
     let revision = etcd.revision().await?;
     Ok(MigrationResult::new(format!(
@@ -118,7 +130,8 @@ impl Migration {
         } else {
             None
         };
-        let (outcome, mut state) = ending(&attempt, recovered, run.has_moved);
+        let (outcome, mut state) =
+            ending(&MoveAttempt { has_reverted: run.attempt.has_reverted, ..attempt }, recovered, run.has_moved);
         if outcome != Outcome::Unknown {
             run.guard.update(MoveAttempt::default()).await;
             if let Some(obstacle) = self.standstill().await {
@@ -139,14 +152,22 @@ impl Migration {
     }
 
     async fn standstill(&self) -> Option<Obstacle> {
-        standstill(&timeout(LAST_LOOK, self.clusters.observe()).await.ok()?.ok()?)
+        let Clusters { etcd, quorate } = &self.clusters;
+        let site = timeout(LAST_LOOK, etcd.observe()).await.ok().and_then(Result::ok);
+        let cluster = Some(site_state(&quorate.with_timeout(LAST_LOOK).status().await.ok()?));
+        standstill(&MoveObservation { etcd_id: etcd.cluster_id, etcd: site, cluster })
     }
 }
 
 impl MigrationRun<'_> {
     async fn perform(&mut self) -> Result<MigrationResult> {
         let migration = self.migration;
-        let (etcd, policy) = (check_etcd(&migration.clusters.etcd).await?, migration.options.policy());
+        let policy = migration.options.policy();
+        let etcd = match migration.options.action {
+            // It must be able to resume Quorate while etcd has no quorum.
+            Some(MigrateAction::Abort) => StatusResponse::default(),
+            _ => check_etcd(&migration.clusters.etcd).await?,
+        };
         let etcd_size = size(etcd.db_size_in_use.unsigned_abs());
         match migration.options.action {
             None => self.move_forward().await,

@@ -9,6 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quorate_client::{Client, ClientConfig, Consistency, Reason};
 use quorate_follower::{FollowError, FollowReason, FollowReasonExt, ReplicaCall};
 pub(crate) use quorate_handover::ClusterKind;
+use quorate_handover::etcd_full;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -49,6 +50,9 @@ pub(crate) trait SideErrors {
 
 impl SideErrors for ClusterKind {
     fn error(self, error: &quorate_client::Error) -> FollowError {
+        if self == ClusterKind::Etcd && error.message().contains("database space exceeded") {
+            return etcd_full().into();
+        }
         let reason = match self {
             _ if error.reason() == Reason::Compacted => FollowReason::LogGap,
             ClusterKind::Etcd => FollowError::of_source(error).reason,

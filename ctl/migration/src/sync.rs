@@ -245,11 +245,11 @@ impl<'a> EtcdSync<'a> {
                     self.etcd_leases.clear();
                     return Err(ClusterKind::Etcd.unavailable(error).into());
                 }
-                Err(error) if !error.is_transient() && error.reason() != Reason::Unauthenticated => {
-                    bail!(
-                        "etcd refused revision {}: {error}. Check its quota, --max-request-bytes and --max-txn-ops",
-                        revision.number
-                    )
+                Err(error)
+                    if !error.is_transient()
+                        && !matches!(error.reason(), Reason::Unauthenticated | Reason::NoSpace) =>
+                {
+                    bail!("etcd refused revision {}: {error}", revision.number)
                 }
                 result => etcd.check(result)?,
             };

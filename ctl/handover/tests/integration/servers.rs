@@ -246,6 +246,7 @@ impl ModelServers {
                 require(!self.etcd.has(MarkKind::Fence))?;
                 self.etcd.has_replayer = action == MoveAction::TakeReplayLease;
             }
+            MoveAction::DisarmNoSpace => self.etcd.is_full = false,
             MoveAction::Replay => self.replay(at, attempt, is_writer)?,
             MoveAction::Demote { primary_since } => self.demote(at, 0, primary_since)?,
             MoveAction::DrainBack => {
