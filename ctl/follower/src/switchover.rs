@@ -164,7 +164,8 @@ impl Switchover {
                     result => break (result?, paused),
                 }
             } else if is_overdue {
-                bail!("the replica did not catch up within {limit:?}: run the command again, or raise --timeout");
+                let remedy = if status.error.is_some() { "" } else { ": run the command again, or raise --timeout" };
+                bail!("the replica did not catch up within {limit:?}{remedy}");
             }
             sleep(RETRY_INTERVAL).await;
         };

@@ -67,6 +67,7 @@ impl ArchiveArgs {
         invocation: &Invocation,
         selection: &KeySelection,
         remote: Option<&'a dyn RemoteArchive>,
+        accepts_replica: bool,
     ) -> Result<ChangeReader<'a>> {
         let (keys, archive) = (selection.keys()?, self.open(remote)?);
         ChangeReader::open(
@@ -75,6 +76,7 @@ impl ArchiveArgs {
             keys,
             archive,
             self.history,
+            accepts_replica,
         )
         .await
     }

@@ -49,7 +49,7 @@ impl KeyHistoryArgs {
         if is_reversed {
             return Err(UsageError::new("--since is later than --until: exchange them").into());
         }
-        let mut reader = self.archive.reader(invocation, &self.selection, remote).await?;
+        let mut reader = self.archive.reader(invocation, &self.selection, remote, true).await?;
         let (first, last) = self.span(&mut reader).await?;
         reader.use_archive_for_details(first).await;
         let lists_keys = self.each || !self.selection.is_prefix;

@@ -77,7 +77,7 @@ struct ChangesRead {
 impl UndoArgs {
     pub(crate) async fn run(&self, invocation: &Invocation, remote: Option<&dyn RemoteArchive>) -> Result<()> {
         self.mistake.validate(self.yes)?;
-        let mut reader = self.archive.reader(invocation, &self.selection, remote).await?;
+        let mut reader = self.archive.reader(invocation, &self.selection, remote, false).await?;
         let mistake = self.mistake.resolve(&mut reader).await?;
         let access = CallerAccess::read(reader.live.client.clone(), &invocation.connection.config()?).await?;
         let mut run = self.prepare(reader, &mistake, access).await?;

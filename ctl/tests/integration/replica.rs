@@ -236,6 +236,8 @@ async fn a_replica_lists_past_changes_if_the_caller_accepts_stale_data() {
     let mut request = tonic::Request::new(changes);
     request.metadata_mut().insert("quorate-consistency", "eventual".parse().unwrap());
     assert_eq!(history.changes(request).await.unwrap().into_inner().revisions[0].revision, revision);
+    assert_eq!(b.succeed("history key")["revision"], revision);
+    b.fail(&format!("undo key --revision={revision} --dry-run"), "read-only replica");
 }
 
 #[tokio::test]

@@ -58,6 +58,7 @@ pub struct LiveChanges {
     pub client: Client,
     pub keys: KeySet,
     others: OtherMembers,
+    is_on_replica: bool,
     /// The cluster's position at the last [`LiveChanges::refresh`]. Its compact revision is updated from later responses too.
     pub head: ChangesResponse,
 }
@@ -71,7 +72,7 @@ impl LiveChanges {
         let mut tried = 0;
         let response = loop {
             tried += 1;
-            match call_history(&self.client, request).await {
+            match call_history(&self.client, request, self.is_on_replica).await {
                 Err(error) if error.reason() != Reason::Unsupported => return Err(error.into()),
                 Err(_) if tried < MEMBERS_TRIED_MAX => self.client.connection().fail_over(),
                 result => {
@@ -165,17 +166,29 @@ pub struct ChangeReader<'a> {
 
 impl<'a> ChangeReader<'a> {
     /// Opens the reader. It queries the cluster first, so that the archive is read only if the caller has permission to read the keys.
-    /// `config` is the configuration of `client`, which is also used for other members.
+    /// `config` is the configuration of `client`, which is also used for other members. With `accepts_replica`, a replica is read if no
+    /// primary is reachable.
     pub async fn open(
         client: Client,
         config: ClientConfig,
         keys: KeySet,
         archive: Option<ArchiveAccess<'a>>,
         history: Option<HistoryId>,
+        accepts_replica: bool,
     ) -> Result<ChangeReader<'a>> {
         let others = OtherMembers::new(config, client.clone());
-        let mut live = LiveChanges { client, keys, others, head: ChangesResponse::default() };
-        live.refresh().await?;
+        let mut live = LiveChanges { client, keys, others, is_on_replica: false, head: ChangesResponse::default() };
+        if let Err(error) = live.refresh().await {
+            live.is_on_replica = error.downcast_ref().map(quorate_client::Error::reason) == Some(Reason::Replica);
+            live.others.exclude_all();
+            // A replica of release 0.4 refuses the second attempt too, and the first error explains that better.
+            if !accepts_replica || !live.is_on_replica || live.refresh().await.is_err() {
+                return Err(error);
+            }
+            note(
+                "warning: this cluster is a replica: it may lack recent changes, and shows the times at which it applied them",
+            );
+        }
         let LogHistory { cluster_id, incarnation, dataset_id } = live.head.history.unwrap_or_default();
         let current = HistoryId { dataset_id, incarnation, cluster_id };
         let (history, last_revision) = (history.unwrap_or(current), live.head.revision);

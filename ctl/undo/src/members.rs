@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use quorate_proto::quorate::v1::history_client::HistoryClient;
 use quorate_proto::quorate::v1::revision_changes::Cause;
 use quorate_proto::quorate::v1::{ChangesRequest, ChangesResponse, RevisionChanges};
+use tonic::metadata::MetadataValue;
 
 /// A time that is more uncertain than this is looked up on the other members, and causes a warning if it selects the writes to undo. A
 /// restore prints the same kind of warning.
@@ -55,9 +56,21 @@ pub(crate) fn is_same_history(a: &ChangesResponse, b: &ChangesResponse) -> bool 
     identity(a) == identity(b)
 }
 
-pub(crate) async fn call_history(client: &Client, request: &ChangesRequest) -> quorate_client::Result<ChangesResponse> {
+/// Calls the History service. A replica answers only if `accepts_stale` is set.
+pub(crate) async fn call_history(
+    client: &Client,
+    request: &ChangesRequest,
+    accepts_stale: bool,
+) -> quorate_client::Result<ChangesResponse> {
     let stub = |connection| HistoryClient::new(connection).max_decoding_message_size(usize::MAX);
-    client.call_read(|via| async { stub(via).changes(request.clone()).await }).await
+    let request = || {
+        let mut request = tonic::Request::new(request.clone());
+        if accepts_stale {
+            request.metadata_mut().insert("quorate-consistency", MetadataValue::from_static("eventual"));
+        }
+        request
+    };
+    client.call_read(|via| async { stub(via).changes(request()).await }).await
 }
 
 /// Whether the caller's credentials may be sent to a URL that a member advertises. The URL must be as secure as the `endpoints` that
@@ -100,6 +113,11 @@ pub(crate) struct OtherMembers {
 impl OtherMembers {
     pub fn new(config: ClientConfig, main: Client) -> OtherMembers {
         OtherMembers { config, main, clients: None }
+    }
+
+    /// Stops asking other members.
+    pub fn exclude_all(&mut self) {
+        self.clients = Some(Vec::new());
     }
 
     /// Connects to the configured endpoints, and then to the advertised URLs of the voters that none of them leads to.
@@ -187,7 +205,7 @@ impl OtherMembers {
 }
 
 async fn call_within(client: &Client, request: &ChangesRequest, head: &ChangesResponse) -> Result<ChangesResponse> {
-    let response = call_history(client, request).await?;
+    let response = call_history(client, request, false).await?;
     ensure!(is_same_history(head, &response), "it belongs to another cluster, or the cluster was restored");
     Ok(response)
 }
