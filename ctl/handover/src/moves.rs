@@ -513,3 +513,6 @@ impl Sides<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

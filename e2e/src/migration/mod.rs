@@ -4,6 +4,7 @@ mod apiserver;
 mod clients;
 mod explorer;
 mod kills;
+mod mishaps;
 mod rig;
 mod scenarios;
 mod shapes;
@@ -16,13 +17,14 @@ use clap::Args;
 
 use crate::scenario::ScenarioReport;
 
-const SCENARIOS: [&str; 9] = [
+const SCENARIOS: [&str; 10] = [
     "refusals",
     "following",
     "left-behind",
     "large-there",
     "large-back",
     "proxy",
+    "mishaps",
     "kills",
     "kube-apiserver",
     "explorer",
@@ -67,6 +69,7 @@ pub async fn run(args: MigrationArgs) -> Result<()> {
                 "large-there" => Box::pin(shapes::there(&args)).await,
                 "large-back" => Box::pin(shapes::back(&args)).await,
                 "proxy" => Box::pin(shapes::through_proxy(&args)).await,
+                "mishaps" => Box::pin(mishaps::run(&args)).await,
                 "kills" => Box::pin(kills::run(&args)).await,
                 "explorer" => Box::pin(explorer::run(&args)).await,
                 _ => Box::pin(apiserver::run(&args)).await,

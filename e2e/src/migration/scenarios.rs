@@ -13,7 +13,7 @@ use crate::poll;
 const FOLLOW: [&str; 4] = ["replica", "follow", "--source-kind", "etcd"];
 
 /// Runs etcdctl with the arguments in `line` repeatedly, until its output contains `text`.
-async fn shows(rig: &MigrationRig, url: &str, line: &str, text: &str) -> Result<()> {
+pub async fn shows(rig: &MigrationRig, url: &str, line: &str, text: &str) -> Result<()> {
     let probe = async || {
         let output = rig.etcdctl(url, line).await?;
         ensure!(output.contains(text), "`{line}` printed {output:?}");
@@ -22,7 +22,7 @@ async fn shows(rig: &MigrationRig, url: &str, line: &str, text: &str) -> Result<
     poll::until(text, HANG_LIMIT, POLL * 4, probe).await
 }
 
-async fn etcdctl_all(rig: &MigrationRig, url: &str, flags: &str, lines: &[&str]) -> Result<()> {
+pub async fn etcdctl_all(rig: &MigrationRig, url: &str, flags: &str, lines: &[&str]) -> Result<()> {
     for line in lines {
         rig.etcdctl(url, format!("{line} {flags}").trim_end()).await?;
     }
