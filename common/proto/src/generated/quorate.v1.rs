@@ -6257,7 +6257,8 @@ pub mod quotas_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Quotas", "Delete"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns quotas with their usage. A caller that is not root sees the quotas that name it or whose prefixes it may read.
+        /// Returns quotas with their usage. A caller that is not root sees the quotas that name it or whose prefixes it may read,
+        /// and the rate limits on prefixes that it may write.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListQuotasRequest>,
@@ -6334,7 +6335,8 @@ pub mod quotas_server {
             tonic::Response<super::DeleteQuotaResponse>,
             tonic::Status,
         >;
-        /// Returns quotas with their usage. A caller that is not root sees the quotas that name it or whose prefixes it may read.
+        /// Returns quotas with their usage. A caller that is not root sees the quotas that name it or whose prefixes it may read,
+        /// and the rate limits on prefixes that it may write.
         async fn list(
             &self,
             request: tonic::Request<super::ListQuotasRequest>,
