@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use quorate_archiver::unix_us;
 use quorate_client::{Client, ClientConfig};
-use quorate_handover::{FollowPolicy, FollowStep, attach_obstacle, follow_step};
+use quorate_handover::{FollowPolicy, FollowStep, attach_obstacle, discard_warning, follow_step};
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{
     ReplicaApplyRequest, ReplicaFollowRequest, ReplicaPosition, ReplicaSource, ReplicaStatus,
@@ -31,6 +31,8 @@ const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long this follower observes another follower's upload. It starts its own upload only if the other upload makes no progress in
 /// that time.
 const UPLOAD_OBSERVATION: Duration = Duration::from_secs(3);
+/// The time that the user has to react to the warning that newer data is about to be discarded.
+const DISCARD_DELAY: Duration = Duration::from_secs(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The longest pause after a failed copy or a refused login, because these attempts put load on the source.
 const COSTLY_RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
@@ -196,6 +198,12 @@ impl Follower {
         inspected: InspectedSource,
     ) -> Result<(), FollowError> {
         let (own, state) = (site_state(replica), inspected.state());
+        if let Some(warning) = discard_warning(&own, &state).filter(|_| self.policy.may_discard(&own)) {
+            quorate_process::note(&format!(
+                "warning: {warning}. To keep them, stop this command within {DISCARD_DELAY:?}"
+            ));
+            sleep(DISCARD_DELAY).await;
+        }
         let id = source.final_identity(inspected.id).await?;
         let request = ReplicaFollowRequest {
             source: Some(id),

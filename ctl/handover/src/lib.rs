@@ -25,7 +25,7 @@ pub use moves::{
 };
 pub use obstacle::{Advice, FollowReason, Obstacle};
 pub use replicas::{
-    FailoverStep, FollowStep, SourceState, SwitchoverStep, attach_obstacle, failover_step, follow_step, halt_obstacle,
-    switchover_step,
+    FailoverStep, FollowStep, SourceState, SwitchoverStep, attach_obstacle, discard_warning, failover_step,
+    follow_step, halt_obstacle, switchover_step,
 };
 pub use site::{FollowPolicy, SiteRole, SiteState, SourceId};

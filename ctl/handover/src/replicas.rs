@@ -55,8 +55,7 @@ pub fn halt_obstacle(reason: FollowReason, cause: &str, revision: i64) -> Obstac
             );
             Obstacle::new(reason, cause, &[Advice::Reseed])
         }
-        SourceChanged => Obstacle::new(reason, cause, &[Advice::Failover, Advice::Discard(revision)]),
-        Diverged | TargetNotEmpty => Obstacle::new(reason, cause, &[Advice::Discard(revision)]),
+        SourceChanged | Diverged | TargetNotEmpty => Obstacle::new(reason, cause, &[Advice::Discard(revision)]),
         _ => Obstacle::new(reason, cause, &[]),
     }
 }
@@ -85,8 +84,27 @@ pub fn attach_obstacle(own: &SiteState, source: &SourceState, cause: &str) -> Ob
             let cause = "the source is empty, so this cluster may have the only copy of the data";
             Obstacle::new(reason, cause, if is_replica { &[Advice::Failover] } else { &[] })
         }
+        _ if source.id.supersedes(own.id) => {
+            let cause = "the source has replaced this cluster's data in a failover or a restore. Keep clients away from this cluster, and \
+                         save any writes that only it has";
+            Obstacle::new(reason, cause, &[Advice::Discard(own.revision)])
+        }
+        _ if is_replica && !own.id.shares_data(source.id) => {
+            Obstacle::new(reason, cause, &[Advice::Failover, Advice::Discard(own.revision)])
+        }
         _ => halt_obstacle(reason, cause, own.revision),
     }
+}
+
+/// The warning for a user who has agreed to replace newer data with older data. That is right after a rehearsed failover, but it is also
+/// what happens if the two clusters are mixed up.
+pub fn discard_warning(own: &SiteState, source: &SourceState) -> Option<String> {
+    own.id.supersedes(source.id).then(|| {
+        format!(
+            "cluster {:x} has newer data than the source, and --discard-revision erases every write since its failover or restore",
+            own.id.cluster_id
+        )
+    })
 }
 
 /// # Errors
@@ -104,8 +122,8 @@ pub fn follow_step(own: &SiteState, source: &SourceState, policy: FollowPolicy) 
     let upstream = source.cluster.as_ref().and_then(|cluster| cluster.source).unwrap_or_default().cluster_id;
     if policy.stands_by(own) && source_role == SiteRole::Primary && own.id.shares_data(source.id) {
         let cause = format!(
-            "this cluster (incarnation {}) and the source (incarnation {}) both accept writes to the same data: after a failover, make the \
-             one with the lower incarnation a replica with --discard-revision",
+            "this cluster (incarnation {}) and the source (incarnation {}) both accept writes to the same data. After a failover, the one \
+             with the lower incarnation is outdated: keep clients away from it, and run its follower without --standby for the next step",
             own.id.incarnation, source.id.incarnation
         );
         return Err(Obstacle::new(Diverged, cause, &[]));

@@ -6,7 +6,7 @@ use futures::future::LocalBoxFuture;
 use quorate_client::{Client, ClientConfig};
 use quorate_follower::{ExternalSource, FollowError, FollowReason, FollowReasonExt, FollowerProgress};
 use quorate_handover::{
-    EtcdMark, FollowPolicy, MoveAction, MoveAttempt, MoveCommand, MoveObservation, MoveStep, move_step,
+    Advice, EtcdMark, FollowPolicy, MoveAction, MoveAttempt, MoveCommand, MoveObservation, MoveStep, move_step,
 };
 use quorate_proto::quorate::v1::replica_status::Role;
 
@@ -52,7 +52,12 @@ async fn follow_etcd(
         Ok(status) if status.role() != Role::Replica && status.predecessor_cluster_id == clusters.etcd.cluster_id => {
             Ok(())
         }
-        _ => result,
+        _ => result.map_err(|error| match error.reason {
+            FollowReason::LogGap | FollowReason::Diverged if !policy.reseed => {
+                error.reason.error(format!("{}. {}", error.message, Advice::Reseed))
+            }
+            _ => error,
+        }),
     }
 }
 

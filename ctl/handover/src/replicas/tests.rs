@@ -32,11 +32,14 @@ fn step(own: &SiteState, other: SiteState, policy: FollowPolicy) -> Result<Follo
 #[test]
 fn the_advice_after_a_refused_attachment_never_erases_the_newer_or_the_only_copy() {
     let newer = |site: SiteState| SiteState { id: SourceId { incarnation: 2, ..site.id }, revision: 900, ..site };
+    assert!(discard_warning(&newer(primary(2)), &source(primary(1))).is_some());
+    assert_eq!(discard_warning(&primary(1), &source(newer(primary(2)))), None);
     let empty = SiteState { is_empty: true, id: SourceId { dataset_id: 0, ..primary(1).id }, ..primary(1) };
     for (own, other, expected) in [
         (newer(primary(2)), primary(1), vec![Advice::DiscardSource(5)]),
         (primary(1), newer(primary(2)), vec![Advice::Discard(5)]),
         (newer(replica(3, 2)), primary(1), vec![]),
+        (replica(3, 1), newer(primary(2)), vec![Advice::Discard(5)]),
         (replica(2, 1), empty.clone(), vec![Advice::Failover]),
         (promoted(2), empty, vec![]),
     ] {
