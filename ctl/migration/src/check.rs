@@ -70,7 +70,7 @@ pub(crate) async fn ensure_can_replace(clusters: &Clusters) -> Result<()> {
 }
 
 /// Describes the problem if `bytes` of data leave too little of `quota` for writes. A quota of 0 is unlimited.
-fn lack_of_room(bytes: u64, quota: u64) -> Option<String> {
+fn quota_problem(bytes: u64, quota: u64) -> Option<String> {
     (quota > 0 && bytes > quota - quota / FREE_QUOTA_DIVISOR).then(|| {
         format!(
             "{} of Quorate's quota of {}, because each version of a key counts for {VERSION_OVERHEAD_BYTES} bytes more than its size: \
@@ -85,7 +85,7 @@ fn lack_of_room(bytes: u64, quota: u64) -> Option<String> {
 /// Fails if the replica would refuse writes soon after its promotion.
 pub(crate) async fn ensure_copy_fits(quorate: &ClusterConnection) -> anyhow::Result<()> {
     let StatusResponse { db_size, db_size_quota, .. } = quorate.member_status().await?;
-    match lack_of_room(db_size.unsigned_abs(), db_size_quota.max(0).unsigned_abs()) {
+    match quota_problem(db_size.unsigned_abs(), db_size_quota.max(0).unsigned_abs()) {
         Some(problem) => bail!("the copy takes {problem}"),
         None => Ok(()),
     }
@@ -130,11 +130,11 @@ impl Migration {
         let quota = quorate.member_status().await?.db_size_quota.max(0).unsigned_abs();
         // Each key has a version, and so does each revision since the compaction.
         let revisions = (revision - compacted.max(1)).max(0).unsigned_abs();
-        if let Some(problem) = lack_of_room(keys.max(revisions) * VERSION_OVERHEAD_BYTES, quota) {
+        if let Some(problem) = quota_problem(keys.max(revisions) * VERSION_OVERHEAD_BYTES, quota) {
             bail!("the copy would take at least {problem}");
         }
         let etcd_bytes = etcd.member_status().await?.db_size_in_use.unsigned_abs();
-        if let Some(problem) = lack_of_room(etcd_bytes + (keys + revisions) * VERSION_OVERHEAD_BYTES, quota) {
+        if let Some(problem) = quota_problem(etcd_bytes + (keys + revisions) * VERSION_OVERHEAD_BYTES, quota) {
             note(&format!("warning: the copy may take {problem}"));
         }
         Ok(())
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_copy_must_leave_a_twentieth_of_the_quota_free() {
-        assert_eq!([lack_of_room(950, 1_000), lack_of_room(5_000, 0)], [None, None]);
-        assert!(lack_of_room(951, 1_000).is_some_and(|problem| problem.contains("to 1902 or more")));
+        assert_eq!([quota_problem(950, 1_000), quota_problem(5_000, 0)], [None, None]);
+        assert!(quota_problem(951, 1_000).is_some_and(|problem| problem.contains("to 1902 or more")));
     }
 }

@@ -25,7 +25,7 @@ use crate::sync::EtcdSync;
 use crate::{guarding, login};
 
 /// The time limit for the observation with which a command ends.
-const LAST_LOOK: Duration = Duration::from_secs(3);
+const FINAL_CHECK_LIMIT: Duration = Duration::from_secs(3);
 
 /// The failure of an action after both clusters were reached.
 #[derive(thiserror::Error, Debug)]
@@ -153,8 +153,8 @@ impl Migration {
 
     async fn standstill(&self) -> Option<Obstacle> {
         let Clusters { etcd, quorate } = &self.clusters;
-        let site = timeout(LAST_LOOK, etcd.observe()).await.ok().and_then(Result::ok);
-        let cluster = Some(site_state(&quorate.with_timeout(LAST_LOOK).status().await.ok()?));
+        let site = timeout(FINAL_CHECK_LIMIT, etcd.observe()).await.ok().and_then(Result::ok);
+        let cluster = Some(site_state(&quorate.with_timeout(FINAL_CHECK_LIMIT).status().await.ok()?));
         standstill(&MoveObservation { etcd_id: etcd.cluster_id, etcd: site, cluster })
     }
 }
