@@ -202,7 +202,7 @@ impl ProcessExplorer {
         }
         // Nothing can protect a cluster that a failover has replaced from a command that makes it the source of writes.
         choices.retain(|line| line.source.is_some() || self.superseded.is_none_or(|(at, _)| at != line.at));
-        self.rng.choice(choices).context("there is no command")
+        Ok(self.rng.choice(choices).unwrap_or_else(|| line(0, None, "migrate check")))
     }
 
     async fn spawn(&mut self, line: &CommandLine) -> Result<LoggedProcess> {
