@@ -7,6 +7,10 @@ mod commands;
 mod explorer;
 mod servers;
 
+use quorate_handover::{
+    EtcdMark, EtcdSite, FollowPolicy, MarkKind, MoveAttempt, MoveCommand, MoveObservation, SiteState, move_step,
+};
+
 const SEEDS: u64 = 10_000;
 
 #[test]
@@ -29,4 +33,12 @@ fn no_command_leaves_two_primaries_or_discards_an_acknowledged_write() {
             "too few runs reach {milestone}"
         );
     }
+}
+
+#[test]
+fn a_migration_is_refused_while_etcd_is_kept_in_step_with_another_cluster() {
+    let etcd = EtcdSite { marks: vec![EtcdMark::new(MarkKind::Claim, 0xB, 1)], ..EtcdSite::default() };
+    let observed = MoveObservation { etcd_id: 0xE, etcd: Some(etcd), cluster: Some(SiteState::default()) };
+    let step = move_step(MoveCommand::Migrate(FollowPolicy::default()), &observed, &MoveAttempt::default());
+    assert!(step.is_err_and(|obstacle| obstacle.cause.contains("kept in step with")));
 }
