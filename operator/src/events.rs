@@ -320,7 +320,7 @@ fn writable_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus
     }
 }
 
-/// Warns when a storage fault begins, and when the progress deadline passes.
+/// Warns when a storage fault begins, when a member becomes slow, and when the progress deadline passes.
 fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> impl Iterator<Item = EventDraft> {
     let with_new_reason = |kind: &str| {
         now.condition(kind).filter(|now| before.condition(kind).is_none_or(|before| before.reason != now.reason))
@@ -328,7 +328,9 @@ fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus)
     let storage = with_new_reason("StorageHealthy").filter(|c| c.status == ConditionStatus::False);
     let stalled = with_new_reason("Stalled").filter(|c| c.reason == "DeadlineExceeded");
     let storage = storage.map(|c| EventDraft::new(EventReason::StorageUnhealthy, c.message.clone()));
-    storage.into_iter().chain(stalled.map(|c| EventDraft::new(EventReason::Stalled, c.message.clone())))
+    let slow = with_new_reason("Degraded").filter(|c| c.reason == "MemberSlow");
+    let slow = slow.map(|c| EventDraft::new(EventReason::MemberSlow, c.message.clone()));
+    storage.into_iter().chain(slow).chain(stalled.map(|c| EventDraft::new(EventReason::Stalled, c.message.clone())))
 }
 
 /// Whether fewer members answered than an election needs.
@@ -500,6 +502,7 @@ mod tests {
         for (status, event) in [
             (with_condition("Stalled", ConditionStatus::True, "DeadlineExceeded"), "Stalled"),
             (with_condition("StorageHealthy", ConditionStatus::False, "DiskStalled"), "StorageUnhealthy"),
+            (with_condition("Degraded", ConditionStatus::True, "MemberSlow"), "MemberSlow"),
         ] {
             let pass = found(status, Decision::Steady);
             assert_eq!(reasons(&changes(&ConsistentClusterStatus::default(), &pass)), [event]);

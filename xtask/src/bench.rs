@@ -17,6 +17,8 @@ Benchmarks:
   all              Measures every section of docs/performance.md and docs/costs.md, and updates their tables and charts
   (none)           Puts, ranges and keep-alives compared with etcd
   go-client        Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
+  slow-machines    Slow disks, CPU quotas, pauses, packet loss and slow links, compared with etcd; needs root
+  idle             The CPU time, memory and disk writes of a cluster without clients, compared with etcd
   --policies       The cost of writes by replication policy; updates docs/costs.md
   --levels         The cost of reads by consistency level; updates docs/costs.md
   --redraw         Draws the charts of docs/costs.md from its tables
@@ -73,10 +75,10 @@ fn command(args: &[String]) -> Result<Command> {
         None => cmd::release_programs(&PROGRAMS)?,
     };
     let mut command = Command::new(programs.e2e());
+    if matches!(subject, Some("failover" | "slow-machines")) && !wants_help {
+        command = chaos::isolated(&programs.e2e())?;
+    }
     if subject == Some("failover") {
-        if !wants_help {
-            command = chaos::isolated(&programs.e2e())?;
-        }
         command.arg("probe");
         provided.push(("--node", take_value(&mut words, "--node")?.map_or_else(|| programs.node(), PathBuf::from)));
     } else {
@@ -95,7 +97,8 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
     let is_about_costs = words.iter().any(|word| ["--policies", "--levels", "--redraw"].contains(&word.as_str()));
     Ok(match subject {
         None if is_about_costs => vec![("--checkout", cmd::root())],
-        None | Some("control-plane") => vec![other_server(words)?],
+        None | Some("control-plane" | "idle") => vec![other_server(words)?],
+        Some("slow-machines") => vec![other_server(words)?, ("--go-load", given_or(words, "--go-load", go_load)?)],
         Some("go-client") => {
             tools::apt(&[("strace", "strace")])?;
             vec![

@@ -30,6 +30,7 @@ mod replication;
 pub mod rng;
 pub mod run;
 pub mod shrink;
+pub mod slow_machines;
 pub mod storage;
 mod switchover;
 mod transactions;

@@ -15,6 +15,8 @@ const REMEMBER_EVERY: u64 = 16;
 const REMEMBERED_MAX: usize = 256;
 /// Maximum number of messages queued for a stalled receiver. Further messages are lost.
 const STUCK_MAX: u64 = 300;
+/// The minimum retransmission timeout of Linux.
+const RETRANSMISSION_US: u64 = 200_000;
 const FRAME_BYTES_MAX: usize = 8 << 20;
 
 /// The state of one directed link. The default is a healthy link.
@@ -57,6 +59,13 @@ pub struct Wire {
     pub queue_bytes: u64,
 }
 
+/// Slow TCP connections. A lost packet is retransmitted, and holds up the messages behind it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlowConnections {
+    pub delay_us: u64,
+    pub loss_per_mille: u64,
+}
+
 /// A receiver that has temporarily stopped reading. Messages to it are queued in order.
 #[derive(Clone, Copy, Debug)]
 struct Stuck {
@@ -93,6 +102,9 @@ pub struct Net {
     /// For each link, the time at which the link finishes transmitting its queued appends, and the time at which the last append
     /// arrives.
     busy_until: BTreeMap<(MemberId, MemberId), (u64, u64)>,
+    /// The members whose connections are slow, and the arrival time of the last message on each such link.
+    pub slow: BTreeMap<MemberId, SlowConnections>,
+    slow_arrivals: BTreeMap<(MemberId, MemberId), u64>,
     pub wire: Option<Wire>,
     pub weather: NetworkConditions,
     rng: Rng,
@@ -114,6 +126,8 @@ impl Net {
             remembered: VecDeque::new(),
             arrivals: BTreeMap::new(),
             busy_until: BTreeMap::new(),
+            slow: BTreeMap::new(),
+            slow_arrivals: BTreeMap::new(),
             wire: None,
             weather: CALM,
             rng,
@@ -160,7 +174,7 @@ impl Net {
     /// Whether no network fault is active.
     pub fn is_calm(&self, now: u64) -> bool {
         let is_over = self.storm_ends <= now && self.stuck.values().all(|stuck| stuck.until <= now);
-        self.links.is_empty() && self.weather == CALM && is_over
+        self.links.is_empty() && self.slow.is_empty() && self.weather == CALM && is_over
     }
 
     /// Returns the delay of each delivered copy of a message, or nothing if it is lost. Delays are independent, so messages can be
@@ -178,6 +192,13 @@ impl Net {
             }
             self.waited += 1;
             return vec![stuck.until - now + stuck.waiting];
+        }
+        if let Some(slow) = self.slow.get(&from).or(self.slow.get(&to)).copied() {
+            let retransmission_us = if self.rng.chance(slow.loss_per_mille) { RETRANSMISSION_US } else { 0 };
+            let arrival = now + self.delay() + slow.delay_us + retransmission_us;
+            let last = self.slow_arrivals.entry((from, to)).or_default();
+            *last = arrival.max(*last + 1);
+            return vec![*last - now];
         }
         let mut copies = vec![self.delay()];
         if self.rng.chance(self.weather.duplicate_per_mille) {

@@ -35,7 +35,7 @@ const RESEND_US: (u64, u64) = (20_000, 300_000);
 /// How long a read waits for the log entry that it needs. A real member uses the same timeout.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
-/// A flush that takes longer than this is reported as a disk stall.
+/// A flush that takes longer than this counts as a disk stall.
 const STALL_US: u64 = 500_000;
 /// Delay before retrying a batch that failed because the disk was full.
 const NOSPACE_RETRY_US: u64 = 50_000;
@@ -535,18 +535,8 @@ impl World {
         let flush = process.flush_number;
         self.at(now + took, WorldEvent::Flushed { member: id, life, flush });
         if took > STALL_US {
-            self.at(now + STALL_US, WorldEvent::StallCheck { member: id, life, flush });
-        }
-    }
-
-    pub(crate) fn check_stall(&mut self, id: MemberId, life: u64, flush: u64) -> Result<(), SimViolation> {
-        let stalled = self.alive(id, life).is_some_and(|p| p.flushing.is_some() && p.flush_number == flush);
-        if stalled {
             self.count("disk stall");
-            self.say(|| format!("{id} disk stalled"));
-            self.input(id, MemberInput::DiskStalled)?;
         }
-        Ok(())
     }
 
     pub(crate) fn flushed(&mut self, id: MemberId, life: u64, flush: u64) -> Result<(), SimViolation> {

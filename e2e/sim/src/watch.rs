@@ -31,7 +31,10 @@ pub struct Watch {
     /// If this member is the leader, its term and the time at which each member last responded in that term.
     heard: (Term, BTreeMap<MemberId, Time>),
     leading_since: Option<(Term, Time)>,
-    stalled_since: Option<Time>,
+    /// The time of the last input, and the end of the last pause between two inputs. A leader does not count a pause as silence.
+    stepped: Time,
+    resumed: Time,
+    pause_us: u64,
     /// Whether the current input is a vote request for a leadership transfer. The member may grant such a request even if it has a live
     /// leader.
     forced_vote: bool,
@@ -45,6 +48,7 @@ pub struct Watch {
     to_answer: Option<MemberId>,
     /// Whether the member was leader before the current input.
     has_led: bool,
+    timeout_margin_us: u64,
     term_before: Term,
 }
 
@@ -60,7 +64,9 @@ impl Watch {
             matched: (0, 0),
             heard: (0, BTreeMap::new()),
             leading_since: None,
-            stalled_since: None,
+            stepped: now,
+            resumed: now,
+            pause_us: 2 * cfg.heartbeat_us,
             forced_vote: false,
             is_change: false,
             is_tick: false,
@@ -69,6 +75,7 @@ impl Watch {
             voters_before: Default::default(),
             to_answer: None,
             has_led: false,
+            timeout_margin_us: 0,
             term_before: 0,
         }
     }
@@ -78,6 +85,9 @@ impl Watch {
     /// `reading` is the current value of the member's clock, and `now` is the highest value that the clock has shown. After the clock
     /// jumps backward, the time that the Raft node uses lies between these two values.
     pub fn before(&mut self, reading: Time, now: Time, input: &MemberInput, node: &Node) {
+        if reading.since(std::mem::replace(&mut self.stepped, reading)) > self.pause_us {
+            self.resumed = now;
+        }
         self.forced_vote = false;
         let is_forwarded =
             |input: &MemberInput| matches!(input, MemberInput::Peer { message: PeerMessage::Change { .. }, .. });
@@ -100,12 +110,11 @@ impl Watch {
             _ => None,
         };
         self.has_led = node.is_leader();
+        self.timeout_margin_us = node.timeout_margin_us();
         self.term_before = node.term();
         match input {
             MemberInput::Msg { from, msg } => self.heard_message(reading, now, *from, msg, node),
             MemberInput::PeerGone { peer } if self.honours_hints && node.leader() == Some(*peer) => self.contact = None,
-            MemberInput::DiskStalled => self.stalled_since = self.stalled_since.or(Some(now)),
-            MemberInput::Written { .. } => self.stalled_since = None,
             _ => {}
         }
     }
@@ -247,16 +256,9 @@ impl Watch {
             return Ok(());
         }
         let config = node.status().newest_config.config.clone();
-        let quiet_us = self.quorum_silence(now, since, &config, node.term());
-        let limit_us = 2 * self.election_us;
+        let quiet_us = self.quorum_silence(now, since.max(self.resumed), &config, node.term());
+        let limit_us = 2 * self.election_us + self.timeout_margin_us;
         hold!(quiet_us <= limit_us, "I5 {id} is still leader after {quiet_us} µs without contact with a majority");
-        if let Some(stalled) = self.stalled_since {
-            let stalled_us = now.since(stalled.max(since));
-            hold!(
-                stalled_us <= limit_us,
-                "I18 {id} is still leader {stalled_us} µs after its disk exceeded the stall limit"
-            );
-        }
         Ok(())
     }
 

@@ -91,11 +91,6 @@ pub(crate) enum WorldEvent {
         life: u64,
         flush: u64,
     },
-    StallCheck {
-        member: MemberId,
-        life: u64,
-        flush: u64,
-    },
     Apply {
         member: MemberId,
         life: u64,
@@ -197,7 +192,6 @@ impl WorldEvent {
         match self {
             WorldEvent::Wake { member, .. }
             | WorldEvent::Flushed { member, .. }
-            | WorldEvent::StallCheck { member, .. }
             | WorldEvent::Apply { member, .. }
             | WorldEvent::LeaseEnds { member, .. }
             | WorldEvent::Measure { member, .. }
@@ -593,7 +587,6 @@ impl World {
             }
             WorldEvent::PeerGone { member, peer } => self.input(member, MemberInput::PeerGone { peer }),
             WorldEvent::Flushed { member, life, flush } => self.flushed(member, life, flush),
-            WorldEvent::StallCheck { member, life, flush } => self.check_stall(member, life, flush),
             WorldEvent::Apply { member, life } => self.apply(member, life),
             WorldEvent::Measure { member, life } => self.measure(member, life),
             WorldEvent::Peer { from, to, boot, message } => {

@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::load::LoadRound;
 use super::setup::{BenchSetup, output, wait_for};
 
-const FLAGS: [&str; 3] = ["--initial-cluster-state=new", "--heartbeat-interval=100", "--election-timeout=1000"];
+const ETCD_TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
 
 /// Members named `zone-a`, `zone-b` and so on. Dropping the cluster kills them and deletes their data, but keeps their logs.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl BenchCluster {
         cluster.launch(flags)?.ready(&["--operation=register-write"]).await
     }
 
-    fn define(setup: &BenchSetup, program: &Path, size: u8) -> Result<BenchCluster> {
+    pub(super) fn define(setup: &BenchSetup, program: &Path, size: u8) -> Result<BenchCluster> {
         let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(&setup.dir)?.keep();
         let member = |letter| {
             let mut member =
@@ -86,16 +86,20 @@ impl BenchCluster {
         Ok(BenchCluster { members, e2e: setup.programs.join("quorate-e2e"), _relay: None })
     }
 
-    fn launch(mut self, flags: &[&str]) -> Result<BenchCluster> {
+    pub(super) fn launch(self, flags: &[&str]) -> Result<BenchCluster> {
+        self.launch_with_default_timing(&[&ETCD_TIMING, flags].concat())
+    }
+
+    pub(super) fn launch_with_default_timing(mut self, flags: &[&str]) -> Result<BenchCluster> {
         let initial = initial_cluster(&self.members);
         for member in &mut self.members {
-            member.set_flags(&initial, FLAGS.iter().chain(flags));
+            member.set_flags(&initial, ["--initial-cluster-state=new"].iter().chain(flags));
             member.spawn(|command| command)?;
         }
         Ok(self)
     }
 
-    async fn ready(self, flags: &[&str]) -> Result<BenchCluster> {
+    pub(super) async fn ready(self, flags: &[&str]) -> Result<BenchCluster> {
         wait_for("the cluster to start", async || self.load(1, Duration::from_millis(200), flags)).await?;
         Ok(self)
     }

@@ -1,4 +1,4 @@
-//! `cargo xtask bench go-client`: measures load from etcd's Go client over mutual TLS, and compares the results with etcd or another
+//! `cargo xtask bench go-client`: measures load from etcd's Go client over mutual TLS or plain text, and compares the results with etcd or another
 //! Quorate build.
 //!
 //! `clients/go/internal/benchload` generates and times the load. This module starts the servers and prints a Markdown table.
@@ -32,6 +32,7 @@ enum BenchDeployment {
     Plain,
     /// Like `Plain`, but on new servers, so that a compaction does not have to remove the revisions written by earlier rows.
     Empty,
+    WithoutTls,
     SlowDisk,
     ApiServer,
 }
@@ -49,7 +50,7 @@ const fn row(name: &'static str, label: &'static str, load: &'static str, deploy
     GoClientRow { name, label, load, deployment }
 }
 
-static ROWS: [GoClientRow; 11] = [
+static ROWS: [GoClientRow; 13] = [
     row("put-1", "Put, 1 client", "put -leader -clients 1", BenchDeployment::Plain),
     row("put", "Put, 64 clients", "put -leader", BenchDeployment::Plain),
     row("put-any", "Put, 64 clients, all members", "put", BenchDeployment::Plain),
@@ -58,6 +59,18 @@ static ROWS: [GoClientRow; 11] = [
     row("get-any", "Get, 64 clients, all members", "get", BenchDeployment::Plain),
     row("fan-out", "Fan-out to 1,000 watchers", "fan-out -leader -clients 1000", BenchDeployment::Plain),
     row("kubernetes", "Kubernetes mix", "kubernetes", BenchDeployment::Empty),
+    row(
+        "put-plain",
+        "Put, 64 clients, 16 connections, no TLS",
+        "put -leader -connections 16",
+        BenchDeployment::WithoutTls,
+    ),
+    row(
+        "get-plain",
+        "Get, 64 clients, 16 connections, no TLS",
+        "get -leader -connections 16",
+        BenchDeployment::WithoutTls,
+    ),
     row("slow-put-1", "Slow disk: put, 1 client", "put -leader -clients 1", BenchDeployment::SlowDisk),
     row("slow-put", "Slow disk: put, 64 clients", "put -leader", BenchDeployment::SlowDisk),
     row("apiserver", "kube-apiserver", "apiserver -clients 32", BenchDeployment::ApiServer),
@@ -96,9 +109,12 @@ struct GoClientBench<'a> {
 }
 
 impl GoClientBench<'_> {
-    fn start(&self, program: &Path, deployment: BenchDeployment) -> Result<GoLoadTarget> {
+    async fn start(&self, program: &Path, deployment: BenchDeployment) -> Result<GoLoadTarget> {
         let wrapper = if deployment == BenchDeployment::SlowDisk { SLOW_FLUSHES } else { "" };
-        let cluster = BenchCluster::with_mutual_tls(self.setup, program, &self.ca, wrapper)?;
+        let cluster = match deployment {
+            BenchDeployment::WithoutTls => BenchCluster::start_program(self.setup, program, 3, &[]).await?,
+            _ => BenchCluster::with_mutual_tls(self.setup, program, &self.ca, wrapper)?,
+        };
         let pids = cluster.members.iter().map(|member| Ok(member.pid()?.to_string())).collect::<Result<Vec<_>>>()?;
         let mut flags = vec![format!("-server-pids={}", pids.join(","))];
         let (mut endpoints, mut api_server) = (cluster.endpoints(), None);
@@ -124,8 +140,16 @@ impl GoClientBench<'_> {
 
     fn sample(&self, target: &GoLoadTarget, row: &GoClientRow, duration: Duration) -> Result<LoadRound> {
         let mut command = Command::new(&self.options.go_load);
-        command.args(&target.flags).arg(format!("-duration={duration:?}")).arg("-cacert").arg(self.ca.ca());
-        command.arg("-cert").arg(&self.client.cert).arg("-key").arg(&self.client.key);
+        command.args(&target.flags).arg(format!("-duration={duration:?}"));
+        if row.deployment != BenchDeployment::WithoutTls {
+            command
+                .arg("-cacert")
+                .arg(self.ca.ca())
+                .arg("-cert")
+                .arg(&self.client.cert)
+                .arg("-key")
+                .arg(&self.client.key);
+        }
         Ok(serde_json::from_str(&output(command.arg("-workload").args(row.load.split(' ')))?)?)
     }
 }
@@ -155,7 +179,8 @@ pub async fn run(options: &GoClientOptions, setup: &BenchSetup) -> Result<()> {
         "Workload | Per second | p50 ms | p99 ms | CPU µs | Rate ratio | Ceiling | p99 ratio | CPU ratio",
     );
     for rows in rows.chunk_by(|a, b| a.deployment == b.deployment) {
-        let targets = [bench.start(&setup.node(), rows[0].deployment)?, bench.start(other, rows[0].deployment)?];
+        let targets =
+            [bench.start(&setup.node(), rows[0].deployment).await?, bench.start(other, rows[0].deployment).await?];
         for row in rows {
             // Warm up both sides, so that the startup work of one side does not affect the first sample of the other.
             for target in &targets {

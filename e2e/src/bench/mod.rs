@@ -13,6 +13,7 @@ mod costs;
 mod du;
 mod fill;
 mod go_client;
+mod idle;
 mod lag;
 mod large_store;
 pub mod load;
@@ -24,6 +25,7 @@ mod replica;
 mod request_records;
 pub mod rounds;
 mod setup;
+mod slow_machines;
 pub mod table;
 mod transactions;
 
@@ -83,6 +85,10 @@ enum Subject {
     Du(du::DuBenchOptions),
     /// Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
     GoClient(go_client::GoClientOptions),
+    /// The CPU time, memory and disk writes of a cluster without clients, compared with etcd
+    Idle(OtherServerArgs),
+    /// Rate, latency and failures with slow disks, CPU quotas, pauses, packet loss and slow links, compared with etcd
+    SlowMachines(slow_machines::SlowMachineOptions),
     /// Put latency, elections and memory while a store of many gigabytes is checkpointed, restarted, replaced, backed up and restored
     LargeStore(large_store::LargeStoreOptions),
     /// The put rate with load accounting and limits, and with every write in the audit log, each compared with the rate without that
@@ -143,7 +149,9 @@ async fn dispatch(args: &BenchmarkArgs, programs: &Path, dir: &Path) -> Result<(
         Some(Subject::Contention) => contention::run(&setup(5, 3.0)).await,
         Some(Subject::ControlPlane(options)) => control_plane::run(options, &setup(3, 0.0)).await,
         Some(Subject::Du(options)) => du::run(options, &setup(9, 0.0)).await,
-        Some(Subject::GoClient(options)) => go_client::run(options, &setup(5, 3.0)).await,
+        Some(Subject::GoClient(options)) => go_client::run(options, &setup(5, 5.0)).await,
+        Some(Subject::Idle(other)) => idle::run(other.program()?, &setup(3, 10.0)).await,
+        Some(Subject::SlowMachines(options)) => slow_machines::run(options, &setup(1, 5.0)).await,
         Some(Subject::LargeStore(options)) => large_store::run(options, &setup(1, 0.0)).await,
         Some(Subject::RequestRecords) => request_records::run(&setup(9, 1.5)).await,
         Some(Subject::Quota(options)) => quota::run(options, &setup(7, 2.0)).await,

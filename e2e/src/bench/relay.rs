@@ -4,9 +4,10 @@
 //! unaffected. The kernel's netem would have the same effect, but it is not available everywhere.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -18,7 +19,7 @@ use rustix::time::{
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 
 /// The maximum size of one socket read. `READS_MAX` limits how many chunks read this way can be in flight in each direction.
@@ -33,11 +34,17 @@ pub struct RelayArgs {
 }
 
 /// The proxy route to one member.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Route {
-    listen: SocketAddr,
-    member: SocketAddr,
-    delay: Duration,
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub listen: SocketAddr,
+    pub member: SocketAddr,
+    /// The one-way delay, which can be changed while the relay runs.
+    pub delay_us: Arc<AtomicU64>,
+}
+
+/// The address from which the relay connects to member `to` on behalf of member `from`. A firewall rule can select a link by it.
+pub(super) fn link_address(from: usize, to: usize) -> Ipv4Addr {
+    Ipv4Addr::new(127, 1, from as u8, 1 + to as u8)
 }
 
 fn route(text: &str) -> Result<Route, String> {
@@ -46,7 +53,7 @@ fn route(text: &str) -> Result<Route, String> {
     Ok(Route {
         listen: listen.parse().map_err(|_| wrong())?,
         member: member.parse().map_err(|_| wrong())?,
-        delay: Duration::from_micros(delay_us.parse().map_err(|_| wrong())?),
+        delay_us: Arc::new(AtomicU64::new(delay_us.parse().map_err(|_| wrong())?)),
     })
 }
 
@@ -60,7 +67,7 @@ pub async fn run(args: RelayArgs) -> Result<()> {
     serve(listeners, args.routes.into()).await
 }
 
-async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<()> {
+pub(super) async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<()> {
     ensure!(listeners.len() == routes.len(), "each route needs exactly one listener");
     let mut serving = tokio::task::JoinSet::new();
     for (at, listener) in listeners.into_iter().enumerate() {
@@ -84,8 +91,11 @@ async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::
     let mut first = vec![0; READ_BYTES];
     let count = dialled.read(&mut first).await?;
     first.truncate(count);
-    let delay = between(routes, to, &first);
-    let member = TcpStream::connect(routes[to].member).await?;
+    let from = dialler(routes, &first).unwrap_or(to);
+    let delay = || between(routes, from, to);
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((link_address(from, to), 0).into())?;
+    let member = socket.connect(routes[to].member).await?;
     dialled.set_nodelay(true)?;
     member.set_nodelay(true)?;
     let ((from_peer, to_peer), (from_member, to_member)) = (dialled.into_split(), member.into_split());
@@ -96,24 +106,32 @@ async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::
     Ok(())
 }
 
-/// Returns the delay of a link, which is the larger of the delays of the two members that it connects. The connecting member is
-/// identified by searching `first`, the first bytes that it sent, for its address.
-fn between(routes: &[Route], to: usize, first: &[u8]) -> Duration {
-    let is_named = |route: &&Route| {
+/// Identifies the connecting member by searching the first bytes that it sent for its address.
+fn dialler(routes: &[Route], first: &[u8]) -> Option<usize> {
+    routes.iter().position(|route| {
         let name = route.listen.to_string();
         first.windows(name.len()).any(|words| words == name.as_bytes())
-    };
-    let dialler = routes.iter().find(is_named).map_or(Duration::ZERO, |route| route.delay);
-    routes[to].delay.max(dialler)
+    })
+}
+
+/// Returns the delay of a link, which is the larger of the delays of the two members that it connects.
+fn between(routes: &[Route], from: usize, to: usize) -> Duration {
+    let delay_us = |member: usize| routes[member].delay_us.load(Ordering::Relaxed);
+    Duration::from_micros(delay_us(from).max(delay_us(to)))
 }
 
 /// Forwards one direction of a connection with a delay, until end of stream.
-async fn hand_on(first: Bytes, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) -> io::Result<()> {
+async fn hand_on(
+    first: Bytes,
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    delay: impl Fn() -> Duration,
+) -> io::Result<()> {
     let (sender, mut on_their_way) = mpsc::channel(READS_MAX);
     let take = async move {
         let (mut bytes, mut buffer) = (first, vec![0; READ_BYTES]);
         loop {
-            if !bytes.is_empty() && sender.send((Instant::now() + delay, bytes)).await.is_err() {
+            if !bytes.is_empty() && sender.send((Instant::now() + delay(), bytes)).await.is_err() {
                 return Ok(());
             }
             let count = from.read(&mut buffer).await?;
@@ -179,7 +197,8 @@ mod tests {
         let member = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let relay = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let listen = relay.local_addr().expect("bound");
-        let route = Route { listen, member: member.local_addr().expect("bound"), delay };
+        let delay_us = Arc::new(AtomicU64::new(delay.as_micros().try_into().expect("a short delay")));
+        let route = Route { listen, member: member.local_addr().expect("bound"), delay_us };
         tokio::spawn(async move {
             let (stream, _) = member.accept().await.expect("the relay connects");
             let (mut from, mut to) = stream.into_split();
@@ -234,10 +253,11 @@ mod tests {
         let other = route("127.0.0.1:1003=127.0.0.1:3=1000").expect("a route");
         let routes = [near.clone(), far.clone(), other];
         let hello = |route: &Route| format!("\0\x02http://{}\0", route.listen).into_bytes();
-        assert_eq!(between(&routes, 2, &hello(&near)), near.delay);
-        assert_eq!(between(&routes, 2, &hello(&far)), far.delay);
-        assert_eq!(between(&routes, 1, &hello(&near)), far.delay);
-        assert_eq!(between(&routes, 0, b""), near.delay);
+        assert_eq!(
+            [&hello(&near), &hello(&far), &Vec::new()].map(|first| dialler(&routes, first)),
+            [Some(0), Some(1), None]
+        );
+        assert_eq!([(0, 2), (1, 2), (0, 1)].map(|(from, to)| between(&routes, from, to).as_millis()), [1, 20, 20]);
         for text in
             ["", "127.0.0.1:1=127.0.0.1:2", "127.0.0.1:1=127.0.0.1:2=soon", "a=b=1", "127.0.0.1:1=127.0.0.1:2=1=2"]
         {

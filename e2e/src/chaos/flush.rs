@@ -1,7 +1,7 @@
 //! Injects failing and hanging flushes.
 //!
-//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A leader whose flush hangs
-//! must transfer leadership. If a follower's flush hangs, clients must not be delayed.
+//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A flush that hangs on one
+//! member must not delay clients, and a leader must also transfer leadership.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,10 +18,9 @@ const FLUSHES: &str = "fdatasync,fsync";
 /// Timeout for the process to exit after a failed flush.
 const END_LIMIT: Duration = Duration::from_secs(10);
 /// How long a flush hangs.
-const HANG: Duration = Duration::from_secs(4);
-/// Writes must resume within this time after the leader's flush hangs. The target is twice the maximum election timeout plus half a
-/// second. The limit is double that target, because strace slows the member down.
-const STALL_GAP_MAX: Duration = Duration::from_millis(2 * (2 * 300 + 500));
+const HANG: Duration = Duration::from_secs(6);
+/// The longest allowed gap between acknowledged writes while the leader's flush hangs, which includes the transfer.
+const STALL_GAP_MAX: Duration = Duration::from_millis(1_000);
 /// The longest allowed gap between acknowledged writes while a follower's flush hangs.
 const FOLLOWER_GAP_MAX: Duration = Duration::from_millis(500);
 
@@ -115,10 +114,10 @@ async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
     // The hanging flush is already visible in the trace, because strace starts a call's trace line as soon as the call begins.
     seen.await?;
     campaign.recorder().forget_gap();
-    tokio::time::sleep(HANG / 2).await;
+    tokio::time::sleep(HANG * 5 / 6).await;
     let gap = campaign.recorder().take_gap();
     // Wait for the flush to return, because strace marks a call as delayed only at that point.
-    tokio::time::sleep(HANG).await;
+    tokio::time::sleep(HANG / 2).await;
     let lines = tamper.detach().await?;
     ensure!(lines.iter().any(|l| l.contains("(DELAYED)")), "no flush was delayed");
     Ok(gap)

@@ -13,7 +13,7 @@ pub mod members;
 mod network;
 mod power;
 mod processes;
-mod rig;
+pub mod rig;
 mod transactions;
 
 use std::path::{Path, PathBuf};

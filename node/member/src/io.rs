@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_raft::io::{Change, RaftEvent, Refusal};
-use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Term, Token, WriteSeq};
+use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Term, Time, Token, WriteSeq};
 use quorate_raft::wire::Msg;
 use quorate_state::{ClusterVersion, Overview};
 
@@ -23,6 +23,7 @@ use crate::cluster_version::PeerVersions;
 use crate::consistency::ReadLevel;
 use crate::disk_space::{GrowthLimits, OwnSpace};
 use crate::replication::{ReplicationDemand, ReplicationReport};
+use crate::slowness::DelayReport;
 
 /// An event that the caller (the node's driver or the simulator) passes to the member.
 #[derive(Debug)]
@@ -96,7 +97,6 @@ pub enum MemberInput {
         upto: WriteSeq,
     },
     WriteFailed,
-    DiskStalled,
     Applied {
         overview: Arc<Overview>,
         answered: Vec<Token>,
@@ -241,6 +241,16 @@ pub enum PeerMessage {
     /// How much of the committed log each member has stored, from the leader's [`quorate_raft::Node::sealed_indexes`]. Sent only in
     /// cluster version 0.4 and later.
     SealedIndexes(Vec<(MemberId, Index)>),
+    /// Measures a round trip between two voters. `sent` is on the sender's clock, and `is_busy` asks the receiver to probe often too.
+    /// Sent only in cluster version 0.5 and later.
+    Probe {
+        sent: Time,
+        is_busy: bool,
+    },
+    ProbeAnswer {
+        sent: Time,
+        report: DelayReport,
+    },
 }
 
 /// Why a forwarded write was refused. It has not been executed.

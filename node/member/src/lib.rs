@@ -57,6 +57,8 @@
 //! - [`Lessor`] decides when leases expire.
 //! - [`replication`] delays the acknowledgement of writes that need more than a majority.
 //! - [`PushPlan`] turns a follower's request into the commands of a replica cluster.
+//! - [`slowness`] compares a member with its peers, and moves leadership away from a slow one.
+//! - `resting` lowers the heartbeat rate of an idle cluster.
 //! - [`monitoring`] measures the lag of members and the election rate.
 //! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
 //! - [`check_identity`] and `sealed` detect members that run on a copied or older data directory.
@@ -83,8 +85,10 @@ mod read_batches;
 mod reads;
 pub mod replication;
 mod requests;
+mod resting;
 pub mod salvage;
 mod sealed;
+pub mod slowness;
 mod stopping;
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};

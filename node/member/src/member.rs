@@ -13,7 +13,9 @@ use crate::io::{MemberEffect, MemberInput, PeerMessage};
 use crate::reads::Reads;
 use crate::replication::{ReplicationQuestions, Watching};
 use crate::requests::{OpenRequests, Request, Retry};
+use crate::resting::Resting;
 use crate::sealed::SealedReport;
+use crate::slowness::Slowness;
 use crate::stopping::Stopping;
 
 /// The lowest request token that the member may use for its own requests. The tokens of client requests are below this value.
@@ -38,6 +40,8 @@ pub struct MemberSettings {
     pub space: OwnSpace,
     /// The highest cluster version that this member proposes as the leader.
     pub version_max: ClusterVersion,
+    /// Whether this member gives up leadership and readiness when it is much slower than its peers.
+    pub detects_slowness: bool,
 }
 
 impl MemberSettings {
@@ -52,6 +56,7 @@ impl MemberSettings {
             write_bytes_max: usize::MAX,
             space: OwnSpace::default(),
             version_max: ClusterVersion::SUPPORTED,
+            detects_slowness: true,
         }
     }
 }
@@ -115,6 +120,8 @@ pub struct Member {
     pub(crate) reads: Reads,
     pub(crate) batches: Batches,
     pub(crate) space: Space,
+    pub(crate) slowness: Slowness,
+    pub(crate) resting: Resting,
     pub(crate) stopping: Stopping,
     pub(crate) sealed_report: SealedReport,
     pub(crate) asking: ReplicationQuestions,
@@ -149,6 +156,8 @@ impl Member {
             reads: Reads::default(),
             batches: Batches::new(settings.batches),
             space: Space::new(settings.space),
+            slowness: Slowness::default(),
+            resting: Resting::default(),
             stopping: Stopping::default(),
             sealed_report: SealedReport::default(),
             asking: ReplicationQuestions::default(),
@@ -164,6 +173,10 @@ impl Member {
 
     /// Handles one input and appends its effects to `out`.
     pub fn step(&mut self, now: Time, input: MemberInput, out: &mut Vec<MemberEffect>) {
+        self.detect_pause(now, out);
+        if matches!(input, MemberInput::Read { .. }) {
+            self.slowness.note_request(now);
+        }
         match input {
             MemberInput::Tick => self.tick(now, out),
             MemberInput::Write { token, payload } => self.on_write(now, token, payload, out),
@@ -181,16 +194,18 @@ impl Member {
             MemberInput::Peer { from, message } => self.on_peer_message(now, from, message, out),
             MemberInput::PeerGone { peer } => {
                 self.watching.forget_applied(peer);
+                self.slowness.forget_peer(peer);
+                self.stop_resting(now);
                 self.step_core(now, core::Input::PeerGone { peer }, out);
             }
             MemberInput::Dropped { to } => self.step_core(now, core::Input::Dropped { to }, out),
             MemberInput::Versions(versions) => self.agree_on_version(now, &versions, out),
             MemberInput::Written { upto } => {
+                self.slowness.note_written(now, upto, self.node.settings().stall_us);
                 self.step_core(now, core::Input::Written { upto }, out);
                 self.note_own_copy(now);
             }
             MemberInput::WriteFailed => self.step_core(now, core::Input::WriteFailed, out),
-            MemberInput::DiskStalled => self.step_core(now, core::Input::DiskStalled, out),
             MemberInput::Applied { overview, answered } => self.on_applied(now, overview, &answered, out),
             MemberInput::Persisted { meta } => {
                 self.node.set_retain_bytes_max(retained_log_bytes(self.overview.size_bytes()));
@@ -207,6 +222,8 @@ impl Member {
             MemberInput::Stop => self.on_stop(now, out),
             MemberInput::ClientsGone => self.stopping.are_clients_gone = true,
         }
+        self.note_commit_position(now);
+        self.announce_commit(now, out);
         self.ask_leader(now, out);
         self.answer_awaited(now, out);
     }
@@ -218,7 +235,7 @@ impl Member {
             due = due.min(self.expire_due);
         }
         let others = [self.batch_due(), self.retry.due, self.end_due(), self.asking.due(), self.watching.due()];
-        others.into_iter().flatten().fold(due, Time::min)
+        others.into_iter().flatten().chain(self.slowness_due()).fold(due, Time::min)
     }
 
     /// Returns when the driver must next pass client requests to the member. Writes can stay queued until their batch is full. Reads
@@ -233,6 +250,7 @@ impl Member {
         if self.node.deadline() <= now {
             self.step_core(now, core::Input::Tick, out);
         }
+        self.tick_slowness(now, out);
         if now >= self.space.report_due {
             self.report_space(now, out);
         }
@@ -268,6 +286,8 @@ impl Member {
             PeerMessage::AppliedAsked { upto } => self.on_applied_asked(from, upto, out),
             PeerMessage::ApplyReported { index } => self.watching.note_applied(now, from, index),
             PeerMessage::SealedIndexes(indexes) => self.step_core(now, core::Input::SealedIndexes { indexes }, out),
+            PeerMessage::Probe { sent, is_busy } => self.on_probe(now, from, (sent, is_busy), out),
+            PeerMessage::ProbeAnswer { sent, report } => self.on_probe_answer(now, from, sent, report),
         }
     }
 
@@ -322,6 +342,7 @@ impl Member {
                 {
                     self.watching.note_appended(now, last.index);
                 }
+                self.slowness.note_write(now, seq, self.node.settings().stall_us);
                 out.push(MemberEffect::Write { seq, record });
             }
             core::Effect::Send { to, msg, after } => out.push(MemberEffect::Send { to, msg, after }),
@@ -352,6 +373,7 @@ impl Member {
             RaftEvent::SteppedDown { .. } => {
                 // A former leader's uncommitted entries may be truncated, so they no longer count against the quota.
                 self.space.quota.inherit([]);
+                self.slowness.note_stepped_down(now);
                 self.watching.begin(now);
             }
             _ => {}
@@ -367,6 +389,11 @@ impl Member {
         if self.node.is_leader() {
             self.watching.note_held(now, self.node.id(), self.node.durable_index());
         }
+    }
+
+    /// Gives access to the core's settings. Inputs must go through [`Member::step_core`].
+    pub(crate) fn node_mut(&mut self) -> &mut Node {
+        &mut self.node
     }
 
     // Status accessors.

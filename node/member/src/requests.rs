@@ -66,6 +66,8 @@ pub struct Write {
     pub since: Time,
     /// Whether a caller still waits for the write. It is false if the caller has given up but the Raft core still tracks the write.
     pub has_caller: bool,
+    /// Whether a leader has refused the write because too many entries were waiting. The write is retried until it times out.
+    pub met_overload: bool,
     pub state: WriteState,
 }
 
@@ -227,7 +229,7 @@ impl Member {
         if self.stopping.is_draining() {
             return out.push(MemberEffect::Fail { token, error: CallError::Stopped });
         }
-        let write = Write { payload, since: now, has_caller: true, state: WriteState::Queued };
+        let write = Write { payload, since: now, has_caller: true, met_overload: false, state: WriteState::Queued };
         self.requests.insert(token, Request::Write(write));
         self.enqueue(now, token);
     }
@@ -252,6 +254,8 @@ impl Member {
 
     /// Fails the requests that have timed out. Each error indicates whether the request may still take effect.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+        // Slow disks extend every timeout, which has the same effect as checking the requests at an earlier time.
+        let now = Time(now.0.saturating_sub(self.slowness.timeout_extension_us(now)));
         let least_us = self.settings.timeouts.leaderless_us;
         let of_clients = self.requests.range(..Token(OWN_TOKENS));
         let old = of_clients.take_while(|(_, request)| request.since().is_some_and(|at| now.since(at) >= least_us));
@@ -273,6 +277,7 @@ impl Member {
             Request::Write(write) if !write.has_caller => None,
             Request::Write(write) if write.state.sent_in().is_some() => is_over.then_some(CallError::Timeout),
             Request::Write(_) | Request::Read { .. } if is_leaderless => Some(CallError::NoLeader),
+            Request::Write(write) if write.met_overload => is_over.then_some(CallError::TooManyRequests),
             Request::Write(_) => is_over.then_some(CallError::Refused(Refusal::NotReady)),
             Request::ReadFrom { index, .. } => (waited_us >= ENTRY_WITHIN_US)
                 .then_some(CallError::Behind { wanted: *index, applied: self.overview.applied_index() }),
@@ -441,7 +446,7 @@ impl Member {
         match refusal {
             ForwardRefusal::NotLeading => self.wait_for_leader(now, token),
             ForwardRefusal::NoSpace => self.fail(token, CallError::NoSpace, out),
-            ForwardRefusal::Overloaded => self.fail(token, CallError::TooManyRequests, out),
+            ForwardRefusal::Overloaded => self.wait_for_capacity(now, token),
             ForwardRefusal::TooLarge { limit_bytes } => {
                 self.fail(token, CallError::TooLarge { bytes, limit_bytes }, out);
             }
@@ -498,11 +503,14 @@ impl Member {
             _ if !write.has_caller => drop(self.requests.remove(&token)),
             (RequestOutcome::Committed { term, .. }, _) => write.state = WriteState::Committed { term },
             (
-                RequestOutcome::Refused(Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Transferring { .. }),
+                RequestOutcome::Refused(
+                    Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Transferring { .. } | Refusal::DiskStalled,
+                ),
                 _,
             ) => {
                 self.wait_for_leader(now, token);
             }
+            (RequestOutcome::Refused(Refusal::Overloaded { .. }), _) => self.wait_for_capacity(now, token),
             (RequestOutcome::Refused(refusal), _) => self.fail(token, refusal.into(), out),
             (_, Some(term)) => write.state = WriteState::InDoubt { term },
             (_, None) => {}
@@ -533,6 +541,13 @@ impl Member {
             _ => return,
         }
         self.retry.plan(now);
+    }
+
+    fn wait_for_capacity(&mut self, now: Time, token: Token) {
+        if let Some(Request::Write(write)) = self.requests.get_mut(&token) {
+            write.met_overload = true;
+        }
+        self.wait_for_leader(now, token);
     }
 
     pub(crate) fn retry_waiting(&mut self, now: Time, out: &mut Vec<MemberEffect>) {

@@ -70,8 +70,20 @@ pub enum Input {
     },
     /// Writing the log failed. The core permanently stops voting and acknowledging.
     WriteFailed,
-    /// A flush has taken longer than `Settings::stall_us`.
+    /// No log write has completed for `Settings::stall_us`. The caller repeats this input while the stall lasts.
     DiskStalled,
+    /// This process did not run for this long. That time does not count toward the election and check-quorum timeouts.
+    Paused {
+        for_us: u64,
+    },
+    /// Transfers leadership to a voter that the caller knows to be faster than this leader. There is no response.
+    Yield {
+        to: MemberId,
+    },
+    /// Sends the commit index to a peer without waiting until that peer has flushed the entries.
+    AnnounceCommit {
+        to: MemberId,
+    },
     /// The replication connection to or from this peer broke, and messages on it may be lost. This does not prove that
     /// the peer is down.
     PeerGone {
@@ -172,6 +184,7 @@ pub enum Refusal {
         bytes: usize,
         limit_bytes: usize,
     },
+    /// Too many committed entries are waiting for the leader's own disk.
     DiskStalled,
     Transferring {
         to: MemberId,
@@ -338,7 +351,6 @@ pub enum RaftEvent {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum StepDown {
     QuorumLost,
-    DiskStalled,
     DiskFailed,
     /// The leader's own log has lost acknowledged entries.
     LogReverted,

@@ -40,7 +40,7 @@ pub struct Settings {
     /// a restart. The value is the election timeout before the restart or the current election timeout, whichever is larger.
     pub start_refusal_us: u64,
     pub heartbeat_us: u64,
-    /// The caller reports a flush that takes longer than this as `Input::DiskStalled`.
+    /// The caller passes `Input::DiskStalled` if no log write completes for this long.
     pub stall_us: u64,
     /// The maximum size of an append. A single entry may exceed it.
     pub max_append_bytes: usize,

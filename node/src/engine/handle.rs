@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use quorate_datadir::durable_file::write_durably;
+use quorate_member::slowness::TIMEOUT_EXTENSION_US_MAX;
 use quorate_member::{MemberInput, ReadLevel, ReplicationDemand, ReplicationReport, encode_proposal};
 use quorate_raft::RoleName;
 use quorate_raft::io::{Change, ReadMode};
@@ -40,6 +41,7 @@ pub const EVENT_BATCHES_BUFFERED: usize = 4096;
 const DRIVER_LATE: Duration = Duration::from_secs(1);
 
 pub(crate) const INITIALIZATION_POLL: Duration = Duration::from_millis(20);
+const RESTING_POLL: Duration = Duration::from_secs(5);
 /// The lower and upper bounds for the interval between readiness probes of a ready member. Within these bounds, the interval equals the
 /// election timeout.
 const PROBE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
@@ -269,8 +271,13 @@ impl Handle {
     }
 
     /// Sleeps between two iterations of a background task. The pause is shorter than `usual` while clients are waiting for a new
-    /// cluster to be initialized.
+    /// cluster to be initialized, and longer while the log does not change.
     pub(crate) async fn pause(&self, usual: Duration) {
+        let mut resting = self.shared.resting.subscribe();
+        if *resting.borrow() {
+            let _ = tokio::time::timeout(RESTING_POLL, resting.wait_for(|is_resting| !is_resting)).await;
+            return;
+        }
         let is_initialized = *self.shared.initialized.borrow();
         tokio::time::sleep(if is_initialized { usual } else { INITIALIZATION_POLL }).await;
     }
@@ -355,7 +362,7 @@ impl Handle {
 
     /// The driver resolves every request within its timeout. The timeout here fires only if the driver hangs.
     async fn answer<T>(&self, receiver: Answered<T>) -> Result<T, CallError> {
-        self.answer_within(self.request_timeout(), receiver).await
+        self.answer_within(self.request_timeout() + Duration::from_micros(TIMEOUT_EXTENSION_US_MAX), receiver).await
     }
 
     async fn answer_within<T>(&self, limit: Duration, receiver: Answered<T>) -> Result<T, CallError> {

@@ -29,7 +29,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The scrub's read rate, which is a fraction of a slow disk's throughput.
 const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// How often the scrub checks whether the process is exiting.
-const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const SCRUB_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An error marker for damage that neither a restart nor another member can repair. The member reports such damage, so that the
 /// operator can replace the member without waiting for a timeout.

@@ -57,6 +57,8 @@ pub(crate) struct Shared {
     pub initialized: tokio::sync::watch::Sender<bool>,
     /// True once this member has been removed, or is stopping and is not the leader. Clients are then disconnected.
     pub leaving: tokio::sync::watch::Sender<bool>,
+    /// Whether the log has been unchanged for a while, so that background tasks need not poll.
+    pub resting: tokio::sync::watch::Sender<bool>,
     /// The number of reads that are waiting for a view.
     pub reads: AtomicUsize,
     /// When the most recent successful linearizable read began, or 0 if there has been none.
@@ -127,6 +129,7 @@ impl Shared {
             ending: Arc::default(),
             initialized: tokio::sync::watch::Sender::new(true),
             leaving: tokio::sync::watch::Sender::new(false),
+            resting: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
             snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,

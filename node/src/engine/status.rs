@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_member::BatchSizes;
 use quorate_member::monitoring::Monitored;
+use quorate_member::slowness::{DelayReport, SlowMark};
 use quorate_raft::types::MemberId;
 use quorate_state::{Event, EventKind};
 
@@ -15,6 +16,8 @@ pub struct NodeStatus {
     pub at_us: u64,
     pub leader_changes: u64,
     pub monitored: Monitored,
+    pub delays: DelayReport,
+    pub slow: Option<SlowMark>,
     /// When this member last became leader; it may have stopped leading since.
     pub led_since_us: u64,
     pub failover_count: u64,
@@ -32,6 +35,8 @@ impl NodeStatus {
             at_us,
             leader_changes: 0,
             monitored: Monitored::default(),
+            delays: DelayReport::default(),
+            slow: None,
             led_since_us: 0,
             failover_count: 0,
             last_failover_ms: 0,

@@ -215,24 +215,24 @@ mod tests {
         for number in 0..3 {
             inbox.post(MemberInput::GiveUp { token: Token(number) });
         }
-        inbox.post(MemberInput::DiskStalled);
+        inbox.post(MemberInput::WriteFailed);
         assert!(is_woken(&inputs, WakeCondition::AT_ONCE));
-        assert!(matches!(inputs.urgent()[..], [DriverInput::Member(MemberInput::DiskStalled)]));
+        assert!(matches!(inputs.urgent()[..], [DriverInput::Member(MemberInput::WriteFailed)]));
         for wanted in 0..3 {
             assert!(
                 matches!(inputs.request(), Some(DriverInput::Member(MemberInput::GiveUp { token })) if token.0 == wanted)
             );
         }
         // A call to `request` leaves urgent inputs in the queue. They must still end the next wait, regardless of its wakeup condition.
-        inbox.post(MemberInput::DiskStalled);
+        inbox.post(MemberInput::WriteFailed);
         assert!(inputs.request().is_none());
-        inbox.post(MemberInput::DiskStalled);
+        inbox.post(MemberInput::WriteFailed);
         assert!(is_woken(&inputs, WakeCondition { writes: 100, reads: false, due: None }));
         assert_eq!(inputs.urgent().len(), 2);
-        inbox.post(MemberInput::DiskStalled);
+        inbox.post(MemberInput::WriteFailed);
         // The driver stops with an input still queued. Later sends must fail instead of waiting forever.
         drop(inputs);
-        assert!(inbox.send(MemberInput::DiskStalled).is_err());
+        assert!(inbox.send(MemberInput::WriteFailed).is_err());
         assert!(inbox.send(MemberInput::ClientsGone).is_err());
     }
 

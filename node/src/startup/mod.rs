@@ -246,11 +246,6 @@ fn why_halted(args: &Args) -> Result<Option<String>> {
     }
 }
 
-/// A flush that takes longer than this counts as a stalled disk.
-pub(crate) fn stall_us(args: &Args) -> u64 {
-    (args.election_timeout * 1_000).max(500_000)
-}
-
 /// The size limit of the log entry for a client's write.
 fn write_bytes_max(args: &Args) -> usize {
     args.max_request_bytes + (64 << 10)
@@ -262,7 +257,7 @@ fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Setting
         election_us: (et_us, 2 * et_us),
         start_refusal_us,
         heartbeat_us: args.heartbeat_interval * 1_000,
-        stall_us: stall_us(args),
+        stall_us: et_us.max(500_000),
         // Members of every release accept entries of this size. `MemberSettings::write_bytes_max` limits the writes of clients.
         entry_bytes_max: quorate_raft::codec::ENTRY_DATA_BYTES_MAX,
         keep_entries: args.snapshot_catchup_entries,
@@ -349,6 +344,7 @@ impl Origin<'_> {
             ending: ending.clone(),
             initialized: tokio::sync::watch::Sender::new(false),
             leaving: tokio::sync::watch::Sender::new(false),
+            resting: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
             snapshots: snapshots.clone(),
@@ -369,6 +365,7 @@ impl Origin<'_> {
             write_bytes_max: write_bytes_max(self.args),
             space: driver::own_space(shared),
             version_max: self.args.version_max(),
+            detects_slowness: !self.args.disable_slow_member_detection,
             ..MemberSettings::of(self.args.election_timeout * 1_000)
         }
     }

@@ -13,7 +13,7 @@ use crate::engine::driver::{Driver, Outlets};
 use crate::engine::handle::Shared;
 use crate::engine::{apply, checkpoint_thread, log_thread};
 use crate::mailbox::inbox::{Inbox, Inputs};
-use crate::startup::{halted_file, stall_us};
+use crate::startup::halted_file;
 use crate::system::threads::spawn;
 use crate::system::{clock, memory};
 use crate::transport::Peers;
@@ -42,19 +42,13 @@ impl Threads<'_> {
         let (log_sender, log_batches) = mpsc::channel();
         let (apply_sender, apply_inputs) = mpsc::channel();
         let (checkpoint_sender, checkpoints) = mpsc::channel();
-        let began = Arc::new(log_thread::FlushBegan::default());
-        let stall_us = stall_us(self.args);
-        {
-            let (inbox, began) = (self.inbox.clone(), began.clone());
-            spawn("stall-watch", move || log_thread::watch(&began, stall_us, &inbox))?;
-        }
         {
             let shared = self.shared.clone();
-            spawn("memory", move || memory::watch(&shared.memory, || shared.is_ending()))?;
+            spawn("memory", move || memory::watch(&shared.memory, || shared.is_ending(), || *shared.resting.borrow()))?;
         }
         {
             let (inbox, shared) = (self.inbox.clone(), self.shared.clone());
-            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &began, &shared))?;
+            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &shared))?;
         }
         {
             let (inbox, shared, apply) = (self.inbox.clone(), self.shared.clone(), apply_sender.clone());

@@ -32,6 +32,8 @@ const RESERVE_BYTES_MAX: u64 = 128 << 20;
 /// How often the process's memory use is sampled during writes. The memory limits are read once per `SURVEY_EVERY`.
 const SAMPLE_INTERVAL_US: u64 = 10_000;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
+/// Replaces `SURVEY_EVERY` while there are no writes.
+const RESTING_SURVEY_EVERY: Duration = Duration::from_secs(4);
 
 /// The memory and disk limits of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -327,9 +329,9 @@ pub(crate) fn shortage_probe() -> impl Fn(u64) -> bool + Sync {
 }
 
 /// Refreshes the limits periodically until the member stops.
-pub(crate) fn watch(memory: &Memory, is_ending: impl Fn() -> bool) {
+pub(crate) fn watch(memory: &Memory, is_ending: impl Fn() -> bool, is_resting: impl Fn() -> bool) {
     while !is_ending() {
-        std::thread::sleep(SURVEY_EVERY);
+        std::thread::sleep(if is_resting() && !memory.is_low() { RESTING_SURVEY_EVERY } else { SURVEY_EVERY });
         memory.survey();
     }
 }

@@ -274,11 +274,16 @@ pub struct Repair {
     #[serde(default = "default_replace_unhealthy_after")]
     #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub replace_unhealthy_after: String,
+    /// How long a member may be much slower than the others before it is replaced by a new one, such as 30m. At least 1m. By default, a
+    /// slow member is only reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    pub replace_slow_after: Option<String>,
 }
 
 impl Default for Repair {
     fn default() -> Self {
-        Repair { replace_unhealthy_after: default_replace_unhealthy_after() }
+        Repair { replace_unhealthy_after: default_replace_unhealthy_after(), replace_slow_after: None }
     }
 }
 

@@ -218,6 +218,8 @@ vocabulary! {
         SpaceAlarm [StorageHealthy, Degraded],
         /// A member's disk has completed no write for at least 3 s.
         DiskStalled [StorageHealthy, Degraded],
+        /// A member is much slower than the others. The message gives the cause: its CPU, its disk or its network.
+        MemberSlow [Degraded],
         /// A member's log has damage that is not repaired.
         CorruptionDetected [StorageHealthy, Degraded],
         /// The latest audits passed.
@@ -372,6 +374,8 @@ vocabulary! {
         QuorumLost [Warning],
         /// `StorageHealthy` became False, or has a new cause.
         StorageUnhealthy [Warning],
+        /// `Degraded` reports a slow member.
+        MemberSlow [Warning],
         /// `DataConsistent` became False.
         ConsistencyViolated [Warning],
         /// An operation exceeded `spec.progressDeadline`.

@@ -102,7 +102,7 @@ pub use model::member::{
 };
 pub use model::member_report::{
     AlarmReport, AuthenticationReport, ConfigMember, MemberProgress, MemberReport, PrefixSize, Probe,
-    ReplicationHealth, RestoreReport, Role, TransactionsReport,
+    ReplicationHealth, RestoreReport, Role, SlowReport, TransactionsReport,
 };
 pub use model::observation::{
     ClusterAccess, DeferredStep, Neighbours, Observation, OtherCluster, Presence, SharedObjects, TlsReport,

@@ -130,8 +130,8 @@ impl Pass<'_> {
     }
 }
 
-/// Chooses the next leader among the caught-up voters that will remain. It prefers a voter that runs the current pod template, then a
-/// voter whose pod did not just start, then the voter with the longest log.
+/// Chooses the next leader among the caught-up voters that will remain. It prefers a voter that is not slow, then one that runs the
+/// current pod template, then one whose pod did not just start, then the voter with the longest log.
 pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<MemberId> {
     let staying = |r: &&MemberRecord| {
         let able = r.member_id.is_some_and(|id| id != leader.id() && leader.is_caught_up(id));
@@ -141,7 +141,8 @@ pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<
         let newest = r.pod.as_ref().is_some_and(|p| p.template_hash == pass.template_hash);
         // A pod that has just started has cold caches and is still opening connections.
         let is_warm = r.pod.as_ref().is_some_and(|p| pass.now_ms.saturating_sub(p.created_ms) >= NEWCOMER_MS);
-        (newest, is_warm, r.member_id.map_or(0, |id| leader.matched(id)), Reverse(r.name.clone()))
+        let is_fast = pass.view.report(r).is_some_and(|report| report.slow.is_none());
+        (is_fast, newest, is_warm, r.member_id.map_or(0, |id| leader.matched(id)), Reverse(r.name.clone()))
     };
     pass.kept_voters(leader).into_iter().filter(staying).max_by_key(rank)?.member_id
 }

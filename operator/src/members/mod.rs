@@ -17,7 +17,7 @@ use futures::future::join_all;
 use quorate_plan::replica::RoleChange;
 use quorate_plan::{
     AlarmReport, AuthenticationReport, ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord,
-    MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, TransactionsReport,
+    MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, SlowReport, TransactionsReport,
     supports_authentication,
 };
 use quorate_proto::admin::v1 as wire;
@@ -444,6 +444,7 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         fault: answer.fault,
         disk_low: answer.disk_low,
         rot_open: answer.rot_open,
+        slow: answer.slow.map(|slow| SlowReport { description: slow.description, for_ms: slow.for_ms }),
         replication: answer.replication.map(replication_health),
         consistency_violation: answer.consistency_violation,
         audit_age_ms: answer.audit_age_ms,

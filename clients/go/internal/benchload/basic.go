@@ -3,14 +3,16 @@ package main
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // puts lets each worker overwrite its own key.
-func puts(store clientv3.KV, workers int, value string) (load workload) {
+func puts(stores []clientv3.KV, workers int, value string) (load workload) {
 	for n := range workers {
-		key := fmt.Sprint("load/", n)
+		store, key := stores[n%len(stores)], fmt.Sprint("load/", n)
 		load.workers = append(load.workers, func(ctx context.Context) error {
 			_, err := store.Put(ctx, key, value)
 			return err
@@ -19,10 +21,33 @@ func puts(store clientv3.KV, workers int, value string) (load workload) {
 	return load
 }
 
-// gets lets each worker read its own key linearizably.
-func gets(ctx context.Context, store clientv3.KV, workers int, value string) (load workload, err error) {
+// putsAndGets lets each worker alternate between a put and a linearizable read. A request that fails or misses its deadline is
+// counted, and the worker continues.
+func putsAndGets(store clientv3.KV, workers int, value string, deadline time.Duration) (load workload) {
+	load.failures = new(atomic.Int64)
 	for n := range workers {
-		key := fmt.Sprint("load/", n)
+		key, isPut := fmt.Sprint("load/", n), false
+		load.workers = append(load.workers, func(ctx context.Context) (err error) {
+			ctx, cancel := context.WithTimeout(ctx, deadline)
+			defer cancel()
+			if isPut = !isPut; isPut {
+				_, err = store.Put(ctx, key, value)
+			} else {
+				_, err = store.Get(ctx, key)
+			}
+			if err != nil {
+				load.failures.Add(1)
+			}
+			return nil
+		})
+	}
+	return load
+}
+
+// gets lets each worker read its own key linearizably.
+func gets(ctx context.Context, stores []clientv3.KV, workers int, value string) (load workload, err error) {
+	for n := range workers {
+		store, key := stores[n%len(stores)], fmt.Sprint("load/", n)
 		load.workers = append(load.workers, func(ctx context.Context) error {
 			response, err := store.Get(ctx, key)
 			if err == nil && len(response.Kvs) != 1 {
@@ -31,6 +56,6 @@ func gets(ctx context.Context, store clientv3.KV, workers int, value string) (lo
 			return err
 		})
 	}
-	_, err = puts(store, workers, value).run(ctx, 0)
+	_, err = puts(stores, workers, value).run(ctx, 0)
 	return load, err
 }

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -30,17 +31,20 @@ const (
 )
 
 var (
-	endpoints  = flag.String("endpoints", "", "comma-separated client URLs, or the URL of kube-apiserver")
-	kind       = flag.String("client", "etcd", "etcd, or quorate, which supports only puts without TLS")
-	name       = flag.String("workload", "put", "put, get, fan-out, kubernetes or apiserver")
-	clients    = flag.Int("clients", 64, "concurrent requests, or the watchers of fan-out")
-	leaderOnly = flag.Bool("leader", false, "connect only to the leader")
-	duration   = flag.Duration("duration", 3*time.Second, "measured time, after a warm-up of one tenth of it")
-	caFile     = flag.String("cacert", "", "CA certificate; enables mutual TLS")
-	certFile   = flag.String("cert", "", "client certificate")
-	keyFile    = flag.String("key", "", "private key of the client certificate")
-	serverPIDs = flag.String("server-pids", "", "comma-separated processes whose CPU time counts as the servers'")
-	clientPIDs = flag.String("client-pids", "", "comma-separated processes whose CPU time counts as the generator's")
+	endpoints   = flag.String("endpoints", "", "comma-separated client URLs, or the URL of kube-apiserver")
+	kind        = flag.String("client", "etcd", "etcd, or quorate, which supports only puts without TLS")
+	name        = flag.String("workload", "put", "put, get, put-get, fan-out, kubernetes or apiserver")
+	clients     = flag.Int("clients", 64, "concurrent requests, or the watchers of fan-out")
+	leaderOnly  = flag.Bool("leader", false, "connect only to the leader")
+	duration    = flag.Duration("duration", 3*time.Second, "measured time")
+	warmUp      = flag.Duration("warm-up", 0, "time before the measurement; the default is one tenth of -duration")
+	deadline    = flag.Duration("deadline", 10*time.Second, "deadline of each request of put-get")
+	connections = flag.Int("connections", 1, "number of etcd clients among which put and get divide their requests")
+	caFile      = flag.String("cacert", "", "CA certificate; enables mutual TLS")
+	certFile    = flag.String("cert", "", "client certificate")
+	keyFile     = flag.String("key", "", "private key of the client certificate")
+	serverPIDs  = flag.String("server-pids", "", "comma-separated processes whose CPU time counts as the servers'")
+	clientPIDs  = flag.String("client-pids", "", "comma-separated processes whose CPU time counts as the generator's")
 )
 
 func tlsConfig() (*tls.Config, error) {
@@ -120,27 +124,38 @@ func prepare(ctx context.Context) (workload, error) {
 	switch {
 	case *kind == "quorate" && *name == "put" && security == nil:
 		client, err := quorate.Connect(ctx, quorate.Config{Endpoints: urls})
-		return puts(client, *clients, value), err
+		return puts([]clientv3.KV{client}, *clients, value), err
 	case *kind != "etcd":
 		return workload{}, fmt.Errorf("-client is %q: use etcd, or quorate with -workload put and no -cacert", *kind)
 	case *name == "apiserver":
 		return apiServerMix(ctx, urls[0], security, *clients)
 	}
-	client, err := connect(ctx, clientv3.Config{Endpoints: urls, TLS: security, Logger: zap.NewNop()})
+	config := clientv3.Config{Endpoints: urls, TLS: security, Logger: zap.NewNop()}
+	client, err := connect(ctx, config)
 	if err != nil {
 		return workload{}, err
 	}
+	stores := []clientv3.KV{client}
+	for len(stores) < *connections {
+		another, err := connect(ctx, config)
+		if err != nil {
+			return workload{}, err
+		}
+		stores = append(stores, another)
+	}
 	switch *name {
 	case "put":
-		return puts(client, *clients, value), nil
+		return puts(stores, *clients, value), nil
 	case "get":
-		return gets(ctx, client, *clients, value)
+		return gets(ctx, stores, *clients, value)
+	case "put-get":
+		return putsAndGets(client, *clients, value, *deadline), nil
 	case "fan-out":
 		return fanOut(ctx, client, *clients, value)
 	case "kubernetes":
 		return kubernetesMix(ctx, client, *clients)
 	default:
-		return workload{}, fmt.Errorf("-workload is %q: use put, get, fan-out, kubernetes or apiserver", *name)
+		return workload{}, fmt.Errorf("-workload is %q: use put, get, put-get, fan-out, kubernetes or apiserver", *name)
 	}
 }
 
@@ -154,7 +169,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	if _, err := load.run(ctx, *duration/10); err != nil {
+	if _, err := load.run(ctx, cmp.Or(*warmUp, *duration/10)); err != nil {
 		return err
 	}
 	measured, err := load.measure(ctx, *duration, *serverPIDs, *clientPIDs)

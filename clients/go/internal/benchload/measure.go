@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,10 +21,13 @@ type workload struct {
 	workers []operation
 	// drain, if set, waits for work that the operations caused, such as the delivery of events. It is part of the measured time.
 	drain operation
+	// failures, if set, counts the operations that failed without ending the run.
+	failures *atomic.Int64
 }
 
 type results struct {
 	Operations int     `json:"operations"`
+	Failures   int     `json:"failures"`
 	Rate       float64 `json:"rate"`
 	P50Us      int64   `json:"p50Us"`
 	P99Us      int64   `json:"p99Us"`
@@ -54,6 +58,14 @@ func (w workload) run(ctx context.Context, duration time.Duration) ([]time.Durat
 	return slices.Concat(latencies...), err
 }
 
+func (w workload) failed() int {
+	if w.failures == nil {
+		return 0
+	}
+	return int(w.failures.Load())
+}
+
+// measure runs the workload. Its count of failures includes those of the warm-up.
 func (w workload) measure(ctx context.Context, duration time.Duration, servers, generators string) (results, error) {
 	generators += ",self"
 	serversBefore, serversErr := cpuMicroseconds(servers)
@@ -61,7 +73,7 @@ func (w workload) measure(ctx context.Context, duration time.Duration, servers, 
 	if err := errors.Join(serversErr, generatorsErr); err != nil {
 		return results{}, err
 	}
-	start := time.Now()
+	start, earlier := time.Now(), w.failed()
 	latencies, err := w.run(ctx, duration)
 	elapsed := time.Since(start)
 	serversAfter, serversErr := cpuMicroseconds(servers)
@@ -70,7 +82,8 @@ func (w workload) measure(ctx context.Context, duration time.Duration, servers, 
 	count := len(latencies)
 	return results{
 		Operations:     count,
-		Rate:           float64(count) / elapsed.Seconds(),
+		Failures:       w.failed(),
+		Rate:           float64(count-(w.failed()-earlier)) / elapsed.Seconds(),
 		P50Us:          latencies[(count-1)/2].Microseconds(),
 		P99Us:          latencies[(count-1)*99/100].Microseconds(),
 		ServerCPUUs:    (serversAfter - serversBefore) / float64(count),

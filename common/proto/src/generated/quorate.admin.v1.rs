@@ -120,7 +120,7 @@ pub struct StatusResponse {
     pub last_failover_ms: u64,
     #[prost(bool, tag = "28")]
     pub activated: bool,
-    /// the result of /readyz
+    /// the result of /readyz without its check not_slow
     #[prost(bool, tag = "29")]
     pub ready: bool,
     #[prost(string, tag = "30")]
@@ -189,6 +189,21 @@ pub struct StatusResponse {
     /// as far as this member has applied; absent below cluster version 0.4
     #[prost(message, optional, tag = "80")]
     pub replica: ::core::option::Option<super::super::v1::ReplicaStatus>,
+    /// absent unless this member is much slower than its peers
+    #[prost(message, optional, tag = "81")]
+    pub slow: ::core::option::Option<Slowness>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Slowness {
+    /// cpu | disk | network
+    #[prost(string, tag = "1")]
+    pub cause: ::prost::alloc::string::String,
+    /// the figures and what to check
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    /// how long the member has been slow
+    #[prost(uint64, tag = "3")]
+    pub for_ms: u64,
 }
 /// The latest restore or forced recovery. Times are Unix microseconds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

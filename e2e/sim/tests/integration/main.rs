@@ -2,3 +2,4 @@
 
 mod promises;
 mod seeds;
+mod slow_machines;

@@ -50,6 +50,8 @@ pub struct LoadArgs {
 #[serde(rename_all = "camelCase", default)]
 pub struct LoadRound {
     pub operations: usize,
+    /// Only the Go workload `put-get` continues after a failure.
+    pub failures: usize,
     pub rate: f64,
     pub p50_us: f64,
     pub p99_us: f64,

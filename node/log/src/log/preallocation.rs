@@ -46,7 +46,8 @@ impl<D: Disk> Log<D> {
     /// Preallocates part of the next segment. Under load it is called after each append, so that the segment is ready in time.
     pub fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         let filled_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
-        let wanted_bytes = if self.has_reserve { 2 * self.tail.offset_bytes } else { self.options.segment_bytes };
+        // Each step costs a flush, so fill no faster than needed. A new log must fill the reserve file and then the next segment.
+        let wanted_bytes = if self.has_reserve { 2 } else { 4 } * self.tail.offset_bytes;
         let is_due = filled_bytes < wanted_bytes.min(self.options.segment_bytes) || !self.removals.is_empty();
         if is_due || (self.spare.as_ref().is_some_and(|spare| spare.synced) && !self.has_reserve) {
             self.do_some_background_work(PACE_CHUNK_BYTES)?;

@@ -154,7 +154,6 @@ fn a_forwarded_write_is_retried_with_backoff_only_if_the_receiver_is_not_the_lea
         bench.write(Token(number), "key", 1);
         bench.hear(LEADER, PeerMessage::ForwardRefused { number, term: 1, refusal }).failed
     };
-    assert!(refuse(1, ForwardRefusal::Overloaded) == [(Token(1), CallError::TooManyRequests)], "overloaded");
     assert!(refuse(2, ForwardRefusal::NoSpace) == [(Token(2), CallError::NoSpace)], "no space");
     let large = refuse(3, ForwardRefusal::TooLarge { limit_bytes: 5 });
     let is_large = |error: &CallError| matches!(error, CallError::TooLarge { bytes, limit_bytes: 5 } if *bytes > 5);

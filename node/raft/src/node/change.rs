@@ -139,7 +139,7 @@ impl Node {
     }
 
     fn check_may_change(&self, leader: &Leader) -> Result<(), Refusal> {
-        if self.is_stalled {
+        if self.has_disk_backlog() {
             return Err(Refusal::DiskStalled);
         }
         leader.transfer_target().map_or(Ok(()), |to| Err(Refusal::Transferring { to }))
@@ -149,7 +149,7 @@ impl Node {
     fn check_caught_up(&self, leader: &Leader, change: &Change) -> Result<(), Refusal> {
         let Some((id, lag_max)) = promotion(change) else { return Ok(()) };
         let peer = leader.peers.get(&id).ok_or(Refusal::UnknownMember { id })?;
-        if !peer.is_active(self.now, self.settings.et_us()) {
+        if !peer.is_active(self.now, self.active_us()) {
             return Err(Refusal::MemberSilent { id });
         }
         // Learners are sent only committed entries.
@@ -160,7 +160,7 @@ impl Node {
     fn is_live(&self, leader: &Leader, id: MemberId) -> bool {
         id == self.settings.id
             || leader.peers.get(&id).is_some_and(|peer| {
-                peer.is_active(self.now, self.settings.et_us())
+                peer.is_active(self.now, self.active_us())
                     && self.log.last_index() - peer.matched <= self.settings.live_lag_max
             })
     }

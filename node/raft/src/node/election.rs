@@ -21,7 +21,7 @@ impl Node {
         // A member refuses votes for some time after a restart. That includes its own vote, so the election must not start before this
         // period ends.
         let from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
-        self.election_due = from.after(self.rng.between(min, max));
+        self.election_due = from.after(self.rng.between(min, max) + self.timeout_margin_us);
     }
 
     /// Whether this member may start an election. A voter of the active configuration may start one. So may a voter that an uncommitted

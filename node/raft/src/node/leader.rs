@@ -25,11 +25,22 @@ use super::{NEVER, Node, Role};
 const QUIET_HEARTBEATS: u64 = 2;
 /// The number of heartbeat rounds whose send time is kept. A response to an older round does not extend the leader's read lease.
 const ROUNDS_REMEMBERED_MAX: usize = 1_024;
+/// A term's heartbeat rounds are numbered from `term << ROUND_BITS`. A term would need more than a year at the highest read rate to
+/// reach the numbers of the next one.
+const ROUND_BITS: u32 = 40;
+
+/// The number before the first heartbeat round of `term`. A follower of release 0.3 answers a heartbeat of an earlier term with that
+/// heartbeat's round and its own current term, so the rounds of different terms must not overlap.
+fn round_base(term: Term) -> u64 {
+    (term << ROUND_BITS) & (u64::MAX >> 1)
+}
 
 /// The state of the leader role.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Leader {
     pub(super) since: Time,
+    /// Check-quorum measures the silence of a peer from this time at the earliest.
+    listening_since: Time,
     /// The index of the no-op entry that begins this term.
     pub(super) noop_index: Index,
     /// Whether the no-op entry of this term is committed and applied.
@@ -83,10 +94,11 @@ impl Node {
         let uncommitted_bytes = self.log.range(self.commit + 1, last).map(Entry::size_bytes).sum();
         self.role = Role::Leader(Box::new(Leader {
             since: self.now,
+            listening_since: self.now,
             noop_index: last + 1,
             is_ready: false,
             peers: BTreeMap::new(),
-            round: 0,
+            round: round_base(self.hard.term),
             rounds_sent: VecDeque::new(),
             heartbeat_due: self.now,
             quorum_due: self.now.after(self.settings.quorum_us()),
@@ -168,18 +180,19 @@ impl Node {
     /// Decides whether to accept a command, and counts it against the size limits. This runs before an index is assigned, so a refused
     /// command never takes effect.
     fn admit(&mut self, _token: Token, data: &Bytes) -> Result<Admission, Refusal> {
+        let has_disk_backlog = self.has_disk_backlog();
         let Role::Leader(leader) = &mut self.role else {
             return Err(Refusal::NotLeader { leader: self.leader });
         };
-        if self.is_stalled {
-            return Err(Refusal::DiskStalled);
-        }
         if data.len() > self.settings.entry_bytes_max {
             return Err(Refusal::TooLarge { bytes: data.len(), limit_bytes: self.settings.entry_bytes_max });
         }
         if let Some(transfer) = &leader.transfer {
             let fits = transfer.held_bytes + Entry::data_size_bytes(data) <= self.settings.held_bytes_max;
             return if fits { Ok(Admission::Held) } else { Err(Refusal::Transferring { to: transfer.to }) };
+        }
+        if has_disk_backlog {
+            return Err(Refusal::DiskStalled);
         }
         let bytes = Entry::data_size_bytes(data);
         let budgets = [
@@ -195,6 +208,12 @@ impl Node {
         }
         leader.uncommitted_bytes += bytes;
         Ok(Admission::Append)
+    }
+
+    /// Whether the other voters have committed more entries beyond this leader's disk than it may keep in memory.
+    pub(super) fn has_disk_backlog(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        self.durable.pending_bytes().saturating_sub(leader.uncommitted_bytes) > self.settings.unflushed_bytes_max()
     }
 
     fn hold(&mut self, token: Token, data: Bytes) {
@@ -283,13 +302,14 @@ impl Node {
     pub(super) fn tick_leader(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let heard = self.quorum_heard(leader);
-        if self.now.since(heard) > self.settings.quorum_us() || self.is_change_stuck(leader) {
+        let timeout_us = self.settings.quorum_us() + self.timeout_margin_us;
+        if self.now.since(heard) > timeout_us || self.is_change_stuck(leader) {
             self.step_down(StepDown::QuorumLost, out);
             return self.withdraw_uncommitted_config(out);
         }
         self.expire_transfer(out);
         self.advance_change(out);
-        let (now, quorum_due) = (self.now, heard.after(self.settings.quorum_us() + 1));
+        let (now, quorum_due) = (self.now, heard.after(timeout_us + 1));
         let Role::Leader(leader) = &mut self.role else { return };
         leader.quorum_due = quorum_due.max(now.after(1));
         if now >= leader.heartbeat_due {
@@ -304,8 +324,19 @@ impl Node {
                 return self.now;
             }
             let heard = leader.peers.get(&id).and_then(|peer| peer.last_ack).unwrap_or_default();
-            heard.max(leader.since)
+            heard.max(leader.listening_since)
         })
+    }
+
+    /// Excludes a pause of this process from the silence of its peers, which may have been paused too.
+    pub(super) fn discount_silence(&mut self, for_us: u64) {
+        let Role::Leader(leader) = &self.role else { return };
+        let since = self.quorum_heard(leader).after(for_us).min(self.now);
+        let Role::Leader(leader) = &mut self.role else { return };
+        leader.listening_since = since;
+        if let Some(transfer) = &mut leader.transfer {
+            transfer.deadline = transfer.deadline.after(for_us);
+        }
     }
 
     /// Sends a heartbeat to every peer and attaches the waiting reads to this round. Heartbeats never wait for the
@@ -314,7 +345,7 @@ impl Node {
         let (now, term, commit) = (self.now, self.hard.term, self.commit);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
-        leader.heartbeat_due = now.after(self.settings.heartbeat_us);
+        leader.heartbeat_due = now.after(self.settings.heartbeat_us + self.heartbeat_margin_us);
         leader.rounds_sent.push_back(now);
         if leader.rounds_sent.len() > ROUNDS_REMEMBERED_MAX {
             leader.rounds_sent.pop_front();
@@ -355,6 +386,18 @@ impl Node {
         if commit > peer.commit_sent {
             peer.commit_sent = commit;
             self.send(id, Msg::Commit { term, commit }, out);
+        }
+    }
+
+    /// Sends the commit index in an empty append. Unlike `Msg::Commit`, an append is checked against the peer's log, so its commit
+    /// index can cover entries that the peer has not flushed yet.
+    pub(super) fn announce_commit(&mut self, to: MemberId, out: &mut Vec<Effect>) {
+        let commit = self.commit;
+        let Some(peer) = self.peer_mut(to).filter(|peer| peer.state == ReplicationState::Pipeline) else { return };
+        let commit = commit.min(peer.next - 1);
+        if commit > peer.commit_sent {
+            peer.commit_sent = commit;
+            self.send_loss_check(to, out);
         }
     }
 
@@ -504,7 +547,7 @@ impl Node {
         let Role::Leader(leader) = &mut self.role else { return };
         let sent_at = leader.sent_at(round);
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        if round > leader.round || received.max(durable) > last {
+        if round <= round_base(term) || round > leader.round || received.max(durable) > last {
             return;
         }
         if let Some(held) = peer.reverted {

@@ -75,6 +75,10 @@ pub struct Node {
     /// Votes are refused until this time after a restart, because the time of the last leader contact is not persisted.
     refuse_until: Time,
     election_due: Time,
+    /// The time that is added to the election, check-quorum and transfer timeouts; see [`Node::set_timeout_margin`].
+    timeout_margin_us: u64,
+    /// The time that is added to the heartbeat interval; see [`Node::set_heartbeat_margin`].
+    heartbeat_margin_us: u64,
     /// The highest index up to which this log is known to match the leader's log, based on the appends and snapshots of the current
     /// term.
     matched_in_term: Index,
@@ -212,6 +216,8 @@ impl Node {
             last_contact: now,
             refuse_until: now.after(settings.start_refusal_us),
             election_due: NEVER,
+            timeout_margin_us: 0,
+            heartbeat_margin_us: 0,
             matched_in_term: 0,
             installing: None,
             sealed: BTreeMap::new(),
@@ -233,6 +239,30 @@ impl Node {
         self.settings.retain_bytes_max = bytes;
     }
 
+    /// Lengthens the time for which this member waits for its leader or its followers, because the whole cluster responds slowly. The
+    /// time for which it refuses votes is unchanged, so read leases are not affected.
+    pub fn set_timeout_margin(&mut self, timeout_margin_us: u64) {
+        self.timeout_margin_us = timeout_margin_us;
+    }
+
+    /// Lengthens the heartbeat interval. The caller must know that the followers have added a timeout margin at least as long.
+    pub fn set_heartbeat_margin(&mut self, margin_us: u64) {
+        self.heartbeat_margin_us = margin_us;
+    }
+
+    /// A peer counts as active if it has responded within this time.
+    fn active_us(&self) -> u64 {
+        self.settings.et_us() + self.heartbeat_margin_us
+    }
+
+    pub fn timeout_margin_us(&self) -> u64 {
+        self.timeout_margin_us
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
     /// Handles one input and appends its effects to `out`. If `now` is earlier than in a previous call, the previous time is used.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Effect>) {
         self.now = self.now.max(now);
@@ -249,6 +279,9 @@ impl Node {
             Input::Written { upto } => self.on_written(upto, out),
             Input::WriteFailed => self.on_write_failed(out),
             Input::DiskStalled => self.on_disk_stalled(out),
+            Input::Paused { for_us } => self.on_paused(for_us),
+            Input::Yield { to } => self.yield_to(to, out),
+            Input::AnnounceCommit { to } => self.announce_commit(to, out),
             Input::PeerGone { peer } => self.on_peer_gone(peer),
             Input::Dropped { to } => self.suspect_loss(to),
             Input::SealedIndexes { indexes } => self.on_sealed_indexes(&indexes),
@@ -369,9 +402,12 @@ impl Node {
             return;
         }
         self.is_stalled = true;
-        if self.is_leader() {
-            self.leave_stalled(out);
-        }
+        self.leave_stalled(out);
+    }
+
+    fn on_paused(&mut self, for_us: u64) {
+        self.election_due = self.election_due.after(for_us);
+        self.discount_silence(for_us);
     }
 
     fn on_applied(&mut self, index: Index, out: &mut Vec<Effect>) {
@@ -646,7 +682,7 @@ impl Node {
             id: *id,
             matched: peer.matched,
             last_ack: peer.last_ack,
-            is_active: peer.is_active(self.now, self.settings.et_us()),
+            is_active: peer.is_active(self.now, self.active_us()),
             is_snapshotting: matches!(peer.state, ReplicationState::Snapshot { .. }),
             is_reverted: peer.reverted.is_some(),
             behind_bytes: self.log.average_bytes(self.log.last_index().saturating_sub(peer.matched)),
@@ -668,6 +704,9 @@ fn refuse_stopped(input: Input, out: &mut Vec<Effect>) {
         | Input::Written { .. }
         | Input::WriteFailed
         | Input::DiskStalled
+        | Input::Paused { .. }
+        | Input::Yield { .. }
+        | Input::AnnounceCommit { .. }
         | Input::PeerGone { .. }
         | Input::Dropped { .. }
         | Input::SealedIndexes { .. }

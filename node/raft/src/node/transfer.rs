@@ -1,11 +1,11 @@
 //! Leadership transfer. The leader queues new proposals, lets the target catch up, and asks it to start an election. The transfer is
-//! aborted after one election timeout.
+//! aborted after one election timeout and two round trips to the target.
 //!
 //! Source: Ongaro, thesis §3.10.
 
 use bytes::Bytes;
 
-use crate::io::{Effect, RaftEvent, Refusal, RequestOutcome, StepDown};
+use crate::io::{Effect, RaftEvent, Refusal, RequestOutcome};
 use crate::progress::Progress;
 use crate::types::{MemberId, Time, Token};
 use crate::wire::Msg;
@@ -55,7 +55,7 @@ impl Node {
     /// not suitable, because it would depose this leader and then fail to keep the leadership.
     fn could_lead(&self, id: MemberId, peer: &Progress) -> bool {
         self.config().is_voter(id)
-            && peer.is_active(self.now, self.settings.et_us())
+            && peer.is_active(self.now, self.active_us())
             && peer.round_trip_us() <= self.settings.quorum_us()
     }
 
@@ -66,8 +66,9 @@ impl Node {
     }
 
     pub(super) fn start_transfer(&mut self, token: Option<Token>, to: MemberId, out: &mut Vec<Effect>) {
-        let deadline = self.now.after(self.settings.et_us());
         let Role::Leader(leader) = &mut self.role else { return };
+        let round_trip_us = leader.peers.get(&to).map_or(0, Progress::round_trip_us).min(self.settings.quorum_us());
+        let deadline = self.now.after(self.settings.et_us() + 2 * round_trip_us + self.timeout_margin_us);
         let transfer =
             LeadershipTransfer { to, token, deadline, is_timeout_now_sent: false, held: Vec::new(), held_bytes: 0 };
         leader.transfer = Some(transfer);
@@ -94,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Aborts a leadership transfer that has timed out. This member remains the leader, unless its disk is stalled.
+    /// Aborts a leadership transfer that has timed out. This member remains the leader.
     pub(super) fn expire_transfer(&mut self, out: &mut Vec<Effect>) {
         let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -105,22 +106,26 @@ impl Node {
             out.push(Effect::Resolve { token, outcome: RequestOutcome::TransferAborted });
         }
         self.propose(transfer.held, out);
-        if self.is_stalled {
-            self.step_down(StepDown::DiskStalled, out);
-        } else {
-            self.maybe_leave_joint(out);
+        self.maybe_leave_joint(out);
+    }
+
+    /// Starts a transfer that no caller waits for. The target's round-trip time is not checked, because a slow leader sees every peer
+    /// as slow.
+    pub(super) fn yield_to(&mut self, to: MemberId, out: &mut Vec<Effect>) {
+        let Role::Leader(leader) = &self.role else { return };
+        let is_intact = leader.peers.get(&to).is_some_and(|peer| peer.reverted.is_none());
+        if leader.transfer.is_none() && is_intact && self.config().voters.contains(&to) {
+            self.start_transfer(None, to, out);
         }
     }
 
-    /// Transfers leadership because this leader's disk is stalled, or steps down if there is no transfer target.
+    /// Transfers leadership if this leader's stalled disk stops it from accepting proposals. Until then the other voters commit without
+    /// it. If their disks are slow too, no backlog builds up, and a transfer would not help.
     pub(super) fn leave_stalled(&mut self, out: &mut Vec<Effect>) {
-        let Role::Leader(leader) = &self.role else { return };
-        if leader.transfer.is_some() {
-            return;
-        }
-        match self.best_transferee(|_| true) {
-            Some(to) => self.start_transfer(None, to, out),
-            None => self.step_down(StepDown::DiskStalled, out),
+        if self.has_disk_backlog()
+            && let Some(to) = self.best_transferee(|_| true)
+        {
+            self.yield_to(to, out);
         }
     }
 

@@ -32,7 +32,6 @@ const MUST_HAPPEN: &[&str] = &[
     "Refused Overloaded",
     "Event Removed",
     "SteppedDown QuorumLost",
-    "SteppedDown DiskStalled",
     "SteppedDown HigherTerm",
     "joint ConfigActive",
     "joint ConfigCommitted",

@@ -10,6 +10,7 @@ use futures::Stream;
 use quorate_proto::health::v1::health_check_response::ServingStatus;
 use quorate_proto::health::v1::health_server::Health;
 use quorate_proto::health::v1::{HealthCheckRequest, HealthCheckResponse};
+use quorate_raft::RoleName;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -77,6 +78,13 @@ pub(crate) fn voter_checks(status: &NodeStatus) -> [(&'static str, Option<&'stat
 /// Returns the reason of the first failing check in [`voter_checks`], if any.
 pub(crate) fn why_no_voter(status: &NodeStatus) -> Option<&'static str> {
     voter_checks(status).into_iter().find_map(|(_, reason)| reason)
+}
+
+/// Returns why load balancers should send new connections to other members. Only `/readyz` reports this: a gRPC client would stop using
+/// its only endpoint if the health service failed. A leader stays ready, because the leader's Service has no other endpoint.
+pub(crate) fn why_avoided(status: &NodeStatus) -> Option<String> {
+    let mark = status.slow.filter(|_| status.raft.role != RoleName::Leader)?;
+    Some(format!("is slow: {}", mark.finding))
 }
 
 /// Probes readiness periodically until the process ends.

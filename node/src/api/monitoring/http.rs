@@ -135,7 +135,8 @@ fn readyz_checks(api: &Call<MonitoringApi>) -> Vec<Check> {
     let status = api.handle().status();
     let reason = api.readiness.reason().map(|reason| reason.to_string());
     let voter = health::voter_checks(&status).map(|(name, reason)| (name, reason.map(str::to_owned)));
-    [&livez_checks(api)[..], &voter, &[("linearizable_read", reason)]].concat()
+    [&livez_checks(api)[..], &voter, &[("linearizable_read", reason), ("not_slow", health::why_avoided(&status))]]
+        .concat()
 }
 
 async fn livez(State(api): State<Call<MonitoringApi>>, parameters: Parameters) -> Response {

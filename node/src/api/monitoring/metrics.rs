@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_member::BATCH_SIZE_BUCKETS;
 use quorate_member::monitoring::LAG_LIMITS_US;
 use quorate_member::replication::FAILURE_DOMAIN;
+use quorate_member::slowness::SlowCause;
 use quorate_patterns::TransactionId;
 use quorate_raft::RoleName;
 use quorate_raft::types::{MemberId, MemberInfo};
@@ -127,6 +128,14 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
     page.gauge(&["quorate_live"], "Whether this member's Raft event loop is running.", u8::from(is_live));
     page.counter(&["quorate_driver_inputs_total"], "Inputs that the Raft event loop has handled.", status.inputs);
     page.gauge(&["quorate_disk_stalled"], "Whether a flush of the Raft log has stalled.", u8::from(raft.is_stalled));
+    let family = page.gauges("quorate_slow", "Whether this member is much slower than its peers, by cause.");
+    for cause in SlowCause::ALL {
+        family.add(&[("cause", cause.name())], u8::from(status.slow.is_some_and(|mark| mark.finding.cause == cause)));
+    }
+    let family = page.gauges("quorate_delay_seconds", "The typical delays by which members are compared, by cause.");
+    for cause in SlowCause::ALL {
+        family.add(&[("cause", cause.name())], status.delays.of(cause).typical_us as f64 / 1e6);
+    }
     page.gauge(
         &["quorate_db_size_bytes", "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"],
         "Size of the stored data, including history.",

@@ -81,6 +81,24 @@ fn progress(status: &NodeStatus, now_us: u64) -> Vec<pb::Progress> {
     status.raft.progress.iter().map(progress).collect()
 }
 
+fn slowness(status: &NodeStatus, now_us: u64) -> Option<pb::Slowness> {
+    status.slow.map(|mark| pb::Slowness {
+        cause: mark.finding.cause.name().to_owned(),
+        description: mark.finding.to_string(),
+        for_ms: age_ms(now_us, mark.since.0),
+    })
+}
+
+fn fault(raft: &quorate_raft::Status) -> &'static str {
+    if raft.has_failed {
+        "a write to the log failed: this member no longer votes or acknowledges entries"
+    } else if raft.is_removed {
+        "this member was removed from the cluster"
+    } else {
+        ""
+    }
+}
+
 fn age_ms(now_us: u64, at_us: u64) -> u64 {
     now_us.saturating_sub(at_us) / 1_000
 }
@@ -161,13 +179,6 @@ impl Admin for Call<AdminApi> {
         // The applied index may have been read later than the commit index, so report the higher value.
         let commit = raft.commit.max(overview.applied_index());
         let reason = self.readiness.reason();
-        let fault = if raft.has_failed {
-            "a write to the log failed: this member no longer votes or acknowledges entries"
-        } else if raft.is_removed {
-            "this member was removed from the cluster"
-        } else {
-            ""
-        };
         Ok(Response::new(pb::StatusResponse {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id.0,
@@ -205,7 +216,7 @@ impl Admin for Call<AdminApi> {
             not_ready_reason: reason.map(|reason| reason.to_string()).unwrap_or_default(),
             revision: overview.revision().cast_unsigned(),
             db_size_bytes: overview.size_bytes(),
-            fault: fault.to_owned(),
+            fault: fault(raft).to_owned(),
             applied_caught_up: overview.applied_index() >= commit,
             disk_free_bytes: self.handle().disk().free_bytes(),
             disk_low: self.handle().disk().is_low(),
@@ -217,6 +228,7 @@ impl Admin for Call<AdminApi> {
             auth_revision: overview.catalog().auth().revision(),
             dataset_id: overview.catalog().dataset_id().unwrap_or_default(),
             last_restore: last_restore(&overview),
+            slow: slowness(&status, now_us),
             replica: replica_status(self.handle()),
             registers: Some(register_status(self.handle(), &self.registers)),
             consistency_violation: self.handle().check_findings().last(clock::now()),

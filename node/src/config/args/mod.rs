@@ -186,6 +186,9 @@ pub struct Args {
     /// Do not count requests by key, user and address. `quoratectl top` then shows nothing for this member
     #[arg(long)]
     pub disable_load_accounting: bool,
+    /// Keep leadership and readiness even if this member is much slower than its peers
+    #[arg(long)]
+    pub disable_slow_member_detection: bool,
     /// Least severe messages that are logged: trace, debug, info, warn or error; or a filter such as `info,quorate_node=debug`
     #[arg(long, default_value = "info", value_parser = units::log_filter)]
     pub log_level: String,

@@ -188,7 +188,9 @@ impl Driver {
             return Ok(());
         }
         self.take_urgent()?;
-        self.out.shared.memory.sample_usage(now.0);
+        if !self.member.is_resting() {
+            self.out.shared.memory.sample_usage(now.0);
+        }
         let space = own_space(&self.out.shared);
         if std::mem::replace(&mut self.space, space) != space {
             self.step(now, MemberInput::Space(space))?;
@@ -201,7 +203,9 @@ impl Driver {
         let condition = self.member.wake_condition(now);
         let (reads_min, reads_due) = self.reads.wake_condition(now);
         let reads_due = reads_due.filter(|_| condition.reads);
-        let dues = [Some(self.member.deadline()), Some(self.counts.publish_due()), condition.due, reads_due];
+        // The status of a resting member changes little, and is published whenever a heartbeat wakes the driver.
+        let publish_due = (!self.member.is_resting()).then(|| self.counts.publish_due());
+        let dues = [Some(self.member.deadline()), publish_due, condition.due, reads_due];
         let due = dues.into_iter().flatten().min().unwrap_or(now);
         self.inbox.wait(Duration::from_micros(due.since(now)), condition, reads_min);
         condition

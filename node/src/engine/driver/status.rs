@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_member::monitoring::{Elections, MemberLags, Monitored};
+use quorate_member::slowness::SlowMark;
 use quorate_raft::io::RaftEvent;
 use quorate_raft::types::Time;
 
@@ -13,6 +14,8 @@ use crate::engine::status::NodeStatus;
 const STATUS_EVERY_US: u64 = 20_000;
 /// How often the status is published while the member is idle. The interval is longer because few other events wake an idle member.
 const STATUS_AT_REST_US: u64 = 250_000;
+/// How often a warning is repeated while its cause lasts.
+const WARN_EVERY_US: u64 = 60_000_000;
 
 /// Counts since this process started.
 #[derive(Debug, Default)]
@@ -29,12 +32,31 @@ pub(super) struct Counts {
     last_failover_ms: u64,
     /// Whether this process has known a leader before. Only then does a new leader count as a failover.
     had_leader: bool,
+    /// When the warnings about a stalled disk and about a slow member were last logged. The latter is `None` unless this member is slow.
+    warned_of_stall: Option<Time>,
+    warned_of_slowness: Option<Time>,
 }
 
 impl Counts {
     pub(super) fn publish_due(&self) -> Time {
         let is_at_rest = self.inputs == self.published_inputs;
         self.published.after(if is_at_rest { STATUS_AT_REST_US } else { STATUS_EVERY_US })
+    }
+
+    fn log_delays(&mut self, now: Time, is_stalled: bool, slow: Option<SlowMark>) {
+        let is_due = |warned: Option<Time>| warned.is_none_or(|at| now.since(at) >= WARN_EVERY_US);
+        if is_stalled && is_due(self.warned_of_stall) {
+            self.warned_of_stall = Some(now);
+            tracing::warn!("a log write is stalled: check the disk");
+        }
+        match slow {
+            Some(mark) if is_due(self.warned_of_slowness) => {
+                self.warned_of_slowness = Some(now);
+                tracing::warn!(cause = mark.finding.cause.name(), "this member is slow: {}", mark.finding);
+            }
+            None if self.warned_of_slowness.take().is_some() => tracing::info!("this member no longer counts as slow"),
+            Some(_) | None => {}
+        }
     }
 
     pub(super) fn note(&mut self, now: Time, event: &RaftEvent) {
@@ -111,9 +133,12 @@ impl Driver {
         let raft = self.member.node().status();
         counts.elections.observe(now, raft.term);
         counts.lags.observe(now, &raft);
-        let leader = raft.leader.map(|leader| (leader, raft.term));
+        let (leader, slow) = (raft.leader.map(|leader| (leader, raft.term)), self.member.slow_mark());
+        counts.log_delays(now, raft.is_stalled, slow);
         self.out.shared.status.store(Arc::new(NodeStatus {
             raft,
+            delays: self.member.delays(),
+            slow,
             at_us: now.0,
             leader_changes: counts.leader_changes,
             monitored: Monitored::of(&counts.elections, &counts.lags),
@@ -125,5 +150,7 @@ impl Driver {
             inputs: counts.inputs,
         }));
         self.out.shared.leader.update(now, leader);
+        let is_resting = self.member.is_resting();
+        self.out.shared.resting.send_if_modified(|was| std::mem::replace(was, is_resting) != is_resting);
     }
 }

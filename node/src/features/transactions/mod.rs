@@ -164,7 +164,7 @@ impl Transactions {
                 }
             }
             // Missed notifications are harmless, because the next iteration reads the transaction records again.
-            tokio::select! { _ = notices.recv() => {}, () = sleep(POLL_INTERVAL) => {} }
+            tokio::select! { _ = notices.recv() => {}, () = self.handle.pause(POLL_INTERVAL) => {} }
         }
     }
 

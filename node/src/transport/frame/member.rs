@@ -1,4 +1,4 @@
-//! The encoding of [`PeerMessage`], which covers forwarded requests, disk space reports and replication progress.
+//! The encoding of [`PeerMessage`], which covers forwarded requests, disk space reports, replication progress and probes.
 //!
 //! Each message has its own frame kind. The numbers of these kinds must differ from the numbers that [`super::Frame::decode`] uses for
 //! other frames.
@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_member::slowness::{DelayFigures, DelayReport};
 use quorate_member::{ForwardRefusal, PeerMessage, ReplicationDemand, ReplicationReport};
-use quorate_raft::types::MemberId;
+use quorate_raft::types::{MemberId, Time};
 
 use super::PeerFrameError;
 use super::fields::{u8_of, u64_of};
@@ -72,7 +73,23 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u8(44);
             indexes.iter().flat_map(|(id, index)| [id.0, *index]).for_each(|word| out.put_u64_le(word));
         }
+        PeerMessage::Probe { sent, is_busy } => {
+            out.put_u8(70);
+            out.put_u64_le(sent.0);
+            out.put_u8(u8::from(*is_busy));
+        }
+        PeerMessage::ProbeAnswer { sent, report } => {
+            out.put_u8(71);
+            out.put_u64_le(sent.0);
+            put_delay_report(report, out);
+        }
     }
+}
+
+fn put_delay_report(report: &DelayReport, out: &mut BytesMut) {
+    let figures = report.delays.iter().flat_map(|delay| [delay.typical_us, delay.worst_us]);
+    figures.for_each(|word| out.put_u64_le(word));
+    out.put_u8(u8::from(report.is_slow) | u8::from(report.has_yielded) << 1);
 }
 
 pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFrameError> {
@@ -106,8 +123,19 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
             let indexes = (0..body.len() / 16).map(|_| Ok((MemberId(u64_of(body)?), u64_of(body)?)));
             PeerMessage::SealedIndexes(indexes.collect::<Result<_, PeerFrameError>>()?)
         }
+        70 => PeerMessage::Probe { sent: Time(u64_of(body)?), is_busy: u8_of(body)? != 0 },
+        71 => PeerMessage::ProbeAnswer { sent: Time(u64_of(body)?), report: delay_report(body)? },
         other => return Err(PeerFrameError::Kind(other)),
     })
+}
+
+fn delay_report(body: &mut Bytes) -> Result<DelayReport, PeerFrameError> {
+    let mut report = DelayReport::default();
+    for delay in &mut report.delays {
+        *delay = DelayFigures { typical_us: u64_of(body)?, worst_us: u64_of(body)? };
+    }
+    let bits = u8_of(body)?;
+    Ok(DelayReport { is_slow: bits & 1 != 0, has_yielded: bits & 2 != 0, ..report })
 }
 
 fn forward_refusal(body: &mut Bytes) -> Result<ForwardRefusal, PeerFrameError> {

@@ -100,6 +100,15 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::Peer(PeerMessage::AppliedAsked { upto: 8 }),
         Frame::Peer(PeerMessage::ApplyReported { index: 7 }),
         Frame::Peer(PeerMessage::SealedIndexes(vec![(MemberId(1), 7), (MemberId(2), 5)])),
+        Frame::Peer(PeerMessage::Probe { sent: quorate_raft::types::Time(9), is_busy: true }),
+        Frame::Peer(PeerMessage::ProbeAnswer {
+            sent: quorate_raft::types::Time(9),
+            report: quorate_member::slowness::DelayReport {
+                delays: [1, 3, 5].map(|us| quorate_member::slowness::DelayFigures { typical_us: us, worst_us: us + 1 }),
+                is_slow: false,
+                has_yielded: true,
+            },
+        }),
         Frame::Identity(super::IdentityMessage::KnownStarts(vec![crate::transport::identities::KnownStart {
             member: MemberId(1),
             boot: Boot { generation: 3, nonce: 9 },

@@ -1,4 +1,4 @@
-//! Selects voters to replace: those that are unreachable, and those whose volume or member record (StatefulSet) was deleted.
+//! Selects voters to replace: those that are unreachable or slow, and those whose volume or member record (StatefulSet) was deleted.
 //!
 //! A voter that is known to be lost is handled immediately by `removal::mark_departing`. An unreachable voter may still return, so it is
 //! marked for removal and replaced only after a new learner has caught up. If the voter returns or the spec changes before then, the
@@ -23,7 +23,7 @@ pub(crate) fn replaced<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Opti
 }
 
 /// Returns the voters that need replacement. If a voter has been unreachable for too long, returns only that voter. Otherwise, returns
-/// all voters whose volume or StatefulSet was deleted, with the leader last.
+/// all voters whose volume or StatefulSet was deleted, with the leader last, or else a voter that has been slow for too long.
 pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<Replaced<'a>> {
     let kept_voters = pass.kept_voters(leader);
     // A surplus voter is removed rather than replaced.
@@ -37,7 +37,29 @@ pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> V
         kept_voters.iter().filter_map(|r| Some(Replaced { record: r, reason: pending_loss(pass, leader, r)? }));
     let mut pending_loss: Vec<_> = pending_loss.collect();
     pending_loss.sort_by_key(|r| (r.record.member_id == Some(leader.id()), r.record.name.as_str()));
+    if pending_loss.is_empty() {
+        return Vec::from_iter(
+            too_slow(pass, leader, &kept_voters).map(|record| Replaced { record, reason: RetireReason::Slow }),
+        );
+    }
     pending_loss
+}
+
+/// Returns a voter that has been slow for longer than `spec.repair.replaceSlowAfter`. The member still serves, so it is replaced only
+/// while all other voters are caught up. A pending rolling update goes first, because new resources may be the remedy.
+fn too_slow<'a>(
+    pass: &Pass<'a>,
+    leader: ConfirmedLeader<'_>,
+    kept_voters: &[&'a MemberRecord],
+) -> Option<&'a MemberRecord> {
+    let after_ms = pass.cluster.replace_slow_after_ms?;
+    let slow_ms =
+        |r: &MemberRecord| pass.view.report(r).and_then(|report| report.slow.as_ref()).map(|slow| slow.for_ms);
+    let is_settled =
+        |r: &&MemberRecord| runs(r, &pass.template_hash) && (slow_ms(r).is_some() || is_up(pass, leader, r));
+    let late =
+        kept_voters.iter().copied().filter(|r| slow_ms(r).is_some_and(|ms| ms >= after_ms) && !pass.is_fenced(r));
+    late.min_by_key(|r| r.name.as_str()).filter(|_| kept_voters.iter().all(is_settled))
 }
 
 /// Returns the reason for replacing a serving voter whose StatefulSet or volume was deleted. Such a voter is lost as soon as its pod

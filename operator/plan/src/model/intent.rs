@@ -145,6 +145,8 @@ pub struct ValidatedCluster {
     pub apart: PodAntiAffinity,
     /// How long a member may be unreachable before it is replaced. None disables replacement.
     pub replace_after_ms: Option<u64>,
+    /// The same for a member that is much slower than its peers.
+    pub replace_slow_after_ms: Option<u64>,
     pub storage: StorageIntent,
     pub timing: TimingIntent,
     /// The maximum size of the state in bytes. None selects the members' default.

@@ -140,10 +140,12 @@ pub enum RetireReason {
     VolumeChange,
     /// The member was unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
     Unreachable,
+    /// The member was slow for longer than `spec.repair.replaceSlowAfter`.
+    Slow,
 }
 
 impl RetireReason {
-    pub const ALL: [RetireReason; 8] = [
+    pub const ALL: [RetireReason; 9] = [
         RetireReason::ScaleIn,
         RetireReason::Abandoned,
         RetireReason::Lost,
@@ -152,6 +154,7 @@ impl RetireReason {
         RetireReason::Requested,
         RetireReason::VolumeChange,
         RetireReason::Unreachable,
+        RetireReason::Slow,
     ];
 
     /// The reason as it is written in the annotation.
@@ -165,6 +168,7 @@ impl RetireReason {
             RetireReason::Requested => "Requested",
             RetireReason::VolumeChange => "VolumeChange",
             RetireReason::Unreachable => "Unreachable",
+            RetireReason::Slow => "Slow",
         }
     }
 

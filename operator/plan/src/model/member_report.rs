@@ -72,6 +72,8 @@ pub struct MemberReport {
     pub disk_low: bool,
     /// The number of damaged parts of the member's log that have not been repaired yet.
     pub rot_open: u64,
+    /// Set if the member finds itself much slower than a majority of the voters.
+    pub slow: Option<SlowReport>,
     /// Leader only: whether the replication policy can be met.
     pub replication: Option<ReplicationHealth>,
     /// The latest consistency violation that the member's audits found while the member was the leader. Empty if they found no
@@ -94,6 +96,13 @@ impl MemberReport {
     pub(crate) fn has_initial_data(&self) -> bool {
         self.incarnation == self.config_at.incarnation
     }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SlowReport {
+    /// The member's delay, that of its peers, and what to check.
+    pub description: String,
+    pub for_ms: u64,
 }
 
 /// The latest restore, as the replicated state records it. Times are milliseconds since the Unix epoch.

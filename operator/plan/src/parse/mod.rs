@@ -163,7 +163,11 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         check_resources("spec.replica.resources", resources, &mut problems);
     }
     let domains = check_topology(topology, &mut problems);
-    let replace_after_ms = check_replace_after(&repair.replace_unhealthy_after, &mut problems);
+    let replace_after_ms = check_replace_after("replaceUnhealthyAfter", &repair.replace_unhealthy_after, &mut problems);
+    let replace_slow_after_ms = repair
+        .replace_slow_after
+        .as_deref()
+        .and_then(|text| check_replace_after("replaceSlowAfter", text, &mut problems));
     let timing = check_timing(timing, &mut problems);
     let (quota_bytes, max_request_bytes) = check_options(options, &mut problems);
     check_pods(pod_template, &mut problems);
@@ -197,6 +201,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         domains,
         apart: topology.pod_anti_affinity,
         replace_after_ms,
+        replace_slow_after_ms,
         storage: StorageIntent {
             size_bytes,
             size: storage.size.clone(),
@@ -355,12 +360,11 @@ fn check_compaction(options: &Options, problems: &mut Vec<String>) {
 }
 
 /// Returns the delay in milliseconds, or `None` if automatic replacement is disabled.
-fn check_replace_after(text: &str, problems: &mut Vec<String>) -> Option<u64> {
+fn check_replace_after(field: &str, text: &str, problems: &mut Vec<String>) -> Option<u64> {
     let after_ms = units::duration_ms(text);
     if after_ms.is_none_or(|ms| ms > 0 && ms < REPLACE_AFTER_MS_MIN) {
-        problems.push(format!(
-            "spec.repair.replaceUnhealthyAfter is {text:?}; write a time of at least 1m such as 10m, or 0s for never"
-        ));
+        problems
+            .push(format!("spec.repair.{field} is {text:?}; write a time of at least 1m such as 10m, or 0s for never"));
     }
     after_ms.filter(|ms| *ms > 0)
 }

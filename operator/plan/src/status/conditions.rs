@@ -10,6 +10,7 @@ use super::{ConditionText, StatusFacts, no, places, replica, unknown, voters, ye
 use crate::concerns::authentication::supports_authentication;
 use crate::model::intent::Intent;
 use crate::model::member::MemberRecord;
+use crate::model::member_report::ConfigMember;
 use crate::model::member_report::{MemberReport, ReplicationHealth, TransactionsReport};
 use crate::model::observation::TlsReport;
 use crate::model::report::{Blocked, Decision};
@@ -410,7 +411,10 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
     if !leader.report.activated {
         return no(Reason::Bootstrapping, "the cluster is being created");
     }
-    let behind: Vec<_> = leader.voters().filter(|v| !leader.is_caught_up(v.id)).map(|v| v.name.as_str()).collect();
+    // A slow member is reported with its cause below, whether or not it keeps up.
+    let is_behind =
+        |v: &&ConfigMember| !leader.is_caught_up(v.id) && facts.report_of(v).is_none_or(|r| r.slow.is_none());
+    let behind: Vec<_> = leader.voters().filter(is_behind).map(|v| v.name.as_str()).collect();
     if !behind.is_empty() {
         return yes(Reason::MemberUnhealthy, format!("these members are not caught up: {}", behind.join(", ")));
     }
@@ -418,6 +422,9 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
         if status == ConditionStatus::False {
             return yes(reason, message);
         }
+    }
+    if let Some((name, slow)) = facts.fresh_reports().find_map(|report| Some((&report.record, report.slow.as_ref()?))) {
+        return yes(Reason::MemberSlow, format!("{name} is slow: {}", slow.description));
     }
     if let (ConditionStatus::False, Reason::ProbeFailed, message) = available {
         return yes(Reason::ProbeFailed, message.clone());

@@ -233,7 +233,13 @@ impl Chaos {
                 let leader = self.target();
                 self.net.transfer(leader, other);
             }
-            _ => self.net.step(one, Input::DiskStalled),
+            _ => {
+                let paused = Input::Paused { for_us: 100_000 };
+                let inputs =
+                    [Input::DiskStalled, paused, Input::Yield { to: other }, Input::AnnounceCommit { to: other }];
+                let input = inputs[self.dice.below(inputs.len())].clone();
+                self.net.step(one, input);
+            }
         }
     }
 

@@ -29,6 +29,9 @@
 //! | `cut 1 2`, `cut 1->2`, `isolate 1`, `heal` | links that lose everything |
 //! | `block 1->2` | the link loses only appends, until `heal` |
 //! | `stall 1`, `fail 1` | a flush hangs, a write fails |
+//! | `paused 1 400ms`, `margin 1 300ms` | member 1 learns that it did not run; sets its timeout margin |
+//! | `yield 1 2`, `announce 1 2` | leader 1 hands over to 2 by itself; sends 2 the commit index in an append |
+//! | `echo` | answers the held heartbeats as release 0.3 does, with their round and the receiver's present term |
 //! | `show`, `log 1`, `config 1`, `progress 1`, `inbox` | prints that part of the current state |
 //! | `trace on`, `trace off` | prints messages and writes too, not only events and answers |
 
@@ -205,6 +208,22 @@ impl Script {
                 self.net.blocked.clear();
             }
             "stall" => self.net.step(member(rest[0]), Input::DiskStalled),
+            "paused" => self.net.step(member(rest[0]), Input::Paused { for_us: micros(rest[1]) }),
+            "margin" => {
+                let node = self.net.members.get_mut(&member(rest[0])).and_then(|member| member.node.as_mut());
+                node.expect("a running member").set_timeout_margin(micros(rest[1]));
+            }
+            "yield" => self.net.step(member(rest[0]), Input::Yield { to: member(rest[1]) }),
+            "announce" => self.net.step(member(rest[0]), Input::AnnounceCommit { to: member(rest[1]) }),
+            "echo" => {
+                for Flight { from, to, packet } in std::mem::take(&mut self.held) {
+                    let Packet::Msg(Msg::Heartbeat { round, .. }) = packet else { continue };
+                    let status = self.net.member(to).node().status();
+                    let (term, last_index) = (status.term, status.last_index);
+                    let msg = Msg::HeartbeatReply { term, round, received: 0, durable: 0, promise_us: 0, last_index };
+                    self.net.step(from, Input::Msg { from: to, msg });
+                }
+            }
             "fail" => self.net.step(member(rest[0]), Input::WriteFailed),
             "trace" => self.is_traced = rest[0] == "on",
             "show" => self.print_after(|net| net.summary()),
@@ -395,7 +414,12 @@ fn event_text(event: &RaftEvent) -> String {
 }
 
 fn msg_text(msg: &Msg) -> String {
-    match msg {
+    // Rounds are printed without the term in their high bits.
+    let mut msg = msg.clone();
+    if let Msg::Heartbeat { round, .. } | Msg::HeartbeatReply { round, .. } = &mut msg {
+        *round &= u64::from(u32::MAX);
+    }
+    match &msg {
         Msg::Append { term, prev, entries, commit } => {
             format!("Append term={term} prev={prev} {} commit={commit}", entries_text(entries))
         }

@@ -329,6 +329,7 @@ impl Cluster {
             fault: String::new(),
             disk_low: false,
             rot_open: 0,
+            slow: None,
             replication: None,
             consistency_violation: String::new(),
             dataset_id: 0,

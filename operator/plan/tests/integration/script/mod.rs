@@ -239,6 +239,11 @@ impl Stage {
             ["violation", ref words @ ..] => self.report(None)?.consistency_violation = words.join(" "),
             ["disk-low", name] => self.report(Some(&full(name)))?.disk_low = true,
             ["rot", name, parts] => self.report(Some(&full(name)))?.rot_open = parts.parse().ok()?,
+            ["slow", name, seconds] => {
+                let (description, for_ms) =
+                    ("its log writes take 400 ms".to_owned(), seconds.parse::<u64>().ok()? * 1_000);
+                self.report(Some(&full(name)))?.slow = Some(quorate_plan::SlowReport { description, for_ms });
+            }
             ["node", name, node] => self.get(&full(name))?.pod.as_mut()?.node = Some(node.to_owned()),
             ["ending", name] => self.ending(&full(name))?,
             ["refused", name, ref words @ ..] => {
@@ -523,6 +528,7 @@ impl Stage {
             fault: String::new(),
             disk_low: false,
             rot_open: 0,
+            slow: None,
             replication: None,
             consistency_violation: String::new(),
             dataset_id: 0,
@@ -552,6 +558,7 @@ impl Stage {
                     self.spec.replication.client_overrides = Some(quorate_api::ClientOverrides::Stricter)
                 }
                 Some(("replaceAfter", after)) => self.spec.repair.replace_unhealthy_after = after.to_owned(),
+                Some(("replaceSlowAfter", after)) => self.spec.repair.replace_slow_after = Some(after.to_owned()),
                 Some(("domains", "zone")) => {
                     self.spec.topology.failure_domain_keys = vec![quorate_api::FailureDomainKey::Zone];
                 }

@@ -619,6 +619,7 @@ impl World {
             fault: fault.to_owned(),
             disk_low: false,
             rot_open: 0,
+            slow: None,
             replication: self.replication().filter(|_| leads),
             consistency_violation: String::new(),
             dataset_id: 0,

@@ -1,0 +1,62 @@
+//! Halves the heartbeat rate of a cluster without writes. Heartbeats are most of what an idle cluster costs.
+//!
+//! No message announces this. Each follower lengthens its election timeout once its log has been unchanged for some time, and the leader
+//! slows down only well after every follower has reached that point.
+
+use quorate_raft::types::{Index, Term, Time};
+use quorate_state::ClusterVersion;
+
+use crate::member::Member;
+
+const RESTS_AFTER_US: u64 = 10_000_000;
+/// Exceeds `RESTS_AFTER_US` by more than the interval at which followers check it.
+const HEARTBEATS_SLOW_AFTER_US: u64 = 15_000_000;
+
+/// The term and the commit index, and since when they have been unchanged.
+#[derive(Debug, Default)]
+pub(crate) struct Resting {
+    position: (Term, Index),
+    since: Time,
+    is_resting: bool,
+}
+
+impl Member {
+    /// Whether the log has been unchanged for so long that background tasks may poll less often.
+    pub fn is_resting(&self) -> bool {
+        self.resting.is_resting
+    }
+
+    /// The time that resting adds to the election timeout.
+    pub(crate) fn resting_margin_us(&self) -> u64 {
+        if self.is_resting() { 2 * self.node().settings().heartbeat_us } else { 0 }
+    }
+
+    /// Returns to the usual heartbeat rate as soon as something is committed.
+    pub(crate) fn note_commit_position(&mut self, now: Time) {
+        let position = (self.node().term(), self.node().commit());
+        if position != self.resting.position {
+            self.resting = Resting { position, since: now, is_resting: false };
+            self.node_mut().set_heartbeat_margin(0);
+        }
+    }
+
+    pub(crate) fn check_resting(&mut self, now: Time) {
+        let (node, commit) = (self.node(), self.node().commit());
+        let (has_leader, heartbeat_us) = (node.leader().is_some(), node.settings().heartbeat_us);
+        // A follower that is catching up or has restarted does not rest yet.
+        if !has_leader || node.peers().iter().any(|peer| peer.matched < commit || !peer.is_active) {
+            self.resting.since = now;
+        }
+        let unchanged_us = now.since(self.resting.since);
+        self.resting.is_resting = unchanged_us >= RESTS_AFTER_US;
+        let is_slower =
+            unchanged_us >= HEARTBEATS_SLOW_AFTER_US && self.overview.cluster_version() >= ClusterVersion::V0_5;
+        self.node_mut().set_heartbeat_margin(if is_slower { heartbeat_us } else { 0 });
+    }
+
+    /// Returns to the usual heartbeat rate, because a peer may have restarted.
+    pub(crate) fn stop_resting(&mut self, now: Time) {
+        (self.resting.since, self.resting.is_resting) = (now, false);
+        self.node_mut().set_heartbeat_margin(0);
+    }
+}

@@ -1,0 +1,338 @@
+//! Tells one slow member from a slow cluster.
+//!
+//! Each voter measures how late it runs, how long its log writes take, and its round trips to the other voters. The responses to its
+//! probes carry the same figures of its peers, and `verdict` compares them.
+//!
+//! - A member that is much slower than a majority marks itself, which steers new clients elsewhere. As leader it also hands over.
+//! - If the members are slow together, none is marked. They wait longer for each other and for their requests instead.
+//!
+//! These decisions affect only who leads and how long a member waits, never what is committed or read.
+
+mod verdict;
+mod window;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_raft::io as core;
+use quorate_raft::quorum::majority;
+use quorate_raft::types::{Index, MemberId, Time, WriteSeq};
+use quorate_state::ClusterVersion;
+
+use crate::io::{MemberEffect, PeerMessage};
+use crate::member::Member;
+use verdict::{GrowingPause, find_slowness};
+use window::DelayWindow;
+
+pub use verdict::{DelayReport, SlowCause, SlowFinding};
+pub use window::DelayFigures;
+
+/// The interval between probes in a busy cluster. It differs from the 100 ms period of a CPU quota, so that probes sample all of it.
+const BUSY_PROBE_US: u64 = 90_000;
+const IDLE_PROBE_US: u64 = 2_000_000;
+/// A member is busy after this many requests within one idle interval. Readiness checks alone stay below that.
+const BUSY_REQUESTS: u64 = 12;
+/// A peer that has not answered for this long has no report.
+const REPORT_VALID_US: u64 = 5_000_000;
+/// Elections wait this multiple of the longest recent delay of a round trip to a majority, up to `MARGIN_US_MAX`.
+const MARGIN_FACTOR: u64 = 3;
+const MARGIN_US_MAX: u64 = 1_500_000;
+/// The most by which slow disks extend a request's timeout.
+pub const TIMEOUT_EXTENSION_US_MAX: u64 = 10_000_000;
+/// A peer whose log writes take this long learns of commits without waiting for them.
+const ANNOUNCED_FLUSH_US: u64 = 10_000;
+/// A leader that is slow because of its role tries another handover only after it has been fast for this long.
+const ROLE_BOUND_US: u64 = 600_000_000;
+
+/// A member's own verdict on itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlowMark {
+    /// The latest evidence.
+    pub finding: SlowFinding,
+    pub since: Time,
+}
+
+#[derive(Debug)]
+struct ProbedPeer {
+    report: DelayReport,
+    answered: Time,
+    /// The shortest round trip since the peer connected, which is taken as the distance.
+    distance_us: u64,
+    /// The time by which round trips exceed `distance_us`.
+    excess: DelayWindow,
+}
+
+#[derive(Debug)]
+pub(crate) struct Slowness {
+    lateness: DelayWindow,
+    flushes: DelayWindow,
+    peers: BTreeMap<MemberId, ProbedPeer>,
+    report: DelayReport,
+    /// When the log writes that are not durable yet were issued. Writes of one millisecond share an item.
+    unwritten: VecDeque<(WriteSeq, Time)>,
+    stall_due: Option<Time>,
+    probe_due: Option<Time>,
+    /// The number of requests since the given time.
+    requests: (u64, Time),
+    /// Until when this member is busy, and until when a peer is.
+    busy_until: (Time, Time),
+    stepped: Time,
+    announced: Index,
+    mark: Option<SlowMark>,
+    marked: GrowingPause,
+    is_yielding: bool,
+    yield_retry: GrowingPause,
+    yielded: GrowingPause,
+    /// When this member was last slow as the successor of a slow leader. The load of the role is then the likely cause.
+    role_bound: Option<Time>,
+}
+
+impl Default for Slowness {
+    fn default() -> Slowness {
+        Slowness {
+            lateness: DelayWindow::default(),
+            flushes: DelayWindow::default(),
+            peers: BTreeMap::new(),
+            report: DelayReport::default(),
+            unwritten: VecDeque::new(),
+            stall_due: None,
+            probe_due: None,
+            requests: (0, Time(0)),
+            busy_until: (Time(0), Time(0)),
+            stepped: Time(0),
+            announced: 0,
+            mark: None,
+            marked: GrowingPause::MARK,
+            is_yielding: false,
+            yield_retry: GrowingPause::RETRY,
+            yielded: GrowingPause::HANDOVER,
+            role_bound: None,
+        }
+    }
+}
+
+impl Slowness {
+    /// Counts a read or a log write.
+    pub(crate) fn note_request(&mut self, now: Time) {
+        if now.since(self.requests.1) >= IDLE_PROBE_US {
+            self.requests = (0, now);
+        }
+        self.requests.0 += 1;
+        if self.requests.0 >= BUSY_REQUESTS {
+            self.note_busy(now);
+        }
+    }
+
+    fn note_busy(&mut self, now: Time) {
+        self.busy_until.0 = now.after(2 * IDLE_PROBE_US);
+        self.hasten_probe(now);
+    }
+
+    fn hasten_probe(&mut self, now: Time) {
+        self.probe_due = self.probe_due.map(|due| due.min(now.after(BUSY_PROBE_US)));
+    }
+
+    pub(crate) fn note_write(&mut self, now: Time, seq: WriteSeq, stall_us: u64) {
+        self.note_request(now);
+        self.stall_due.get_or_insert(now.after(stall_us));
+        match self.unwritten.back_mut() {
+            Some((last, issued)) if now.since(*issued) < 1_000 => *last = seq,
+            _ => self.unwritten.push_back((seq, now)),
+        }
+    }
+
+    pub(crate) fn note_written(&mut self, now: Time, upto: WriteSeq, stall_us: u64) {
+        if let Some((_, issued)) = self.unwritten.front().filter(|(seq, _)| *seq <= upto) {
+            self.flushes.add(now, now.since(*issued));
+        }
+        self.unwritten.retain(|(seq, _)| *seq > upto);
+        self.stall_due = self.unwritten.front().map(|_| now.after(stall_us));
+    }
+
+    /// Forgets a peer whose connection has ended. It may return on another machine, at another distance.
+    pub(crate) fn forget_peer(&mut self, peer: MemberId) {
+        self.peers.remove(&peer);
+    }
+
+    pub(crate) fn note_stepped_down(&mut self, now: Time) {
+        if std::mem::take(&mut self.is_yielding)
+            && self.yield_retry.is_running(Time(now.0.saturating_sub(MARGIN_US_MAX)))
+        {
+            self.yielded.start(now);
+            self.report.has_yielded = true;
+        }
+        self.role_bound = None;
+    }
+
+    /// How much longer than usual a request may wait. A write waits for up to two flushes, and an election for more.
+    pub(crate) fn timeout_extension_us(&self, now: Time) -> u64 {
+        let of_peers = self.responding(now).map(|(_, peer)| peer.report.of(SlowCause::Disk).worst_us);
+        of_peers.fold(self.flushes.peak_us(now), u64::max).saturating_mul(3).min(TIMEOUT_EXTENSION_US_MAX)
+    }
+
+    fn responding(&self, now: Time) -> impl Iterator<Item = (MemberId, &ProbedPeer)> {
+        self.peers
+            .iter()
+            .filter(move |(_, peer)| now.since(peer.answered) < REPORT_VALID_US)
+            .map(|(id, peer)| (*id, peer))
+    }
+
+    /// The lowest value that holds for enough peers to form a majority with this member, or 0 if too few have ever answered.
+    fn to_majority(&self, voters: usize, value: impl Fn(&DelayWindow) -> u64) -> u64 {
+        let mut values: Vec<u64> = self.peers.values().map(|peer| value(&peer.excess)).collect();
+        values.sort_unstable();
+        majority(voters).checked_sub(2).and_then(|at| values.get(at)).copied().unwrap_or(0)
+    }
+
+    /// Updates this member's report and mark, and returns the present evidence that it is slow.
+    fn judge(&mut self, now: Time, voters: usize) -> Option<SlowFinding> {
+        let network = DelayFigures {
+            typical_us: self.to_majority(voters, |window| window.figures(now).typical_us),
+            worst_us: self.to_majority(voters, |window| window.figures(now).worst_us),
+        };
+        self.report.delays = [self.lateness.figures(now), self.flushes.figures(now), network];
+        let peers: Vec<DelayReport> = self.responding(now).map(|(_, peer)| peer.report).collect();
+        let finding = find_slowness(&self.report, &peers, voters);
+        if let Some(finding) = finding {
+            self.marked.start(now);
+            self.mark = Some(SlowMark { finding, since: self.mark.map_or(now, |mark| mark.since) });
+        }
+        // The clients of a marked member need a majority that they can move to.
+        let is_spare = peers.iter().filter(|peer| !peer.is_slow).count() >= majority(voters);
+        self.mark = self.mark.filter(|_| is_spare && self.marked.is_running(now));
+        self.report.is_slow = self.mark.is_some();
+        self.report.has_yielded = self.yielded.is_running(now);
+        finding
+    }
+
+    /// Returns the peers to which a leader that is slow for `cause` may hand over now.
+    fn successors(&mut self, now: Time, cause: SlowCause, is_stalled: bool) -> Vec<MemberId> {
+        let follows_slow_leader = self.responding(now).any(|(_, peer)| peer.report.has_yielded);
+        let was_role_bound = self.role_bound.is_some_and(|at| now.since(at) < ROLE_BOUND_US);
+        if cause != SlowCause::Disk && (follows_slow_leader || was_role_bound) {
+            self.role_bound = Some(now);
+            return Vec::new();
+        }
+        if self.yield_retry.is_running(now) || (self.yielded.is_running(now) && !is_stalled) {
+            return Vec::new();
+        }
+        let own_us = self.report.of(cause).typical_us;
+        let is_fit = |report: &DelayReport| {
+            !report.is_slow && (is_stalled || !report.has_yielded) && report.of(cause).worst_us < own_us / 2
+        };
+        self.responding(now).filter(|(_, peer)| is_fit(&peer.report)).map(|(id, _)| id).collect()
+    }
+}
+
+impl Member {
+    /// Whether this member is much slower than its peers, and since when.
+    pub fn slow_mark(&self) -> Option<SlowMark> {
+        self.slowness.mark.filter(|_| self.settings.detects_slowness)
+    }
+
+    /// This member's recent delays.
+    pub fn delays(&self) -> DelayReport {
+        self.slowness.report
+    }
+
+    /// The time by which a member that has a leader takes its next step, unless it is paused.
+    fn awake_due(&self) -> Option<Time> {
+        let within_us = 2 * self.node().settings().heartbeat_us + self.resting_margin_us() / 2;
+        self.node().leader().map(|_| self.slowness.stepped.after(within_us))
+    }
+
+    pub(crate) fn slowness_due(&self) -> Option<Time> {
+        [self.awake_due(), self.slowness.probe_due, self.slowness.stall_due].into_iter().flatten().min()
+    }
+
+    /// Tells the core if this process has not been running. Otherwise a pause of the whole machine would cause an election.
+    pub(crate) fn detect_pause(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+        let for_us = self.awake_due().map_or(0, |due| now.since(due));
+        self.slowness.stepped = now;
+        if for_us > self.node().settings().heartbeat_us / 2 {
+            self.step_core(now, core::Input::Paused { for_us }, out);
+        }
+    }
+
+    /// Lets peers with slow disks answer their clients as soon as a majority has stored a write.
+    pub(crate) fn announce_commit(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+        let commit = self.node().commit();
+        if !self.node().is_leader() || std::mem::replace(&mut self.slowness.announced, commit) == commit {
+            return;
+        }
+        let is_slow = |peer: &ProbedPeer| peer.report.of(SlowCause::Disk).worst_us >= ANNOUNCED_FLUSH_US;
+        let slow: Vec<_> = self.slowness.responding(now).filter(|(_, peer)| is_slow(peer)).map(|(id, _)| id).collect();
+        slow.into_iter().for_each(|to| self.step_core(now, core::Input::AnnounceCommit { to }, out));
+    }
+
+    pub(crate) fn tick_slowness(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+        if self.slowness.stall_due.is_some_and(|due| now >= due) {
+            self.slowness.stall_due = Some(now.after(BUSY_PROBE_US));
+            self.slowness.note_busy(now);
+            self.step_core(now, core::Input::DiskStalled, out);
+        }
+        let slowness = &mut self.slowness;
+        let due = *slowness.probe_due.get_or_insert(now);
+        if now < due {
+            return;
+        }
+        let is_busy = now < slowness.busy_until.0;
+        let every_us = if is_busy || now < slowness.busy_until.1 { BUSY_PROBE_US } else { IDLE_PROBE_US };
+        // Keep the timer's phase. A timer that restarts when it fires would always expire early in a throttled period.
+        slowness.probe_due = Some(now.after(every_us - now.since(due) % every_us));
+        slowness.lateness.add_series(now, now.since(due), every_us);
+        if let Some((_, issued)) = slowness.unwritten.front() {
+            slowness.flushes.add(now, now.since(*issued));
+        }
+        let (own, config) = (self.node().id(), self.config.clone());
+        let takes_part = self.overview.cluster_version() >= ClusterVersion::V0_5 && config.voters.contains(&own);
+        self.slowness.peers.retain(|id, _| takes_part && config.voters.contains(id));
+        for to in config.voters.iter().copied().filter(|id| takes_part && *id != own) {
+            out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::Probe { sent: now, is_busy } });
+        }
+        let peak_us = self.slowness.to_majority(config.voters.len(), |window| window.peak_us(now));
+        self.check_resting(now);
+        let margin_us = peak_us.saturating_mul(MARGIN_FACTOR).min(MARGIN_US_MAX) + self.resting_margin_us();
+        self.node_mut().set_timeout_margin(margin_us);
+        let finding = self.slowness.judge(now, config.voters.len());
+        if let Some(finding) = finding.filter(|_| self.settings.detects_slowness && self.is_serving_leader()) {
+            self.yield_leadership(now, finding.cause, out);
+        }
+    }
+
+    fn yield_leadership(&mut self, now: Time, cause: SlowCause, out: &mut Vec<MemberEffect>) {
+        let status = self.node().status();
+        if status.transferring.is_some() || status.is_change_in_flight {
+            return;
+        }
+        let fit = self.slowness.successors(now, cause, status.is_stalled);
+        let candidates = status.progress.iter().filter(|peer| peer.is_active && !peer.is_snapshotting);
+        let Some(best) = candidates.filter(|peer| fit.contains(&peer.id)).max_by_key(|peer| peer.matched) else {
+            return;
+        };
+        self.slowness.is_yielding = true;
+        self.slowness.yield_retry.start(now);
+        self.step_core(now, core::Input::Yield { to: best.id }, out);
+    }
+
+    pub(crate) fn on_probe(&mut self, now: Time, from: MemberId, probe: (Time, bool), out: &mut Vec<MemberEffect>) {
+        let (sent, is_busy) = probe;
+        if is_busy {
+            self.slowness.busy_until.1 = now.after(IDLE_PROBE_US);
+            self.slowness.hasten_probe(now);
+        }
+        let message = PeerMessage::ProbeAnswer { sent, report: self.slowness.report };
+        out.push(MemberEffect::SendPeerMessage { to: from, message });
+    }
+
+    pub(crate) fn on_probe_answer(&mut self, now: Time, from: MemberId, sent: Time, report: DelayReport) {
+        // An answer to an earlier process can carry a time from before a reboot.
+        if sent > now || !self.config.voters.contains(&from) {
+            return;
+        }
+        let round_trip_us = now.since(sent);
+        let first = || ProbedPeer { report, answered: now, distance_us: round_trip_us, excess: DelayWindow::default() };
+        let peer = self.slowness.peers.entry(from).or_insert_with(first);
+        (peer.report, peer.answered, peer.distance_us) = (report, now, peer.distance_us.min(round_trip_us));
+        peer.excess.add(now, round_trip_us - peer.distance_us);
+    }
+}

@@ -1,0 +1,165 @@
+//! Compares a member with its peers, and decides how long the consequences last.
+
+use quorate_raft::quorum::majority;
+use quorate_raft::types::Time;
+
+use super::window::DelayFigures;
+
+const SECOND_US: u64 = 1_000_000;
+/// A slow member's typical delay is at least this multiple of its peers' worst delay.
+const OUTLIER_FACTOR: u64 = 4;
+/// The shortest and the longest time for which a member stays marked after it was last found slow.
+const MARK_US: (u64, u64) = (10 * SECOND_US, 640 * SECOND_US);
+/// The shortest and the longest time after a handover in which a member neither accepts nor starts another one.
+const HANDOVER_PAUSE_US: (u64, u64) = (60 * SECOND_US, 3_840 * SECOND_US);
+
+/// The kind of delay that makes a member slow. A starved process also sees longer flushes and round trips, so the variants are in the
+/// order in which they are considered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SlowCause {
+    /// The process runs late, because it is throttled, starved or paused.
+    Cpu,
+    /// Log writes take long to become durable.
+    Disk,
+    /// Round trips to a majority take longer than their minimum. Distance alone therefore does not count.
+    Network,
+}
+
+impl SlowCause {
+    pub const ALL: [SlowCause; 3] = [SlowCause::Cpu, SlowCause::Disk, SlowCause::Network];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            SlowCause::Cpu => "cpu",
+            SlowCause::Disk => "disk",
+            SlowCause::Network => "network",
+        }
+    }
+
+    /// Smaller delays do no harm, whatever the peers achieve.
+    fn floor_us(self) -> u64 {
+        match self {
+            SlowCause::Cpu | SlowCause::Network => 10_000,
+            SlowCause::Disk => 25_000,
+        }
+    }
+}
+
+/// What a voter tells its peers about itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DelayReport {
+    /// The delays in the order of [`SlowCause::ALL`].
+    pub delays: [DelayFigures; 3],
+    pub is_slow: bool,
+    /// Whether it recently gave up leadership because it was slow.
+    pub has_yielded: bool,
+}
+
+impl DelayReport {
+    pub fn of(&self, cause: SlowCause) -> DelayFigures {
+        self.delays[cause as usize]
+    }
+}
+
+/// The evidence that a member is slow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlowFinding {
+    pub cause: SlowCause,
+    pub delay_us: u64,
+    /// A majority of the voters stays within this delay.
+    pub peers_us: u64,
+}
+
+impl std::fmt::Display for SlowFinding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (own, peers) = (self.delay_us / 1_000, self.peers_us.div_ceil(1_000));
+        let (what, remedy) = match self.cause {
+            SlowCause::Cpu => ("it waits for the processor for", "CPU limit and the load on its machine"),
+            SlowCause::Disk => ("its log writes take", "disk"),
+            SlowCause::Network => ("its round trips are delayed by", "network"),
+        };
+        write!(f, "{what} {own} ms, against {peers} ms on other members; check its {remedy}")
+    }
+}
+
+/// Finds a delay in which `own` is far worse than a majority of the voters. `peers` has the other voters that respond. Because a
+/// majority must be faster, only a minority can be slow, and a cluster of one or two has no slow member.
+pub(super) fn find_slowness(own: &DelayReport, peers: &[DelayReport], voters: usize) -> Option<SlowFinding> {
+    SlowCause::ALL.into_iter().find_map(|cause| {
+        let mut worst: Vec<u64> = peers.iter().map(|peer| peer.of(cause).worst_us).collect();
+        worst.sort_unstable();
+        let (delay_us, peers_us) = (own.of(cause).typical_us, *worst.get(majority(voters) - 1)?);
+        let is_slow = delay_us >= cause.floor_us().max(peers_us.saturating_mul(OUTLIER_FACTOR));
+        is_slow.then_some(SlowFinding { cause, delay_us, peers_us })
+    })
+}
+
+/// A period that doubles whenever it is needed again soon.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GrowingPause {
+    bounds_us: (u64, u64),
+    length_us: u64,
+    ends: Time,
+}
+
+impl GrowingPause {
+    pub(super) const MARK: GrowingPause = GrowingPause::new(MARK_US);
+    pub(super) const HANDOVER: GrowingPause = GrowingPause::new(HANDOVER_PAUSE_US);
+    pub(super) const RETRY: GrowingPause = GrowingPause::new((SECOND_US, 64 * SECOND_US));
+
+    const fn new(bounds_us: (u64, u64)) -> GrowingPause {
+        GrowingPause { bounds_us, length_us: 0, ends: Time(0) }
+    }
+
+    pub(super) fn is_running(&self, now: Time) -> bool {
+        now < self.ends
+    }
+
+    /// Starts the period, or restarts it with the same length if it is still running.
+    pub(super) fn start(&mut self, now: Time) {
+        let (shortest_us, longest_us) = self.bounds_us;
+        if !self.is_running(now) {
+            let is_relapse = now.since(self.ends) < longest_us;
+            self.length_us = if is_relapse { 2 * self.length_us } else { 0 }.clamp(shortest_us, longest_us);
+        }
+        self.ends = now.after(self.length_us);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disk(typical_ms: u64, worst_ms: u64) -> DelayReport {
+        let mut report = DelayReport::default();
+        report.delays[SlowCause::Disk as usize] =
+            DelayFigures { typical_us: typical_ms * 1_000, worst_us: worst_ms * 1_000 };
+        report
+    }
+
+    #[test]
+    fn a_member_is_slow_only_beside_a_much_faster_majority() {
+        let (fast, slow) = (disk(1, 2), disk(700, 900));
+        for (own, peers, voters, is_slow) in [
+            (slow, vec![fast, fast], 3, true),
+            (slow, vec![fast, slow], 3, false),
+            (slow, vec![fast, disk(1, 700)], 3, false),
+            (slow, vec![fast], 3, false),
+            (slow, vec![fast], 2, false),
+            (slow, vec![], 1, false),
+            (slow, vec![fast, fast, fast, slow], 5, true),
+            (disk(20, 900), vec![fast, fast], 3, false),
+        ] {
+            assert_eq!(find_slowness(&own, &peers, voters).is_some(), is_slow, "{own:?} beside {peers:?}");
+        }
+    }
+
+    #[test]
+    fn a_pause_doubles_after_a_relapse_and_starts_over_after_a_quiet_period() {
+        let mut pause = GrowingPause::MARK;
+        for (second, length) in [(0, 10), (5, 10), (20, 20), (50, 40), (5_000, 10)] {
+            pause.start(Time(second * SECOND_US));
+            assert_eq!(pause.ends, Time((second + length) * SECOND_US));
+        }
+    }
+}
