@@ -182,6 +182,15 @@ groups:
           summary: "Flushes on {{ $labels.instance }} take {{ $value | humanizeDuration }} (99th percentile)"
           description: "Every write waits for the flushes of a majority."
           runbook_url: docs/alerts.md#quoratediskslow
+      - alert: QuorateMemberSlow
+        expr: quorate_slow == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than its peers: check its {{ $labels.cause }}"
+          description: "New connections go to other members. Its remaining clients wait longer."
+          runbook_url: docs/alerts.md#quoratememberslow
       - alert: QuorateDataDamaged
         expr: quorate_rot_open > 0
         for: 5m

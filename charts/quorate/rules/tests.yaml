@@ -139,6 +139,8 @@ tests:
         values: "0x10 1x60"
       - series: 'quorate_disk_stalled{instance="a:2379"}'
         values: "1x60"
+      - series: 'quorate_slow{instance="a:2379",cause="cpu"}'
+        values: "1x60"
       - series: 'quorate_rot_open{instance="a:2379"}'
         values: "2x60"
       - series: 'quorate_registers_silent{instance="a:2379"}'
@@ -174,6 +176,7 @@ tests:
           - { labels: '{alertname="QuorateDiskLow"}', value: 1 }
           - { labels: '{alertname="QuorateDiskStalled"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
+          - { labels: '{alertname="QuorateMemberSlow"}', value: 1 }
           - { labels: '{alertname="QuorateDataDamaged"}', value: 1 }
           - { labels: '{alertname="QuorateRegistersLost"}', value: 1 }
           - { labels: '{alertname="QuorateQuotaNearlyUsed"}', value: 1 }

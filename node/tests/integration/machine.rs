@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::common::{Cluster, until};
+use crate::common::{Cluster, http, until};
 use quorate_proto::etcdserverpb::PutRequest;
 
 async fn stops_well(cluster: &mut Cluster, what: &str) {
@@ -153,4 +153,28 @@ async fn a_file_size_limit_fails_checkpoints_but_not_the_member() {
     stops_well(&mut cluster, "a limit").await;
     cluster.run(0, "new");
     cluster.await_count(0, 121).await;
+}
+
+#[tokio::test]
+async fn a_follower_that_keeps_being_stopped_fails_readiness_but_still_serves() {
+    let cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    let (slow, other) = (&cluster.members[(leader + 1) % 3], &cluster.members[(leader + 2) % 3]);
+    let found = until("the follower finds itself slow", || async {
+        slow.signal(Signal::STOP).expect("it runs");
+        tokio::time::sleep(std::time::Duration::from_millis(900)).await;
+        slow.signal(Signal::CONT).expect("it runs");
+        for _ in 0..5 {
+            slow.put_surely("k", "v").await;
+        }
+        slow.status().await?.slow
+    })
+    .await;
+    assert_eq!(found.cause, "cpu");
+    let (code, body) = http(slow.client_address(), "/readyz/not_slow").expect("it answers");
+    assert!(code == 503 && body.contains("CPU limit"), "{code} {body}");
+    assert_eq!(http(slow.client_address(), "/health").map(|(code, _)| code), Some(200));
+    assert_eq!(http(other.client_address(), "/readyz/not_slow").map(|(code, _)| code), Some(200));
+    until("it is ready again", || async { http(slow.client_address(), "/readyz").filter(|(code, _)| *code == 200) })
+        .await;
 }

@@ -267,3 +267,21 @@ fn a_leader_shares_sealed_indexes_only_from_cluster_version_0_4() {
     let report = vec![(LEADER, 0), (OTHER, 2), (OWN, 2)];
     assert_eq!(bench.pass(150_000).sealed, [report.clone(), report], "one for each peer, and no repetition");
 }
+
+#[test]
+fn a_write_that_meets_an_overloaded_leader_is_retried_until_it_times_out() {
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.follow(LEADER, 1);
+    let (mut output, mut attempts) = (bench.write(Token(1), "key", 1), 0);
+    while output.failed.is_empty() {
+        for (_, term, Token(number)) in forwards(&output) {
+            attempts += 1;
+            let refusal = PeerMessage::ForwardRefused { number, term, refusal: ForwardRefusal::Overloaded };
+            assert!(bench.hear(LEADER, refusal).failed.is_empty());
+        }
+        bench.follow(LEADER, 1);
+        output = bench.pass(50_000);
+    }
+    assert_eq!(output.failed, [(Token(1), CallError::TooManyRequests)]);
+    assert!(attempts > 10, "{attempts} attempts");
+}
