@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_raft::Node;
 use quorate_raft::io::{self as core, RaftEvent};
-use quorate_raft::types::{Index, MemberId, Membership, Record, Term, Time, Token};
+use quorate_raft::types::{Entry, Index, MemberId, Membership, Record, Term, Time, Token};
 use quorate_state::{ClusterVersion, Overview, StateReader};
 
 use crate::batches::{BatchLimits, BatchSizes, Batches};
@@ -342,7 +342,10 @@ impl Member {
                 {
                     self.watching.note_appended(now, last.index);
                 }
-                self.slowness.note_write(now, seq, self.node.settings().stall_us);
+                let is_committed = |entry: &Entry| entry.index <= self.node.commit();
+                let is_catching_up =
+                    matches!(&record, Record::Append(entries) if entries.last().is_some_and(is_committed));
+                self.slowness.note_write(now, seq, is_catching_up, self.node.settings().stall_us);
                 out.push(MemberEffect::Write { seq, record });
             }
             core::Effect::Send { to, msg, after } => out.push(MemberEffect::Send { to, msg, after }),

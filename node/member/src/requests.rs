@@ -254,13 +254,12 @@ impl Member {
 
     /// Fails the requests that have timed out. Each error indicates whether the request may still take effect.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
-        // Slow disks extend every timeout, which has the same effect as checking the requests at an earlier time.
-        let now = Time(now.0.saturating_sub(self.slowness.timeout_extension_us(now)));
+        let extension_us = self.timeout_extension_us(now);
         let least_us = self.settings.timeouts.leaderless_us;
         let of_clients = self.requests.range(..Token(OWN_TOKENS));
         let old = of_clients.take_while(|(_, request)| request.since().is_some_and(|at| now.since(at) >= least_us));
         let expired: Vec<(Token, CallError)> =
-            old.filter_map(|(token, request)| Some((*token, self.why_expired(now, request)?))).collect();
+            old.filter_map(|(token, request)| Some((*token, self.why_expired(now, request, extension_us)?))).collect();
         for (token, error) in expired {
             self.give_up(token);
             out.push(MemberEffect::Fail { token, error });
@@ -268,11 +267,12 @@ impl Member {
     }
 
     /// Returns the timeout error of a request, if it has expired. Called only for requests that have waited for at least
-    /// `leaderless_us`.
-    fn why_expired(&self, now: Time, request: &Request) -> Option<CallError> {
+    /// `leaderless_us`. Slow disks add `extension_us` to the timeouts.
+    fn why_expired(&self, now: Time, request: &Request, extension_us: u64) -> Option<CallError> {
         let waited_us = now.since(request.since()?);
-        let is_over = waited_us >= self.settings.timeouts.whole_us;
-        let is_leaderless = self.node().leader().is_none();
+        let is_over = waited_us >= self.settings.timeouts.whole_us + extension_us;
+        let is_leaderless =
+            self.node().leader().is_none() && waited_us >= self.settings.timeouts.leaderless_us + extension_us;
         match request {
             Request::Write(write) if !write.has_caller => None,
             Request::Write(write) if write.state.sent_in().is_some() => is_over.then_some(CallError::Timeout),

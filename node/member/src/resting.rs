@@ -11,6 +11,8 @@ use crate::member::Member;
 const RESTS_AFTER_US: u64 = 10_000_000;
 /// Exceeds `RESTS_AFTER_US` by more than the interval at which followers check it.
 const HEARTBEATS_SLOW_AFTER_US: u64 = 15_000_000;
+/// Longer heartbeat intervals cost little, and doubling them would make the leader's status look outdated.
+const HEARTBEAT_US_MAX: u64 = 100_000;
 
 /// The term and the commit index, and since when they have been unchanged.
 #[derive(Debug, Default)]
@@ -48,10 +50,14 @@ impl Member {
             self.resting.since = now;
         }
         let unchanged_us = now.since(self.resting.since);
-        self.resting.is_resting = unchanged_us >= RESTS_AFTER_US;
+        self.resting.is_resting = unchanged_us >= RESTS_AFTER_US && heartbeat_us <= HEARTBEAT_US_MAX;
         let is_slower =
             unchanged_us >= HEARTBEATS_SLOW_AFTER_US && self.overview.cluster_version() >= ClusterVersion::V0_5;
-        self.node_mut().set_heartbeat_margin(if is_slower { heartbeat_us } else { 0 });
+        self.node_mut().set_heartbeat_margin(if is_slower && heartbeat_us <= HEARTBEAT_US_MAX {
+            heartbeat_us
+        } else {
+            0
+        });
     }
 
     /// Returns to the usual heartbeat rate, because a peer may have restarted.

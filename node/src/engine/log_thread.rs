@@ -92,7 +92,7 @@ impl<D: Disk> LogThread<'_, D> {
     }
 
     /// Appends a batch, and retries while the volume is full. Retrying is safe because a rejected batch has no effect. During the
-    /// retries, the member sees a stalled disk, which makes a leader hand over. Heartbeats and reads continue. Returns false if
+    /// retries, the member sees a stalled disk, and a leader hands over if the others have space. Heartbeats and reads continue. Returns false if
     /// the process is exiting.
     fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<bool, LogError> {
         let start = clock::now();

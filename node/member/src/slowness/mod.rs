@@ -40,15 +40,28 @@ const MARGIN_US_MAX: u64 = 1_500_000;
 pub const TIMEOUT_EXTENSION_US_MAX: u64 = 10_000_000;
 /// A peer whose log writes take this long learns of commits without waiting for them.
 const ANNOUNCED_FLUSH_US: u64 = 10_000;
-/// A leader that is slow because of its role tries another handover only after it has been fast for this long.
-const ROLE_BOUND_US: u64 = 600_000_000;
+/// A finding counts only after it has lasted this long. Meanwhile the peers probe often, so their reports are current.
+const CONFIRMATION_US: u64 = 1_000_000;
+/// A leader whose log write has waited this long hands over without comparing, provided that the others have stored the write.
+const HUNG_US: u64 = 10_000_000;
 
 /// A member's own verdict on itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlowMark {
     /// The latest evidence.
     pub finding: SlowFinding,
+    /// When it was first and last found slow.
     pub since: Time,
+    pub confirmed: Time,
+}
+
+/// Log writes that were issued together and are not durable yet.
+#[derive(Clone, Copy, Debug)]
+struct Unwritten {
+    last: WriteSeq,
+    issued: Time,
+    /// Whether the entries were already committed. A member that catches up writes large batches, which are not comparable.
+    is_catching_up: bool,
 }
 
 #[derive(Debug)]
@@ -67,8 +80,7 @@ pub(crate) struct Slowness {
     flushes: DelayWindow,
     peers: BTreeMap<MemberId, ProbedPeer>,
     report: DelayReport,
-    /// When the log writes that are not durable yet were issued. Writes of one millisecond share an item.
-    unwritten: VecDeque<(WriteSeq, Time)>,
+    unwritten: VecDeque<Unwritten>,
     stall_due: Option<Time>,
     probe_due: Option<Time>,
     /// The number of requests since the given time.
@@ -77,13 +89,15 @@ pub(crate) struct Slowness {
     busy_until: (Time, Time),
     stepped: Time,
     announced: Index,
+    suspected_since: Option<Time>,
     mark: Option<SlowMark>,
     marked: GrowingPause,
-    is_yielding: bool,
+    /// Why this leader has started a handover.
+    yielding: Option<SlowCause>,
     yield_retry: GrowingPause,
     yielded: GrowingPause,
-    /// When this member was last slow as the successor of a slow leader. The load of the role is then the likely cause.
-    role_bound: Option<Time>,
+    /// Runs after this member was slow as the successor of an overworked leader. The load of the role is then the likely cause.
+    role_bound: GrowingPause,
 }
 
 impl Default for Slowness {
@@ -100,12 +114,13 @@ impl Default for Slowness {
             busy_until: (Time(0), Time(0)),
             stepped: Time(0),
             announced: 0,
+            suspected_since: None,
             mark: None,
             marked: GrowingPause::MARK,
-            is_yielding: false,
+            yielding: None,
             yield_retry: GrowingPause::RETRY,
             yielded: GrowingPause::HANDOVER,
-            role_bound: None,
+            role_bound: GrowingPause::ROLE_BOUND,
         }
     }
 }
@@ -131,21 +146,26 @@ impl Slowness {
         self.probe_due = self.probe_due.map(|due| due.min(now.after(BUSY_PROBE_US)));
     }
 
-    pub(crate) fn note_write(&mut self, now: Time, seq: WriteSeq, stall_us: u64) {
+    pub(crate) fn note_write(&mut self, now: Time, seq: WriteSeq, is_catching_up: bool, stall_us: u64) {
         self.note_request(now);
         self.stall_due.get_or_insert(now.after(stall_us));
         match self.unwritten.back_mut() {
-            Some((last, issued)) if now.since(*issued) < 1_000 => *last = seq,
-            _ => self.unwritten.push_back((seq, now)),
+            Some(newest) if now.since(newest.issued) < 1_000 => newest.last = seq,
+            _ => self.unwritten.push_back(Unwritten { last: seq, issued: now, is_catching_up }),
         }
     }
 
     pub(crate) fn note_written(&mut self, now: Time, upto: WriteSeq, stall_us: u64) {
-        if let Some((_, issued)) = self.unwritten.front().filter(|(seq, _)| *seq <= upto) {
-            self.flushes.add(now, now.since(*issued));
-        }
-        self.unwritten.retain(|(seq, _)| *seq > upto);
+        self.sample_flush(now);
+        self.unwritten.retain(|write| write.last > upto);
         self.stall_due = self.unwritten.front().map(|_| now.after(stall_us));
+    }
+
+    /// Records how long the oldest log write has waited.
+    fn sample_flush(&mut self, now: Time) {
+        if let Some(oldest) = self.unwritten.front().filter(|oldest| !oldest.is_catching_up) {
+            self.flushes.add(now, now.since(oldest.issued));
+        }
     }
 
     /// Forgets a peer whose connection has ended. It may return on another machine, at another distance.
@@ -154,19 +174,22 @@ impl Slowness {
     }
 
     pub(crate) fn note_stepped_down(&mut self, now: Time) {
-        if std::mem::take(&mut self.is_yielding)
-            && self.yield_retry.is_running(Time(now.0.saturating_sub(MARGIN_US_MAX)))
-        {
+        if let Some(cause) = self.yielding.take() {
             self.yielded.start(now);
-            self.report.has_yielded = true;
+            (self.report.has_yielded, self.report.was_overworked) = (true, cause != SlowCause::Disk);
         }
-        self.role_bound = None;
     }
 
-    /// How much longer than usual a request may wait. A write waits for up to two flushes, and an election for more.
-    pub(crate) fn timeout_extension_us(&self, now: Time) -> u64 {
+    /// How much longer than usual a request may wait, because a majority has no fast disks. A write waits for up to two flushes, and an
+    /// election for more. Without a leader, only a member whose own disk is slow waits longer.
+    pub(crate) fn timeout_extension_us(&self, now: Time, voters: usize, has_leader: bool) -> u64 {
+        let own_us = self.flushes.peak_us(now);
         let of_peers = self.responding(now).map(|(_, peer)| peer.report.of(SlowCause::Disk).worst_us);
-        of_peers.fold(self.flushes.peak_us(now), u64::max).saturating_mul(3).min(TIMEOUT_EXTENSION_US_MAX)
+        let mut flushes: Vec<u64> = of_peers.chain([own_us]).collect();
+        flushes.sort_unstable();
+        let majority_us = flushes.get(majority(voters) - 1).copied().unwrap_or(own_us);
+        let flush_us = if has_leader { majority_us } else { majority_us.min(own_us) };
+        flush_us.saturating_mul(3).min(TIMEOUT_EXTENSION_US_MAX)
     }
 
     fn responding(&self, now: Time) -> impl Iterator<Item = (MemberId, &ProbedPeer)> {
@@ -183,36 +206,40 @@ impl Slowness {
         majority(voters).checked_sub(2).and_then(|at| values.get(at)).copied().unwrap_or(0)
     }
 
-    /// Updates this member's report and mark, and returns the present evidence that it is slow.
-    fn judge(&mut self, now: Time, voters: usize) -> Option<SlowFinding> {
+    /// Updates the report and the mark of the member `own`, and returns the confirmed evidence that it is slow now.
+    fn judge(&mut self, now: Time, own: MemberId, voters: usize) -> Option<SlowFinding> {
         let network = DelayFigures {
             typical_us: self.to_majority(voters, |window| window.figures(now).typical_us),
             worst_us: self.to_majority(voters, |window| window.figures(now).worst_us),
         };
         self.report.delays = [self.lateness.figures(now), self.flushes.figures(now), network];
         let peers: Vec<DelayReport> = self.responding(now).map(|(_, peer)| peer.report).collect();
-        let finding = find_slowness(&self.report, &peers, voters);
+        let suspicion = find_slowness(&self.report, &peers, voters);
+        self.suspected_since = suspicion.map(|_| self.suspected_since.unwrap_or(now));
+        let finding = suspicion.filter(|_| self.suspected_since.is_some_and(|at| now.since(at) >= CONFIRMATION_US));
         if let Some(finding) = finding {
             self.marked.start(now);
-            self.mark = Some(SlowMark { finding, since: self.mark.map_or(now, |mark| mark.since) });
+            self.mark = Some(SlowMark { finding, since: self.mark.map_or(now, |mark| mark.since), confirmed: now });
+        } else if suspicion.is_some() {
+            self.note_busy(now);
         }
-        // The clients of a marked member need a majority that they can move to.
-        let is_spare = peers.iter().filter(|peer| !peer.is_slow).count() >= majority(voters);
-        self.mark = self.mark.filter(|_| is_spare && self.marked.is_running(now));
+        // The clients of a marked member need a majority that they can move to. If too many are marked, the lowest IDs stay marked.
+        let usable = self.responding(now).filter(|(id, peer)| !peer.report.is_slow || *id > own).count();
+        self.mark = self.mark.filter(|_| usable >= majority(voters) && self.marked.is_running(now));
         self.report.is_slow = self.mark.is_some();
         self.report.has_yielded = self.yielded.is_running(now);
+        self.report.was_overworked &= self.report.has_yielded;
         finding
     }
 
     /// Returns the peers to which a leader that is slow for `cause` may hand over now.
     fn successors(&mut self, now: Time, cause: SlowCause, is_stalled: bool) -> Vec<MemberId> {
-        let follows_slow_leader = self.responding(now).any(|(_, peer)| peer.report.has_yielded);
-        let was_role_bound = self.role_bound.is_some_and(|at| now.since(at) < ROLE_BOUND_US);
-        if cause != SlowCause::Disk && (follows_slow_leader || was_role_bound) {
-            self.role_bound = Some(now);
-            return Vec::new();
+        let depends_on_load = cause != SlowCause::Disk;
+        let follows_overworked = self.responding(now).any(|(_, peer)| peer.report.was_overworked);
+        if depends_on_load && follows_overworked && !self.role_bound.is_running(now) {
+            self.role_bound.start(now);
         }
-        if self.yield_retry.is_running(now) || (self.yielded.is_running(now) && !is_stalled) {
+        if (depends_on_load && self.role_bound.is_running(now)) || (self.yielded.is_running(now) && !is_stalled) {
             return Vec::new();
         }
         let own_us = self.report.of(cause).typical_us;
@@ -280,9 +307,7 @@ impl Member {
         // Keep the timer's phase. A timer that restarts when it fires would always expire early in a throttled period.
         slowness.probe_due = Some(now.after(every_us - now.since(due) % every_us));
         slowness.lateness.add_series(now, now.since(due), every_us);
-        if let Some((_, issued)) = slowness.unwritten.front() {
-            slowness.flushes.add(now, now.since(*issued));
-        }
+        slowness.sample_flush(now);
         let (own, config) = (self.node().id(), self.config.clone());
         let takes_part = self.overview.cluster_version() >= ClusterVersion::V0_5 && config.voters.contains(&own);
         self.slowness.peers.retain(|id, _| takes_part && config.voters.contains(id));
@@ -293,23 +318,39 @@ impl Member {
         self.check_resting(now);
         let margin_us = peak_us.saturating_mul(MARGIN_FACTOR).min(MARGIN_US_MAX) + self.resting_margin_us();
         self.node_mut().set_timeout_margin(margin_us);
-        let finding = self.slowness.judge(now, config.voters.len());
-        if let Some(finding) = finding.filter(|_| self.settings.detects_slowness && self.is_serving_leader()) {
-            self.yield_leadership(now, finding.cause, out);
+        let flush_margin_us = self.timeout_extension_us(now);
+        self.node_mut().set_flush_margin(flush_margin_us);
+        let finding = self.slowness.judge(now, own, config.voters.len());
+        if self.settings.detects_slowness && self.is_serving_leader() {
+            self.yield_if_slow(now, finding, out);
         }
     }
 
-    fn yield_leadership(&mut self, now: Time, cause: SlowCause, out: &mut Vec<MemberEffect>) {
+    pub(crate) fn timeout_extension_us(&self, now: Time) -> u64 {
+        self.slowness.timeout_extension_us(now, self.config.voters.len(), self.node().leader().is_some())
+    }
+
+    fn yield_if_slow(&mut self, now: Time, finding: Option<SlowFinding>, out: &mut Vec<MemberEffect>) {
         let status = self.node().status();
-        if status.transferring.is_some() || status.is_change_in_flight {
+        if status.transferring.is_some() || status.is_change_in_flight || self.slowness.yield_retry.is_running(now) {
             return;
         }
-        let fit = self.slowness.successors(now, cause, status.is_stalled);
+        // An earlier handover has failed. A later loss of leadership has another cause.
+        self.slowness.yielding = None;
+        let is_hung = self.slowness.unwritten.front().is_some_and(|oldest| now.since(oldest.issued) >= HUNG_US);
+        let (cause, fit) = match finding {
+            Some(SlowFinding { cause, .. }) => (cause, self.slowness.successors(now, cause, status.is_stalled)),
+            // Below cluster version 0.5 there are no reports to compare with.
+            None if is_hung && status.commit == status.last_index => {
+                (SlowCause::Disk, Vec::from_iter(self.node().successor()))
+            }
+            None => return,
+        };
         let candidates = status.progress.iter().filter(|peer| peer.is_active && !peer.is_snapshotting);
         let Some(best) = candidates.filter(|peer| fit.contains(&peer.id)).max_by_key(|peer| peer.matched) else {
             return;
         };
-        self.slowness.is_yielding = true;
+        self.slowness.yielding = Some(cause);
         self.slowness.yield_retry.start(now);
         self.step_core(now, core::Input::Yield { to: best.id }, out);
     }
@@ -336,3 +377,6 @@ impl Member {
         peer.excess.add(now, round_trip_us - peer.distance_us);
     }
 }
+
+#[cfg(test)]
+mod tests;

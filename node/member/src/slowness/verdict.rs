@@ -12,6 +12,10 @@ const OUTLIER_FACTOR: u64 = 4;
 const MARK_US: (u64, u64) = (10 * SECOND_US, 640 * SECOND_US);
 /// The shortest and the longest time after a handover in which a member neither accepts nor starts another one.
 const HANDOVER_PAUSE_US: (u64, u64) = (60 * SECOND_US, 3_840 * SECOND_US);
+/// The shortest and the longest time for which the slow successor of an overworked leader keeps leading.
+const ROLE_BOUND_US: (u64, u64) = (600 * SECOND_US, 38_400 * SECOND_US);
+/// A period doubles if it is needed again within this multiple of its length.
+const RELAPSE_FACTOR: u64 = 4;
 
 /// The kind of delay that makes a member slow. A starved process also sees longer flushes and round trips, so the variants are in the
 /// order in which they are considered.
@@ -53,6 +57,8 @@ pub struct DelayReport {
     pub is_slow: bool,
     /// Whether it recently gave up leadership because it was slow.
     pub has_yielded: bool,
+    /// Whether the cause of that was one that the load of leading can produce.
+    pub was_overworked: bool,
 }
 
 impl DelayReport {
@@ -105,6 +111,7 @@ pub(super) struct GrowingPause {
 impl GrowingPause {
     pub(super) const MARK: GrowingPause = GrowingPause::new(MARK_US);
     pub(super) const HANDOVER: GrowingPause = GrowingPause::new(HANDOVER_PAUSE_US);
+    pub(super) const ROLE_BOUND: GrowingPause = GrowingPause::new(ROLE_BOUND_US);
     pub(super) const RETRY: GrowingPause = GrowingPause::new((SECOND_US, 64 * SECOND_US));
 
     const fn new(bounds_us: (u64, u64)) -> GrowingPause {
@@ -119,7 +126,7 @@ impl GrowingPause {
     pub(super) fn start(&mut self, now: Time) {
         let (shortest_us, longest_us) = self.bounds_us;
         if !self.is_running(now) {
-            let is_relapse = now.since(self.ends) < longest_us;
+            let is_relapse = now.since(self.ends) < RELAPSE_FACTOR * self.length_us;
             self.length_us = if is_relapse { 2 * self.length_us } else { 0 }.clamp(shortest_us, longest_us);
         }
         self.ends = now.after(self.length_us);
@@ -157,7 +164,7 @@ mod tests {
     #[test]
     fn a_pause_doubles_after_a_relapse_and_starts_over_after_a_quiet_period() {
         let mut pause = GrowingPause::MARK;
-        for (second, length) in [(0, 10), (5, 10), (20, 20), (50, 40), (5_000, 10)] {
+        for (second, length) in [(0, 10), (5, 10), (20, 20), (50, 40), (600, 10)] {
             pause.start(Time(second * SECOND_US));
             assert_eq!(pause.ends, Time((second + length) * SECOND_US));
         }

@@ -7,10 +7,10 @@ use quorate_raft::types::Time;
 const SECOND_US: u64 = 1_000_000;
 /// The window has this many seconds. Seconds without a sample are skipped.
 const SECONDS: usize = 6;
-/// A delay is typical if this many seconds of the window reach it. One incident, however long, is recorded in at most two.
+/// A delay is typical if this many seconds of the window reach it. One pause or lost packet is recorded in at most two.
 const TYPICAL_SECONDS: usize = 3;
 /// Older samples are dropped even if no newer ones arrive.
-const AGE_SECONDS_MAX: u64 = 60;
+const AGE_SECONDS_MAX: u64 = 20;
 
 /// Two summaries of a window. A member is slow only if its typical delay far exceeds the worst delay of its peers. A fault that
 /// reaches all members at slightly different times therefore singles out none of them.
@@ -77,13 +77,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_delay_is_typical_only_if_it_recurs_and_is_forgotten_after_a_minute() {
+    fn a_delay_is_typical_only_if_it_recurs_and_is_forgotten_later() {
         let (mut window, at) = (DelayWindow::default(), |second| Time(second * SECOND_US));
         for (second, delay_us, typical_us) in [(1, 900, 0), (2, 10, 0), (3, 800, 10), (4, 10, 10), (5, 700, 700)] {
             window.add(at(second), delay_us);
             assert_eq!(window.figures(at(second)), DelayFigures { typical_us, worst_us: 900 });
         }
-        assert_eq!(window.figures(at(65)), DelayFigures::default());
+        assert_eq!(window.figures(at(25)), DelayFigures::default());
     }
 
     #[test]

@@ -65,7 +65,7 @@ impl Node {
         self.append_payloads([Payload::Noop], out);
         self.replicate_all(out);
         let promoted = promotion(change).map(|(id, _)| id);
-        let (barrier, deadline) = (self.log.last_index(), self.now.after(self.settings.barrier_timeout_us()));
+        let (barrier, deadline) = (self.log.last_index(), self.now.after(self.barrier_timeout_us()));
         if let Role::Leader(leader) = &mut self.role {
             leader.proposed_change = Some(ProposedChange { token, next, promoted, barrier, deadline });
         }
@@ -108,7 +108,7 @@ impl Node {
     fn append_requested_config(&mut self, token: Token, next: Membership, out: &mut Vec<Effect>) {
         let is_joint = next.is_joint();
         self.append_config(next, out);
-        let (index, deadline) = (self.log.last_index(), self.now.after(self.settings.barrier_timeout_us()));
+        let (index, deadline) = (self.log.last_index(), self.now.after(self.barrier_timeout_us()));
         if let Role::Leader(leader) = &mut self.role {
             leader.change = Some(PendingChange { token, index, is_joint, deadline });
         }

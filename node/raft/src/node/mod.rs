@@ -79,6 +79,8 @@ pub struct Node {
     timeout_margin_us: u64,
     /// The time that is added to the heartbeat interval; see [`Node::set_heartbeat_margin`].
     heartbeat_margin_us: u64,
+    /// The time that is added to the timeouts that wait for the disks of peers; see [`Node::set_flush_margin`].
+    flush_margin_us: u64,
     /// The highest index up to which this log is known to match the leader's log, based on the appends and snapshots of the current
     /// term.
     matched_in_term: Index,
@@ -218,6 +220,7 @@ impl Node {
             election_due: NEVER,
             timeout_margin_us: 0,
             heartbeat_margin_us: 0,
+            flush_margin_us: 0,
             matched_in_term: 0,
             installing: None,
             sealed: BTreeMap::new(),
@@ -248,6 +251,15 @@ impl Node {
     /// Lengthens the heartbeat interval. The caller must know that the followers have added a timeout margin at least as long.
     pub fn set_heartbeat_margin(&mut self, margin_us: u64) {
         self.heartbeat_margin_us = margin_us;
+    }
+
+    /// Gives leadership transfers and membership changes more time, because most disks are slow.
+    pub fn set_flush_margin(&mut self, margin_us: u64) {
+        self.flush_margin_us = margin_us;
+    }
+
+    fn barrier_timeout_us(&self) -> u64 {
+        self.settings.barrier_timeout_us() + self.flush_margin_us
     }
 
     /// A peer counts as active if it has responded within this time.

@@ -68,7 +68,8 @@ impl Node {
     pub(super) fn start_transfer(&mut self, token: Option<Token>, to: MemberId, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &mut self.role else { return };
         let round_trip_us = leader.peers.get(&to).map_or(0, Progress::round_trip_us).min(self.settings.quorum_us());
-        let deadline = self.now.after(self.settings.et_us() + 2 * round_trip_us + self.timeout_margin_us);
+        let margin_us = 2 * round_trip_us + self.timeout_margin_us + self.flush_margin_us;
+        let deadline = self.now.after(self.settings.et_us() + margin_us);
         let transfer =
             LeadershipTransfer { to, token, deadline, is_timeout_now_sent: false, held: Vec::new(), held_bytes: 0 };
         leader.transfer = Some(transfer);

@@ -81,11 +81,11 @@ fn progress(status: &NodeStatus, now_us: u64) -> Vec<pb::Progress> {
     status.raft.progress.iter().map(progress).collect()
 }
 
-fn slowness(status: &NodeStatus, now_us: u64) -> Option<pb::Slowness> {
+fn slowness(status: &NodeStatus) -> Option<pb::Slowness> {
     status.slow.map(|mark| pb::Slowness {
         cause: mark.finding.cause.name().to_owned(),
         description: mark.finding.to_string(),
-        for_ms: age_ms(now_us, mark.since.0),
+        for_ms: age_ms(mark.confirmed.0, mark.since.0),
     })
 }
 
@@ -228,7 +228,7 @@ impl Admin for Call<AdminApi> {
             auth_revision: overview.catalog().auth().revision(),
             dataset_id: overview.catalog().dataset_id().unwrap_or_default(),
             last_restore: last_restore(&overview),
-            slow: slowness(&status, now_us),
+            slow: slowness(&status),
             replica: replica_status(self.handle()),
             registers: Some(register_status(self.handle(), &self.registers)),
             consistency_violation: self.handle().check_findings().last(clock::now()),

@@ -89,7 +89,7 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
 fn put_delay_report(report: &DelayReport, out: &mut BytesMut) {
     let figures = report.delays.iter().flat_map(|delay| [delay.typical_us, delay.worst_us]);
     figures.for_each(|word| out.put_u64_le(word));
-    out.put_u8(u8::from(report.is_slow) | u8::from(report.has_yielded) << 1);
+    out.put_u8(u8::from(report.is_slow) | u8::from(report.has_yielded) << 1 | u8::from(report.was_overworked) << 2);
 }
 
 pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFrameError> {
@@ -135,7 +135,7 @@ fn delay_report(body: &mut Bytes) -> Result<DelayReport, PeerFrameError> {
         *delay = DelayFigures { typical_us: u64_of(body)?, worst_us: u64_of(body)? };
     }
     let bits = u8_of(body)?;
-    Ok(DelayReport { is_slow: bits & 1 != 0, has_yielded: bits & 2 != 0, ..report })
+    Ok(DelayReport { is_slow: bits & 1 != 0, has_yielded: bits & 2 != 0, was_overworked: bits & 4 != 0, ..report })
 }
 
 fn forward_refusal(body: &mut Bytes) -> Result<ForwardRefusal, PeerFrameError> {

@@ -107,6 +107,7 @@ pub(crate) fn samples() -> Vec<Frame> {
                 delays: [1, 3, 5].map(|us| quorate_member::slowness::DelayFigures { typical_us: us, worst_us: us + 1 }),
                 is_slow: false,
                 has_yielded: true,
+                was_overworked: true,
             },
         }),
         Frame::Identity(super::IdentityMessage::KnownStarts(vec![crate::transport::identities::KnownStart {

@@ -47,6 +47,7 @@ pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> V
 
 /// Returns a voter that has been slow for longer than `spec.repair.replaceSlowAfter`. The member still serves, so it is replaced only
 /// while all other voters are caught up. A pending rolling update goes first, because new resources may be the remedy.
+/// The leader is never selected: a slow member that still leads is probably slow because it leads, and so would be its successor.
 fn too_slow<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,
@@ -59,6 +60,7 @@ fn too_slow<'a>(
         |r: &&MemberRecord| runs(r, &pass.template_hash) && (slow_ms(r).is_some() || is_up(pass, leader, r));
     let late =
         kept_voters.iter().copied().filter(|r| slow_ms(r).is_some_and(|ms| ms >= after_ms) && !pass.is_fenced(r));
+    let late = late.filter(|r| r.member_id != Some(leader.id()));
     late.min_by_key(|r| r.name.as_str()).filter(|_| kept_voters.iter().all(is_settled))
 }
 
