@@ -279,8 +279,8 @@ fn a_write_that_meets_an_overloaded_leader_is_retried_until_it_times_out() {
             let refusal = PeerMessage::ForwardRefused { number, term, refusal: ForwardRefusal::Overloaded };
             assert!(bench.hear(LEADER, refusal).failed.is_empty());
         }
-        bench.follow(LEADER, 1);
-        output = bench.pass(50_000);
+        output = bench.follow(LEADER, 1);
+        output.add(bench.pass(1_000));
     }
     assert_eq!(output.failed, [(Token(1), CallError::TooManyRequests)]);
     assert!(attempts > 10, "{attempts} attempts");
