@@ -64,7 +64,7 @@ struct FaultSample {
     all: LoadRound,
     /// The clients of the two members that are healthy, unless the fault is on all members.
     others: LoadRound,
-    elections: u64,
+    elections: f64,
 }
 
 impl FaultSample {
@@ -130,11 +130,13 @@ impl SlowMachineOptions {
         let mut active = fault.begin(&slow, &routes, &setup.dir).await?;
         let [all, others] =
             loads.map(|load| anyhow::Ok(serde_json::from_slice::<LoadRound>(&load.wait_with_output()?.stdout)?));
-        let ended = wait_for("the final term", async || leader_and_statuses(&cluster).await).await;
+        // A cluster can be without a leader, so take the highest term of the members that respond.
+        let statuses = futures::future::join_all(cluster.members.iter().map(|member| status(&member.client_url))).await;
+        let term = statuses.iter().flatten().map(|status| status.raft_term).max();
         active.release().await?;
         drop(cluster);
-        let (leader, statuses) = ended?;
-        Ok(FaultSample { all: all?, others: others?, elections: statuses[leader].raft_term - first_term })
+        let elections = term.map_or(f64::NAN, |term| term.saturating_sub(first_term) as f64);
+        Ok(FaultSample { all: all?, others: others?, elections })
     }
 }
 
@@ -155,7 +157,7 @@ pub async fn run(options: &SlowMachineOptions, setup: &BenchSetup) -> Result<()>
             let figures = [
                 rounds.compare(|sample| sample.all.rate + sample.others.rate),
                 rounds.compare(FaultSample::failures),
-                rounds.compare(|sample| sample.elections as f64),
+                rounds.compare(|sample| sample.elections),
                 rounds.compare(|sample| if on == "all" { f64::NAN } else { sample.others.p99_us / 1e3 }),
             ];
             table.row(&[label, on], figures.map(|[ours, other, _]| [ours, other]).as_flattened());
