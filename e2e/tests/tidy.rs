@@ -9,7 +9,7 @@ fn root() -> PathBuf {
 }
 
 /// The pure crates, which contain decision logic and perform no I/O, with their directories.
-const PURE: [(&str, &str); 11] = [
+const PURE: [(&str, &str); 12] = [
     ("quorate-api", "operator/api"),
     ("quorate-plan", "operator/plan"),
     ("quorate-raft", "node/raft"),
@@ -21,6 +21,7 @@ const PURE: [(&str, &str); 11] = [
     ("quorate-checker", "ctl/checker"),
     ("quorate-handover", "ctl/handover"),
     ("quorate-sim", "e2e/sim"),
+    ("quorate-spec", "e2e/spec"),
 ];
 
 /// Third-party crates that provide an async runtime, sockets, a server or operating system randomness. Pure crates must not depend on

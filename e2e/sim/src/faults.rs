@@ -156,7 +156,7 @@ enum Fault {
 }
 
 /// The fault classes. A run over many seeds must trigger each class at least once.
-pub const CLASSES: [&str; 81] = [
+pub const CLASSES: [&str; 86] = [
     "lost messages",
     "duplicated messages",
     "reordered messages",
@@ -166,6 +166,11 @@ pub const CLASSES: [&str; 81] = [
     "damaged snapshot refused",
     "replay",
     "replay of an old term",
+    "replay to a candidate",
+    "replay around a new leader",
+    "replay after a truncation or restart",
+    "replay to a deposed leader",
+    "replay of a read index",
     "isolated member",
     "one-way cut",
     "split",

@@ -2,7 +2,8 @@
 //!
 //! A run is single-threaded and takes all randomness from its seed, so equal seeds give equal trace hashes. `quorate_raft::Node` and
 //! `quorate_log::Log`, including its recovery, are the production code. The network, disk, clocks and storage engine are simulated. The
-//! `promises` module lists the invariants, and the `oracle` and `watch` modules check them throughout the run. At the end, faults are
+//! `promises` module lists the invariants, and the `oracle` and `watch` modules check them throughout the run. `refinement` checks
+//! each step of the core against the specification. At the end, faults are
 //! healed and a quorum must serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), one in
 //! ten uses registers (`registers`), and one in twenty moves the primary role between replica clusters (`switchover`).
 
@@ -13,6 +14,7 @@ mod feeding;
 mod forgetful;
 mod free_space;
 mod hands;
+mod hangs;
 mod identity;
 mod late;
 pub mod ledger;
@@ -21,10 +23,12 @@ mod lives;
 mod locks;
 pub mod machine;
 pub mod net;
+mod old_messages;
 pub mod oracle;
 mod process;
 pub mod promises;
 mod recovery;
+mod refinement;
 mod registers;
 mod replication;
 pub mod rng;

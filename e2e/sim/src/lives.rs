@@ -12,6 +12,7 @@ use quorate_raft::types::{Entry, Index, MemberId, Payload, Recovered, SnapshotMe
 use crate::clients::Ticket;
 use crate::late::Waiting;
 use crate::machine::SimMachine;
+use crate::old_messages::RiskyMoment;
 use crate::oracle::SimViolation;
 use crate::process::{Process, TokenPurpose};
 use crate::storage::SimLog;
@@ -153,6 +154,7 @@ impl World {
     /// survive in the page cache.
     pub fn crash(&mut self, id: MemberId, power: bool) -> Result<(), SimViolation> {
         let now = self.now;
+        self.check_answered(id)?;
         self.disturb();
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.take() else { return Ok(()) };
@@ -228,8 +230,13 @@ impl World {
         let watch = Watch::new(id, &cfg, time);
         let node = Node::restart(cfg, recovered, time, seed);
         let committed = node.commit();
+        if is_impostor {
+            self.refinement.lose_data(&node.status(), meta.index);
+        }
+        self.refinement.restarted(&node.status())?;
         let boot = Boot { generation: log.generation(), nonce };
-        let logic = Member::new(node, machine.reader(), settings);
+        let mut logic = Member::new(node, machine.reader(), settings);
+        logic.trace.start();
         member.process = Some(Process::started(logic, boot, log, (&meta, machine), watch, time));
         member.was_repaired = false;
         let life = member.life;
@@ -240,6 +247,7 @@ impl World {
         if meta.index > committed {
             self.input(id, MemberInput::Persisted { meta })?;
         }
+        self.replay_at(id, RiskyMoment::LosesEntries);
         self.input(id, MemberInput::Tick)
     }
 

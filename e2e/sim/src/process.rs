@@ -19,7 +19,8 @@ use crate::clients::Ticket;
 use crate::feeding::Fed;
 use crate::locks::LeaderQuery;
 use crate::machine::SimMachine;
-use crate::net::{self, Damaged};
+use crate::net::{self, Damaged, Remembered};
+use crate::old_messages::RiskyMoment;
 use crate::oracle::{Oracle, SimViolation, hold};
 use crate::storage::SimLog;
 use crate::watch::{self, Watch};
@@ -31,9 +32,6 @@ const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 
 /// Delay before a connection retransmits a lost message.
 const RESEND_US: (u64, u64) = (20_000, 300_000);
-
-/// How long a read waits for the log entry that it needs. A real member uses the same timeout.
-const ENTRY_WITHIN_US: u64 = 5_000_000;
 
 /// A flush that takes longer than this is reported as a disk stall.
 const STALL_US: u64 = 500_000;
@@ -196,6 +194,9 @@ impl World {
                 // before the tick.
                 self.check_lease(id)?;
             }
+            if matches!(input, MemberInput::Read { .. }) && self.is_deposed(id) {
+                self.replay_at(id, RiskyMoment::ReadsWhileDeposed);
+            }
             let Some(process) = self.process(id) else { return Ok(()) };
             process.member.step(time, input, &mut effects);
             let deadline = process.member.deadline();
@@ -204,6 +205,9 @@ impl World {
                 "I17 {id} would spin: its deadline is {deadline:?} after a tick at {time:?}; {:?}",
                 process.member.node().status()
             );
+            for step in process.member.trace.take() {
+                self.refinement.step(&step, &|id| self.members[&id].time(now))?;
+            }
             for effect in effects {
                 self.effect(id, effect, &mut inputs)?;
             }
@@ -244,6 +248,9 @@ impl World {
                     process.led_upto = seq;
                 }
                 process.to_write.push_back((seq, record.clone()));
+                if matches!(record, Record::TruncateTo(_)) {
+                    self.replay_at(id, RiskyMoment::LosesEntries);
+                }
                 if let (true, Record::Append(entries)) = (is_leader, &record) {
                     self.check_growth(id, entries)?;
                 }
@@ -288,6 +295,7 @@ impl World {
                 self.oracle.leader(term, id)?;
                 self.mix(term);
                 self.count("elections");
+                self.replay_at(id, RiskyMoment::Elected);
                 let now = self.now;
                 if let Some(process) = self.process(id) {
                     process.led_since = Some(now);
@@ -329,7 +337,11 @@ impl World {
                 self.count("reverted member stopped");
                 self.at(self.now, WorldEvent::Halt { member: id });
             }
-            RaftEvent::BecamePreCandidate { .. } | RaftEvent::BecameCandidate { .. } => self.give_up_forgetful(),
+            RaftEvent::BecamePreCandidate { .. } => self.give_up_forgetful(),
+            RaftEvent::BecameCandidate { .. } => {
+                self.give_up_forgetful();
+                self.replay_at(id, RiskyMoment::Campaigns);
+            }
             RaftEvent::Removed { .. } => self.count("members notified of their removal"),
             _ => {}
         }
@@ -352,6 +364,10 @@ impl World {
             return self.damaged(from, to, &msg).map(|()| true);
         }
         self.net.remember(from, to, &msg);
+        self.old_messages.keep(from, to, &msg);
+        if matches!(msg, Msg::ReadIndex { .. }) {
+            self.replay_at(from, RiskyMoment::RequestsReadIndex);
+        }
         for delay in self.net.deliveries(from, to, self.now) {
             let arrival = match append_bytes(&msg) {
                 Some(bytes) => self.net.carry((from, to), bytes, self.now, delay),
@@ -413,13 +429,20 @@ impl World {
     /// Delivers previously sent messages again.
     pub fn replay(&mut self, count: u64) {
         for old in self.net.replay(count) {
-            let Some(sender) = self.members.get(&old.from).and_then(|m| m.process.as_ref()) else { continue };
-            let Some(receiver) = self.members.get(&old.to).and_then(|m| m.process.as_ref()) else { continue };
-            let (boot, is_old_term) = (sender.boot, old.msg.term() < receiver.member.node().term());
-            self.count(if is_old_term { "replay of an old term" } else { "replay" });
+            let Some(receiver) = self.process(old.to) else { continue };
+            let is_old_term = old.msg.term() < receiver.member.node().term();
             let delay = self.rng.between(100, 5_000);
-            self.at(self.now + delay, WorldEvent::Deliver { from: old.from, to: old.to, boot, msg: old.msg });
+            if self.deliver_again(old, delay) {
+                self.count(if is_old_term { "replay of an old term" } else { "replay" });
+            }
         }
+    }
+
+    /// Delivers a message as if its sender's current process had sent it. Returns false if the sender is down.
+    pub(crate) fn deliver_again(&mut self, Remembered { from, to, msg }: Remembered, delay: u64) -> bool {
+        let Some(boot) = self.process(from).map(|sender| sender.boot) else { return false };
+        self.at(self.now + delay, WorldEvent::Deliver { from, to, boot, msg });
+        true
     }
 
     // Committing and applying entries.
@@ -480,10 +503,17 @@ impl World {
             }
         }
         let overview = self.alive(id, life).filter(|_| has_applied).map(|process| process.machine.reader().overview());
+        self.note_applied(id);
         self.answer_reads(id)?;
         let Some(overview) = overview else { return Ok(()) };
         self.input(id, MemberInput::Applied { overview, answered })?;
         self.ask_replication(id, written)
+    }
+
+    fn note_applied(&mut self, id: MemberId) {
+        let Some(member) = self.members.get_mut(&id) else { return };
+        let applied = member.process.as_ref().map_or(0, |process| process.machine.applied());
+        member.highest_applied = member.highest_applied.max(applied);
     }
 
     /// Checks that a committed entry is durable on a quorum. The check runs when the first member reports the entry as committed.
@@ -566,6 +596,7 @@ impl World {
         }
         let upto = batch.last().expect("a batch is not empty").0;
         process.written = upto;
+        self.refinement.flushed(id, upto)?;
         for (_, record) in &batch {
             let before = member.durable.term_at(member.durable.last_index());
             member.durable.follow(id, record)?;
@@ -800,6 +831,7 @@ impl World {
         member.storage.engine = (meta, image);
         self.oracle.applied(id, index, hash)?;
         self.count("snapshots installed");
+        self.note_applied(id);
         self.watchers_jump(id);
         self.answer_reads(id)?;
         self.input(id, MemberInput::Installed { overview })
@@ -858,6 +890,8 @@ impl World {
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         process.watches_lease = false;
         process.latest = process.latest.max(time);
+        let status = process.member.node().status();
+        self.refinement.check_lease(&status, &|id| self.members[&id].time(now))?;
         self.check_lease(id)?;
         self.watch_lease(id);
         Ok(())
@@ -942,27 +976,6 @@ impl World {
             Some((_, TokenPurpose::Remainders)) => drop(self.renewals.remove(&token)),
             None if self.process(id).is_some_and(|process| process.given_up.remove(&token)) => {}
             None => return Err(SimViolation(format!("I2 {id} answers {token:?} twice: {error}"))),
-        }
-        Ok(())
-    }
-
-    /// Checks that every request sent to a running process more than `age_us` ago has an outcome.
-    pub fn check_answered(&self, age_us: u64) -> Result<(), SimViolation> {
-        for (id, member) in &self.members {
-            let Some(process) = member.process.as_ref() else { continue };
-            // Allow extra time for a read that accepts stale data. Such a read may wait for a log entry that the member cannot receive
-            // while it has no leader.
-            let wait_us =
-                |asked: &TokenPurpose| if matches!(asked, TokenPurpose::Read(_, None)) { ENTRY_WITHIN_US } else { 0 };
-            let is_lost =
-                |(at, asked): &(u64, TokenPurpose)| process.resumed_at.max(*at) + age_us + wait_us(asked) < self.now;
-            if let Some((token, (since, asked))) = process.asked.iter().find(|(_, waiting)| is_lost(waiting)) {
-                return Err(SimViolation(format!(
-                    "I18 {id} has not answered {token:?} ({asked:?}) for {} µs; {}",
-                    self.now - since,
-                    self.describe()
-                )));
-            }
         }
         Ok(())
     }

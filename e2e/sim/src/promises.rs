@@ -2,7 +2,7 @@
 //! it uses that ID to recognize the same failure. The invariant's name appears only in reports.
 
 /// The ID, name and description of each invariant.
-pub const INVARIANTS: [(&str, &str, &str); 19] = [
+pub const INVARIANTS: [(&str, &str, &str); 20] = [
     ("I1", "AcknowledgedWritesSurvive", "acknowledged writes and votes are durable and survive a crash"),
     ("I2", "OneOrderOfCalls", "responses are linearizable: they match one order of calls that respects real time"),
     ("I3", "EqualStates", "members that have applied the same entries hold the same state"),
@@ -49,6 +49,7 @@ pub const INVARIANTS: [(&str, &str, &str); 19] = [
         "ReplicasCopyExactly",
         "a replica has its source's data and events, and a switchover keeps every acknowledged write and lease",
     ),
+    ("I24", "StepsFollowTheSpecification", "every step of the Raft core is one that the specification allows"),
     ("I18", "HealthyClustersServe", "while no fault is active, requests are answered and members catch up"),
 ];
 

@@ -166,8 +166,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks invariant I10: every member named in a replication report has the entry, and a report that meets the `ALL` policy names
-    /// every voter.
+    /// Checks invariant I10: every member named in a replication report has the entry, and has applied it if the request requires
+    /// that. A report that meets the `ALL` policy names every voter.
     pub(crate) fn replicated(
         &mut self,
         id: MemberId,
@@ -196,6 +196,11 @@ impl World {
             hold!(
                 holds,
                 "I10 {id} reports that {holder} acknowledged entry {index} of term {term}, but that member lacks the entry"
+            );
+            let applied = self.members[holder].highest_applied;
+            hold!(
+                applied >= index || !demand(token.0).needs_applied,
+                "I10 {id} reports that {holder} applied entry {index}, but that member has applied only {applied}"
             );
         }
         let is_all = demand(token.0).policy == ReplicationPolicy::All;

@@ -18,9 +18,6 @@ const SERVE_MIXED_US: u64 = 10 * 600_000;
 /// Once the cluster serves requests again, all running members must reach the same state within this time.
 const CONVERGE_US: u64 = 20_000_000;
 
-/// A request counts as lost if a running process has not answered it for this long.
-const ANSWER_US: u64 = 3_000_000;
-
 /// The minimum call rate per simulated second. A run with a lower rate, or with too few faults, is considered idle, and its simulated
 /// time is excluded from the totals.
 const CALLS_PER_SECOND_MIN: u64 = 20;
@@ -197,7 +194,7 @@ fn life(world: &mut World, faults: &mut Faults, rng: &mut Rng, until: u64) -> Re
     heal(world, rng)?;
     serve(world)?;
     converge(world)?;
-    world.check_answered(ANSWER_US)?;
+    world.check_all_answered()?;
     world.check_history()?;
     world.check_registers()
 }

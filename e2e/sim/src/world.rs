@@ -24,8 +24,10 @@ use crate::late::Waiting;
 use crate::locks::{self, LeaseDeadline, Locker};
 use crate::machine::SimMachine;
 use crate::net::{Net, Wire};
+use crate::old_messages::OldMessages;
 use crate::oracle::{DurableRecords, Oracle, SimViolation};
 use crate::process::{Process, TokenPurpose};
+use crate::refinement::Refinement;
 use crate::registers::{RegisterEvent, SimRegisters};
 use crate::rng::Rng;
 use crate::storage::Storage;
@@ -273,6 +275,8 @@ pub struct SimMember {
     /// The clock's rate before the member was frozen.
     pub(crate) rate_before: Option<u64>,
     pub(crate) life: u64,
+    /// The highest index that any process of this member has applied.
+    pub(crate) highest_applied: Index,
     /// The election timeout of the member's current process, and the election timeout of its previous process.
     pub(crate) election_us: (u64, u64),
     /// Whether this member uses lease reads, if the run enables them.
@@ -329,6 +333,11 @@ pub(crate) struct VolumeCopy {
 }
 
 impl SimMember {
+    /// The time that the member's process would see now. It never goes back.
+    pub(crate) fn time(&self, now: u64) -> Time {
+        self.clock.read(now).max(self.process.as_ref().map_or(Time(0), |process| process.latest))
+    }
+
     /// Whether the member has failed permanently, or has lost data and will fail once the loss is detected.
     pub(crate) fn is_gone(&self) -> bool {
         self.is_dead || self.is_lying || self.lost.is_some() || self.forgot.is_some()
@@ -340,7 +349,9 @@ pub struct World {
     pub now: u64,
     pub members: BTreeMap<MemberId, SimMember>,
     pub net: Net,
+    pub(crate) old_messages: OldMessages,
     pub oracle: Oracle,
+    pub(crate) refinement: Refinement,
     pub rng: Rng,
     pub shape: Shape,
     pub counts: BTreeMap<&'static str, u64>,
@@ -407,6 +418,8 @@ impl World {
             now: 1_000_000,
             members: BTreeMap::new(),
             net,
+            old_messages: OldMessages::default(),
+            refinement: Refinement::new(&config),
             oracle: Oracle::new(config),
             next_id: shape.voters + 1,
             rng,
@@ -452,6 +465,7 @@ impl World {
             clock,
             rate_before: None,
             life: 0,
+            highest_applied: 0,
             election_us: (ELECTION_US[0], ELECTION_US[0]),
             has_leases: true,
             process: None,
@@ -625,7 +639,7 @@ impl World {
             }
             WorldEvent::Persisted { member, life, image } => self.persisted(member, life, *image),
             WorldEvent::Watcher { watcher } => self.poll_watcher(watcher),
-            WorldEvent::PeriodicCheck => self.check_periodically(),
+            WorldEvent::PeriodicCheck => self.check_periodically().and_then(|()| self.check_all_answered()),
             WorldEvent::Register(event) => self.register_event(*event),
             WorldEvent::Link { from, to, cut } => {
                 if cut {

@@ -86,6 +86,8 @@ mod requests;
 pub mod salvage;
 mod sealed;
 mod stopping;
+#[cfg(feature = "test-support")]
+pub mod trace;
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
 pub use carried::{CarriedError, SeenState, SessionToken, fence_text, parse_fence, parse_request_id};

@@ -99,6 +99,8 @@ impl WakeCondition {
 #[derive(Debug)]
 pub struct Member {
     node: Node,
+    #[cfg(feature = "test-support")]
+    pub trace: crate::trace::CoreTrace,
     pub(crate) settings: MemberSettings,
     /// The newest applied state that the driver has reported.
     pub(crate) overview: Arc<Overview>,
@@ -141,6 +143,8 @@ impl Member {
             config: status.newest_config.config,
             committed_config: status.committed_config.config,
             node,
+            #[cfg(feature = "test-support")]
+            trace: crate::trace::CoreTrace::default(),
             overview: state.overview(),
             state,
             requests: OpenRequests::default(),
@@ -308,6 +312,9 @@ impl Member {
 
     pub(crate) fn step_core(&mut self, now: Time, input: core::Input, out: &mut Vec<MemberEffect>) {
         let mut effects = Vec::new();
+        #[cfg(feature = "test-support")]
+        self.trace.step(&mut self.node, now, input, &mut effects);
+        #[cfg(not(feature = "test-support"))]
         self.node.step(now, input, &mut effects);
         for effect in effects {
             self.pass_on(now, effect, out);

@@ -107,20 +107,6 @@ impl Durable {
         true
     }
 
-    /// For exhaustive search: renumbers the writes relative to the last durable write, and returns the amount that was subtracted from
-    /// their sequence numbers.
-    #[cfg(feature = "test-support")]
-    pub(crate) fn rebase(&mut self) -> u64 {
-        let base = self.written.0;
-        self.issued.0 -= base;
-        self.written.0 = 0;
-        self.hard.0 = self.hard.0.saturating_sub(base);
-        for pending in &mut self.pending {
-            pending.seq.0 -= base;
-        }
-        base
-    }
-
     /// Whether no write is waiting for the disk.
     pub(crate) fn is_quiet(&self) -> bool {
         self.written == self.issued

@@ -1,8 +1,8 @@
 //! The Raft consensus core, as a state machine from inputs to effects.
 //!
 //! A [`Node`] is one member of a Raft group. It has no clock, disk or socket. Its caller, the *shell*, passes [`io::Input`]s and the
-//! current time to the node, and carries out the [`io::Effect`]s that the node returns. The same deterministic code runs in production,
-//! in the simulator and under exhaustive search. [`io`] states the contract with the shell.
+//! current time to the node, and carries out the [`io::Effect`]s that the node returns. The same deterministic code runs in production
+//! and in the simulator, which checks each step against the specification in `e2e/spec`. [`io`] states the contract with the shell.
 //!
 //! The terminology follows Ongaro's thesis, "Consensus: Bridging Theory and Practice".
 //!

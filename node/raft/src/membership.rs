@@ -62,14 +62,6 @@ impl ConfigHistory {
         }
     }
 
-    /// Maps every configuration with `rename`.
-    #[cfg(feature = "test-support")]
-    pub(crate) fn rewrite(&mut self, rename: impl Fn(&Membership) -> Membership) {
-        for placed in &mut self.0 {
-            placed.config = Arc::new(rename(&placed.config));
-        }
-    }
-
     /// The configurations in `(from, upto]`, in order.
     pub(crate) fn between(&self, from: Index, upto: Index) -> Vec<ConfigEntry> {
         self.0.iter().filter(|placed| placed.at.index > from && placed.at.index <= upto).cloned().collect()

@@ -12,9 +12,10 @@ use crate::build::{BuildProfile, CargoExecutable};
 use crate::cmd;
 
 /// Packages whose tests do no I/O and therefore pass at any speed.
-const PURE_PACKAGES: [&str; 11] = [
+const PURE_PACKAGES: [&str; 12] = [
     "quorate-plan",
     "quorate-sim",
+    "quorate-spec",
     "quorate-log",
     "quorate-raft",
     "quorate-state",

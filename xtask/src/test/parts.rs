@@ -155,8 +155,9 @@ pub static PARTS: &[TestPart] = {
             cmd::run(BuildProfile::Test.cargo("test")?.args(["--test=integration", "--", "--ignored", "replica::"]))
         }),
         full("simulation-long", &[], |_| xtask(&["sim", "--seeds", "10000"])),
-        full("raft-search", &[], |_| {
-            cmd::run(&mut Command::new(BuildProfile::Release.build(&[], &["exhaustive"])?.example("exhaustive")))
+        full("raft-search", &[Build], |_| {
+            let mut tests = BuildProfile::Test.cargo("test")?;
+            cmd::run(tests.args(["--test=integration", "--", "--ignored", "--nocapture", "scopes::larger::"]))
         }),
         full("mutants", &[], |_| xtask(&["mutants"])),
         full("guard-mutants", &[], |_| guard_mutants::run()),

@@ -68,7 +68,7 @@ fn a_leader_sends_a_replication_report_when_the_policy_is_met_or_the_wait_times_
 fn an_uncommitted_member_removal_does_not_weaken_a_policy() {
     let (mut bench, term, index) = written();
     bench.step(MemberInput::Change { token: Token(3), expect: None, change: Change::Remove { id: LEADER } });
-    let barrier = bench.member.node().last_index();
+    let barrier = bench.member.node().status().last_index;
     bench.acknowledge(OTHER, term, barrier);
     assert!(!bench.member.config().contains(LEADER), "the removal is in this leader's log");
     let output = ask(&mut bench, index, demand("ALL"), SECOND_US);

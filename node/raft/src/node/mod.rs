@@ -6,8 +6,6 @@ mod change;
 mod election;
 mod follower;
 mod leader;
-#[cfg(feature = "test-support")]
-mod model_checking;
 mod reads;
 mod sealed;
 mod transfer;

@@ -3,12 +3,9 @@
 
 mod chaos;
 mod codec;
-mod exhaustive;
 mod net;
 mod random;
 mod retention;
 mod script;
 mod scripts;
-#[path = "../../examples/exhaustive/search.rs"]
-mod search;
 mod smoke;
