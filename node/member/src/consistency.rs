@@ -66,6 +66,16 @@ pub enum ReadLevel {
 impl ReadLevel {
     pub const LINEARIZABLE: ReadLevel = ReadLevel::Latest(ReadMode::Index);
 
+    /// Returns the read that a member must complete before it answers a client from its state or its settings. `has_read_latest` is
+    /// whether a [`ReadLevel::Latest`] read has completed since the process started.
+    ///
+    /// A member starts from its checkpoint, and its disk does not show how much more it had served: the commit index is not stored, a
+    /// follower applies entries before it flushes them, and the data directory may have been emptied. Only a read index is certain to
+    /// cover all of that.
+    pub fn needed_after_start(has_read_latest: bool) -> Option<ReadLevel> {
+        (!has_read_latest).then_some(ReadLevel::LINEARIZABLE)
+    }
+
     /// # Errors
     /// Fails if this level guarantees freshness and the cluster is not the primary, because only the primary knows which writes have
     /// been acknowledged.

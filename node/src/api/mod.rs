@@ -170,7 +170,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             let calls = if is_for_clients { monitoring.calls.clone() } else { Arc::default() };
             let (gateway, recorder, is_admin_port) = (gateway.clone(), recorder.clone(), what == "admin");
             let kv = is_for_clients.then(|| wiring.kv_service(&Caller::Anonymous));
-            let routes = Gated { routes, kv, calls, shared: shared.clone(), gateway, recorder, is_admin_port };
+            let routes = Gated { routes, kv, calls, handle: handle.clone(), gateway, recorder, is_admin_port };
             let (accept_gate, slots) = if is_for_clients {
                 (accept_gate.clone(), &connections.clients)
             } else {
@@ -220,4 +220,10 @@ async fn open(handle: Handle, options: Arc<Options>, accept_gate: tokio::sync::w
     serves.await;
     // Scripts and test frameworks written for etcd wait for this log message.
     tracing::info!("ready to serve client requests");
+    // A learner has no readiness probe. It catches up now, so that it can serve local reads if it loses its leader later.
+    while let Some(read) = handle.read_needed_after_start().filter(|_| is_learner(&handle.status())) {
+        if handle.overview_at(read).await.is_err() {
+            tokio::time::sleep(OPEN_POLL).await;
+        }
+    }
 }

@@ -236,6 +236,11 @@ impl Handle {
         Ok(self.view())
     }
 
+    /// See [`ReadLevel::needed_after_start`].
+    pub(crate) fn read_needed_after_start(&self) -> Option<ReadLevel> {
+        ReadLevel::needed_after_start(self.shared.current_at_us.load(Ordering::Acquire) != 0)
+    }
+
     /// Waits until this member's state is recent enough for the consistency level `level`.
     async fn reach(&self, level: ReadLevel) -> Result<(), CallError> {
         if let ReadLevel::From { from } = level

@@ -8,7 +8,7 @@ mod credentials;
 mod permissions;
 mod quotas;
 mod restarts;
-mod rpc;
+pub mod rpc;
 mod transactions;
 
 use quorate_testbed::Testbed;

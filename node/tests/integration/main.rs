@@ -24,6 +24,7 @@ mod recovery;
 mod registers;
 mod replicas;
 mod replication;
+mod restarts;
 mod salvage;
 mod tls;
 mod tooling;

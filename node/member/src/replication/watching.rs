@@ -125,7 +125,7 @@ impl Watching {
     }
 
     /// Discards the applied index that a member reported, after the connection to that member is lost. The member may restart from an
-    /// earlier state, and it serves no reads in the meantime.
+    /// earlier state, and serves no reads until it has caught up: see [`crate::ReadLevel::needed_after_start`].
     pub(crate) fn forget_applied(&mut self, id: MemberId) {
         self.applied.remove(&id);
     }

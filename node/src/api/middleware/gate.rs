@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use futures::future::Either;
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
-use quorate_member::SessionToken;
+use quorate_member::{ReadLevel, SessionToken};
 use quorate_proto::admin::v1::admin_server;
 use quorate_proto::etcdserverpb::kv_server::KvServer;
 use tonic::body::Body;
@@ -27,11 +27,11 @@ use crate::api::middleware::budgeted::{Budgeted, ClientContext};
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, code_in};
 use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
-use crate::api::middleware::{gateway, quarantine};
+use crate::api::middleware::{catch_up, gateway, quarantine};
 use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
 use crate::api::request::{Call, headers};
 use crate::api::response::wire::PREFIX_BYTES;
-use crate::engine::handle::Shared;
+use crate::engine::handle::{Handle, Shared};
 use crate::tls::CallRights;
 
 /// Services whose responses carry a session token. The lock services are included, because a new lock holder must see the previous
@@ -91,7 +91,7 @@ pub(crate) struct Gated {
     /// router's allocations.
     pub kv: Option<Budgeted<KvApi, KvServer<Call<KvApi>>>>,
     pub calls: Arc<CallCounts>,
-    pub shared: Arc<Shared>,
+    pub handle: Handle,
     pub gateway: Arc<gateway::GatewayOptions>,
     pub recorder: Arc<Recorder>,
     pub is_admin_port: bool,
@@ -196,23 +196,36 @@ impl Service<Request<Body>> for Gated {
         }
         let path = request.uri().path();
         if let Some(refusal) =
-            headers::refusal(path, request.headers()).or_else(|| quarantine::refusal(&self.shared, path))
+            headers::refusal(path, request.headers()).or_else(|| quarantine::refusal(&self.handle.shared, path))
         {
             self.record_refusal(&mut request, &refusal);
             return Box::pin(std::future::ready(Ok(refusal.into_http())));
         }
-        self.serve_call(request)
+        match catch_up::needed_read(&self.handle, path) {
+            Some(read) => Box::pin(self.clone().call_after(read, request)),
+            None => self.serve_call(request),
+        }
     }
 }
 
 impl Gated {
+    /// Completes `read`, and then checks the call again, because the new state can quarantine this member.
+    async fn call_after(mut self, read: ReadLevel, mut request: Request<Body>) -> Result<Response<Body>, Infallible> {
+        let (uri, headers) = (request.uri().clone(), request.headers().clone());
+        if let Err(refusal) = catch_up::complete(&self.handle, read, uri.path(), headers).await {
+            self.record_refusal(&mut request, &refusal);
+            return Ok(refusal.into_http());
+        }
+        self.call(request).await
+    }
+
     fn serve_call(&mut self, mut request: Request<Body>) -> ResponseFuture {
         // As in etcd, a response is compressed only if the request is compressed. `grpc-accept-encoding` does not show that the client
         // wants compression, because most libraries advertise every encoding that they support.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }
-        let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.shared.clone());
+        let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.handle.shared.clone());
         let record = self.open_record(RecordedMethod::at(uri.path()), &mut request);
         if let Some(record) =
             record.as_ref().filter(|_| self.is_admin_port && uri.path().starts_with("/quorate.admin."))

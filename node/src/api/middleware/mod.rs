@@ -4,6 +4,7 @@ pub(crate) mod authentication;
 pub(crate) mod authority;
 pub(crate) mod budgeted;
 pub(crate) mod calls;
+mod catch_up;
 pub(crate) mod compression;
 mod direct;
 pub(crate) mod gate;

@@ -56,7 +56,7 @@ pub(crate) async fn serve_on(
     let shutdown = watch::Sender::new(());
     let mut incoming = Box::pin(incoming.take_until(leave));
     while let Some(accepted) = incoming.next().await {
-        let account = ClientAccount::new(routes.shared.memory.budgets().clone());
+        let account = ClientAccount::new(routes.handle.memory().budgets().clone());
         if let (Ok(stream), Ok(memory)) = (accepted, account.reserve(BudgetKind::Connections, connection_bytes)) {
             let stream = Tolerant::new(stream, routes.calls.clone(), memory);
             tasks::spawn(serve_connection(stream, routes.clone(), ShutdownGuard(shutdown.subscribe())));

@@ -1,7 +1,6 @@
 //! Obtains a state that is recent enough for a permission check.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quorate_state::Overview;
 use quorate_state::request::access::Freshness;
@@ -39,6 +38,5 @@ async fn overview_after(
 /// Whether this member's users and roles may be outdated. That is the case after a restart, until the member has applied the last
 /// restore or change to users or roles that its log contains.
 pub(crate) fn has_outdated_users(handle: &Handle, authenticator: &Authenticator) -> bool {
-    handle.shared.current_at_us.load(Ordering::Acquire) == 0
-        && handle.overview().applied_index() < authenticator.last_logged_change()
+    handle.read_needed_after_start().is_some() && handle.overview().applied_index() < authenticator.last_logged_change()
 }

@@ -15,7 +15,7 @@ pub(crate) mod status;
 pub(crate) mod wire_fields;
 mod writes;
 
-pub(crate) use call::Call;
+pub(crate) use call::{Call, admit};
 pub(crate) use reads::ReadPath;
 pub(crate) use scans::Scans;
 pub(crate) use writes::WritePath;

@@ -35,13 +35,13 @@ async fn a_restart_without_a_quorum_does_not_disable_authentication() {
     let read = json!({"key": b64("app/k"), "serializable": true});
     let calls = [
         anonymous.error("KV/Range", read.clone()),
-        anonymous.error("Watch/Watch", json!({"create_request": key("app/k")})),
         anonymous.error("Auth/Authenticate", json!({"name": "app", "password": PASSWORD})),
     ];
     for error in join_all(calls).await {
         assert_eq!(error, "Unavailable: etcdserver: no leader");
     }
-    RpcCaller::to(&bed.members[at].admin_url).ok("KV/Range", read.clone()).await;
+    let watch = anonymous.error("Watch/Watch", json!({"create_request": key("app/k")})).await;
+    assert!(watch.starts_with("Unavailable"), "{watch}");
 
     bed.members[(at + 1) % 3].start();
     assert_eq!(final_error(&anonymous, "KV/Range", &read).await, ANONYMOUS);

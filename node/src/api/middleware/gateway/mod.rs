@@ -187,7 +187,7 @@ impl GatewayCall {
             return Err(refused);
         }
         if method.is_server_streaming() {
-            streaming_response(answer.into_body(), &method, memory, gated.shared).await
+            streaming_response(answer.into_body(), &method, memory, gated.handle.shared).await
         } else {
             unary_response(answer, method.output(), memory).await
         }

@@ -57,7 +57,7 @@ pub(super) fn upgrade(
 }
 
 async fn serve(connection: &mut TokioIo<Upgraded>, call: GatewayCall, buffers: Reservation) {
-    let (method, account, shared) = (call.method.clone(), buffers.account().clone(), call.gated.shared.clone());
+    let (method, account, shared) = (call.method.clone(), buffers.account().clone(), call.gated.handle.shared.clone());
     let bytes_max = from_json::message_bytes_max(&method, call.gated.gateway.json_bytes_max);
     let (mut messages, mut writer) = socket::open(connection, bytes_max, buffers).await;
     let (sender, requests) = mpsc::channel(1);
