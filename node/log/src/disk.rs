@@ -41,6 +41,11 @@ pub trait Disk: fmt::Debug {
     /// Renames `from` to `to`, atomically replacing any existing file named `to`.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&mut self, name: &str) -> io::Result<()>;
+    /// Whether the path of the directory still leads to a file called `name`. If `file` is given, it must be that open file. Only a
+    /// real directory can be changed by another process.
+    fn is_in_place(&mut self, _name: &str, _file: Option<FileId>) -> io::Result<bool> {
+        Ok(true)
+    }
     /// Returns the free space on the volume that holds this directory, in bytes.
     fn free_bytes(&mut self) -> io::Result<u64>;
     /// Makes all directory entries durable.

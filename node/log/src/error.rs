@@ -67,6 +67,13 @@ pub enum LogError {
     /// A disk operation failed. The write may or may not have reached the disk.
     #[error("{operation} of {file} failed: stop this member and check its disk")]
     Io { operation: &'static str, file: String, source: io::Error },
+    /// Another process removed or changed a file of the open log.
+    #[error(
+        "log/{file} in the data directory was deleted, moved, replaced, truncated or unmounted: if the directory is intact elsewhere, \
+         put it back before this member starts again; otherwise replace this member under a new id, or restore a backup if it \
+         was the only member"
+    )]
+    Vanished { file: String },
     /// Data that was durable is corrupt. The log is left unchanged.
     #[error("{file} is damaged at byte {offset_bytes}: {what}; replace this member under a new id")]
     Corrupt { file: String, offset_bytes: u64, what: String },
@@ -102,6 +109,7 @@ impl LogError {
             LogError::Format { .. }
             | LogError::ForeignIdentity { .. }
             | LogError::Io { .. }
+            | LogError::Vanished { .. }
             | LogError::Corrupt { .. }
             | LogError::LostVote { .. }
             | LogError::CheckpointBehind { .. }

@@ -487,6 +487,26 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
+    /// Checks that a restart would find the files of this log. Writes to an open file succeed even after it was deleted.
+    ///
+    /// # Errors
+    /// Returns `Vanished` if a file was removed or replaced, or the active segment was truncated. The log has then stopped.
+    pub fn check_files(&mut self) -> Result<(), LogError> {
+        let active = segment_name(self.tail.header.segment_id);
+        let is_truncated = self.disk.len_bytes(self.tail.file).is_ok_and(|len_bytes| len_bytes < self.tail.len_bytes);
+        let open = [(META_NAME.to_owned(), Some(self.meta_file)), (active.clone(), Some(self.tail.file))];
+        // Finished segments need only exist, because a repair replaces them while the log is open.
+        let finished = self.segments.finished().map(|id| (segment_name(id), None));
+        // An error such as a lack of memory does not show that a file is gone.
+        let missing = open
+            .into_iter()
+            .chain(finished)
+            .find(|(name, file)| matches!(self.disk.is_in_place(name, *file), Ok(false)));
+        let Some(file) = missing.map(|(name, _)| name).or(is_truncated.then_some(active)) else { return Ok(()) };
+        self.stopped = true;
+        Err(LogError::Vanished { file })
+    }
+
     /// The owner of this log.
     pub fn identity(&self) -> DirectoryOwner {
         self.identity

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -189,6 +189,19 @@ impl Disk for RealDisk {
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
         std::fs::remove_file(self.dir.join(name))
+    }
+
+    fn is_in_place(&mut self, name: &str, file: Option<FileId>) -> io::Result<bool> {
+        use io::ErrorKind::{NotADirectory, NotFound, StaleNetworkFileHandle};
+        let found = match std::fs::metadata(self.dir.join(name)) {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | StaleNetworkFileHandle) => {
+                return Ok(false);
+            }
+            found => found?,
+        };
+        let Some(file) = file else { return Ok(true) };
+        let open = self.file(file)?.metadata()?;
+        Ok((found.dev(), found.ino()) == (open.dev(), open.ino()))
     }
 
     fn free_bytes(&mut self) -> io::Result<u64> {

@@ -51,6 +51,8 @@ pub(crate) fn run<D: Disk>(
 ) {
     let mut thread = LogThread { log, began, shared, is_sealed: true, measured: Time(0) };
     if let Err(error) = thread.serve(batches, inbox) {
+        // If the files are gone, report that cause instead of the operation that failed because of it.
+        let error = thread.log.check_files().err().unwrap_or(error);
         // Include the source chain, so that the message has the operating system's error.
         inbox.post(DriverInput::WriteFailed { error: format!("{:#}", anyhow::Error::from(error)) });
     }
@@ -106,6 +108,7 @@ impl<D: Disk> LogThread<'_, D> {
 
     fn measure(&mut self) -> Result<(), LogError> {
         self.measured = clock::now();
+        self.log.check_files()?;
         self.shared.disk.note(self.log.space()?);
         Ok(())
     }

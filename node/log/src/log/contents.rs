@@ -121,6 +121,10 @@ impl Segments {
     pub(super) fn count(&self) -> usize {
         self.items.len()
     }
+    /// The IDs of all segments except the active one.
+    pub(super) fn finished(&self) -> impl Iterator<Item = u64> {
+        self.items.iter().rev().skip(1).map(|item| item.0)
+    }
     pub(super) fn active(&self) -> u64 {
         self.items.back().map_or(0, |item| item.0)
     }
