@@ -211,6 +211,7 @@ fn commands() -> Vec<Command> {
         },
         Command::ConsistencyCheck { round: 7 },
         Command::Restore(quorate_state::RestoreCommand::Open { upload: 7, ttl: 60 }),
+        Command::Restore(quorate_state::RestoreCommand::SetFoundingId { founding_id: 7 }),
         Command::SetQuotas(vec![quorate_state::SettingChange::new("shop", Some("prefix=shop/ bytes=1024"))]),
         Command::Configure(vec![quorate_state::SettingChange::new("failure-domain/7", Some("zone-a"))]),
         Command::RegisterEpoch { follows: 0, epoch: Bytes::from_static(b"epoch") },

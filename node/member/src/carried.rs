@@ -23,6 +23,10 @@ pub enum CarriedError {
          without the token, or acquire the lock again"
     )]
     BeforeRestore { given: u64, own: u64 },
+    #[error(
+        "the cluster was re-created or replaced, so the writes that the client has seen are lost: read the keys again"
+    )]
+    Recreated,
     #[error("this is of incarnation {given}, and this member knows {own} only: ask another member")]
     NotRestoredYet { given: u64, own: u64 },
     #[error("{0}: invalid fence: send the fence from the lock response, in the form LOCK-KEY@INCARNATION.TOKEN")]
@@ -89,10 +93,31 @@ fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
     }
 }
 
-/// The latest state that a client has seen, identified by a cluster ID, an incarnation and a log index. The token is valid on every
+/// The bits of a token's cluster field that come from the founding ID.
+const FOUNDING_BITS: u64 = 0xffff_ffff;
+
+/// Returns the cluster field of the tokens that a cluster issues. Its upper half is from the cluster ID and its lower half is from the
+/// founding ID, so that a cluster recognizes the tokens of its replicas and of a predecessor with the same flags. Released clients
+/// accept no further field.
+fn issuer(cluster_id: u64, founding_id: Option<u64>) -> u64 {
+    founding_id.map_or(cluster_id, |founding_id| (cluster_id & !FOUNDING_BITS) | (founding_id & FOUNDING_BITS))
+}
+
+/// Checks that a watch that began in a cluster with the founding ID `seen` can resume in `state`.
+///
+/// # Errors
+/// Fails if the revisions of `state` are unrelated to those that the watch has delivered.
+pub fn check_founding(seen: u64, state: &Overview) -> Result<(), CarriedError> {
+    // A replica without a founding ID may not have copied it yet.
+    let is_same = state.catalog().founding_id().map_or(!state.catalog().site().is_primary(), |own| own == seen);
+    if is_same { Ok(()) } else { Err(CarriedError::Recreated) }
+}
+
+/// The latest state that a client has seen, identified by a cluster, an incarnation and a log index. The token is valid on every
 /// member and for any client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionToken {
+    /// The cluster ID, combined with the founding ID if the issuer knew it.
     pub cluster_id: u64,
     pub incarnation: u64,
     pub index: Index,
@@ -123,27 +148,43 @@ impl FromStr for SessionToken {
 pub enum SeenState {
     /// The token refers to this index of the receiving cluster's own log. A member has the state once it has applied that index.
     Own(Index),
-    /// The token was issued by the other cluster of a primary and replica pair, so its index does not refer to this cluster's log. Only
-    /// a linearizable read is certain to include the token's state.
+    /// The token was issued by this cluster's primary or by a replica, so its index does not refer to this cluster's log. Only a
+    /// linearizable read is certain to include the token's state.
     Unknown,
 }
 
 impl SessionToken {
-    /// Like [`SessionToken::index_in`], but also accepts tokens from the other cluster of a primary and replica pair.
+    /// Returns the token for `state`.
+    pub fn of_state(cluster_id: u64, incarnation: u64, state: &Overview) -> SessionToken {
+        let cluster_id = issuer(cluster_id, state.catalog().founding_id());
+        SessionToken { cluster_id, incarnation, index: state.applied_index() }
+    }
+
+    /// Like [`SessionToken::index_in`], but also accepts tokens from the cluster's primary and replicas.
     ///
     /// # Errors
-    /// Fails if the token is from an unrelated cluster or from another incarnation.
+    /// Fails if the token is from an unrelated cluster, from before the cluster was re-created, or from another incarnation.
     pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, CarriedError> {
-        let site = state.catalog().site();
+        let (site, founding_id) = (state.catalog().site(), state.catalog().founding_id());
+        let is_from = |cluster_id| [cluster_id, issuer(cluster_id, founding_id)].contains(&self.cluster_id);
+        if is_from(cluster_id) {
+            return check_incarnation(self.incarnation, incarnation).map(|()| SeenState::Own(self.index));
+        }
+        // If this member has no founding ID, the token can be from a member that has already applied it.
+        let has_own_id = (self.cluster_id ^ cluster_id) & !FOUNDING_BITS == 0;
+        if has_own_id && founding_id.is_some() {
+            check_incarnation(self.incarnation.min(incarnation), incarnation)?;
+            return Err(CarriedError::Recreated);
+        }
+        let is_peer = is_from(site.peer_cluster_id);
+        let has_same_data = founding_id.is_some_and(|own| (self.cluster_id ^ own) & FOUNDING_BITS == 0);
         // A cluster that is not the primary accepts tokens from any cluster. Such a token turns the read into a linearizable read. This
         // cluster rejects that read with an error that redirects the client to the primary.
-        let is_related = self.cluster_id == site.peer_cluster_id || !site.is_primary();
-        if self.cluster_id == cluster_id || !is_related {
-            return self.index_in(cluster_id, incarnation).map(SeenState::Own);
+        if site.is_primary() && !(has_own_id || is_peer || has_same_data) {
+            return self.index_in(issuer(cluster_id, founding_id), incarnation).map(SeenState::Own);
         }
         check_incarnation(self.incarnation, incarnation)?;
-        let source =
-            site.followed().filter(|followed| !followed.follows_etcd() && self.cluster_id == site.peer_cluster_id);
+        let source = site.followed().filter(|followed| !followed.follows_etcd() && is_peer);
         let is_reached = source.and_then(|followed| followed.position).is_some_and(|own| own.index >= self.index);
         Ok(if is_reached { SeenState::Own(state.applied_index()) } else { SeenState::Unknown })
     }
@@ -207,7 +248,38 @@ pub fn parse_request_id(text: &str) -> Result<RequestId, CarriedError> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_state::{ClusterVersion, Command, Machine, RestoreCommand};
+
     use super::*;
+
+    const CLUSTER: u64 = 0xa_0000_0001;
+    const REPLICA: u64 = 0xb_0000_0002;
+
+    fn state(founding_id: Option<u64>) -> Overview {
+        let mut machine = Machine::new();
+        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::V0_5)));
+        let set = founding_id.map(|founding_id| Command::Restore(RestoreCommand::SetFoundingId { founding_id }));
+        machine.apply(2, 1, set.as_ref());
+        machine.overview()
+    }
+
+    #[test]
+    fn a_primary_accepts_the_tokens_of_its_replicas_but_not_of_its_predecessor() {
+        let seen = |cluster_id, issued, own| {
+            SessionToken::of_state(cluster_id, 1, &state(issued)).seen_in(CLUSTER, 1, &state(own))
+        };
+        assert_eq!(seen(CLUSTER, Some(7), Some(7)), Ok(SeenState::Own(2)));
+        assert_eq!(seen(CLUSTER, None, Some(7)), Ok(SeenState::Own(2)), "issued before the upgrade");
+        assert_eq!(seen(CLUSTER, Some(7), None), Ok(SeenState::Unknown), "received by a lagging member");
+        assert_eq!(seen(CLUSTER, Some(8), Some(7)), Err(CarriedError::Recreated));
+        assert_eq!(seen(REPLICA, Some(7), Some(7)), Ok(SeenState::Unknown));
+        assert!(matches!(seen(REPLICA, Some(8), Some(7)), Err(CarriedError::OtherCluster { .. })));
+    }
+
+    #[test]
+    fn a_watch_resumes_only_under_the_same_founding_id() {
+        assert_eq!([Some(7), Some(8), None].map(|own| check_founding(7, &state(own)).is_ok()), [true, false, false]);
+    }
 
     #[test]
     fn a_session_token_is_valid_only_in_its_cluster_and_incarnation() {

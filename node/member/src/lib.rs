@@ -88,7 +88,7 @@ mod sealed;
 mod stopping;
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
-pub use carried::{CarriedError, SeenState, SessionToken, fence_text, parse_fence, parse_request_id};
+pub use carried::{CarriedError, SeenState, SessionToken, check_founding, fence_text, parse_fence, parse_request_id};
 pub use cluster_version::PeerVersions;
 pub use consistency::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
 pub use disk_space::{DiskSpaceReports, GrowthLimits, OwnSpace};

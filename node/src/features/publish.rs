@@ -7,6 +7,7 @@ use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberInfo, Membership};
 
 use crate::engine::handle::Handle;
+use crate::features::founding;
 use crate::tls::Mode;
 
 /// How often the member checks that its entry in the configuration is current.
@@ -25,6 +26,10 @@ fn with_scheme_of(mode: Mode, url: &str) -> String {
 pub(crate) async fn publish(handle: Handle, name: String, client_urls: Vec<String>, peers: Mode) {
     loop {
         handle.pause(PUBLISH_EVERY).await;
+        // A cluster needs a founding ID after its upgrade, and after its promotion if its source had none.
+        if handle.term_led().is_some() {
+            founding::assign_if_missing(&handle).await;
+        }
         let status = handle.status();
         let (at, config): (ConfigId, Arc<Membership>) =
             (status.raft.committed_config.at, status.raft.committed_config.config.clone());

@@ -8,11 +8,12 @@
 
 mod index;
 mod queue;
+mod resume_points;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_state::{Event, EventKind, KeyRange};
 use tokio::sync::broadcast::error::RecvError;
@@ -22,6 +23,7 @@ use crate::engine::handle::{EventBatch, Handle};
 use crate::system::tasks;
 use index::WatcherIndex;
 pub use queue::{QueuedItem, Sink};
+use resume_points::ResumePoint;
 
 /// How often the hub checks whether a snapshot has advanced the revision without producing events.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -239,6 +241,8 @@ pub struct Hub {
     state: Mutex<WatchState>,
     /// The latest dispatched revision.
     moved: watch::Sender<i64>,
+    /// The revision of the latest [`ResumePoint`].
+    resume_point: watch::Sender<i64>,
     /// Notified repeatedly while the hub has watchers and the cluster is not the primary.
     not_primary: Notify,
     /// Passes a new subscription to the hub's task.
@@ -255,6 +259,7 @@ impl Hub {
             handle,
             state,
             moved: watch::Sender::new(revision),
+            resume_point: watch::Sender::new(revision),
             not_primary: Notify::new(),
             subscriptions,
         });
@@ -269,6 +274,7 @@ impl Hub {
 
     async fn dispatch_while_watched(&self, mut batches: broadcast::Receiver<Arc<EventBatch>>) {
         let mut seen = 0;
+        let mut reported = ResumePoint { revision: *self.resume_point.borrow(), at: Instant::now() };
         let mut check_interval = tokio::time::interval(SNAPSHOT_CHECK_INTERVAL);
         check_interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while self.act(WatchState::keep_subscription) {
@@ -290,6 +296,11 @@ impl Hub {
                     });
                     if !overview.catalog().site().is_primary() {
                         self.not_primary.notify_waiters();
+                    }
+                    let (now, revision) = (Instant::now(), *self.moved.borrow());
+                    if reported.is_due(now, revision, overview.compact_revision(), *self.handle.shared.leaving.borrow()) {
+                        reported = ResumePoint { revision, at: now };
+                        self.resume_point.send_replace(revision);
                     }
                     seen = self.handle.shared.published_revision.load(Ordering::Relaxed);
                 }
@@ -355,6 +366,11 @@ impl Hub {
     /// Subscribes to changes of the dispatched revision.
     pub(crate) fn moves(&self) -> watch::Receiver<i64> {
         self.moved.subscribe()
+    }
+
+    /// Subscribes to the revisions that quiet watchers should learn.
+    pub(crate) fn resume_points(&self) -> watch::Receiver<i64> {
+        self.resume_point.subscribe()
     }
 
     /// Returns the total number of watchers and the number that are catching up from history.

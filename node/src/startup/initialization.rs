@@ -8,6 +8,7 @@ use quorate_raft::types::MemberId;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::handle::{Handle, INITIALIZATION_POLL};
+use crate::features::founding;
 use crate::features::registers::Registers;
 use crate::transport::Local;
 
@@ -22,6 +23,9 @@ pub(super) async fn run(handle: Handle, local: Arc<Local>, registers: Registers)
             leaderless_at = Instant::now();
         }
         sleep(INITIALIZATION_POLL).await;
+    }
+    if handle.status().raft.leader.is_some() {
+        founding::assign_if_missing(&handle).await;
     }
     handle.shared.initialized.send_replace(true);
     let (agreed, limit) = (handle.overview().cluster_version(), local.hello.version);

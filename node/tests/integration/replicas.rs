@@ -129,6 +129,10 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     assert_refused(read_after(new, &token).await, Code::FailedPrecondition, "REPLICA");
     push(old, new).await;
     assert_eq!(read_after(new, &token).await.unwrap(), 2);
+    let local =
+        new.kv().range(etcd::RangeRequest { key: "key".into(), serializable: true, ..Default::default() }).await;
+    let local = local.unwrap().metadata().get("quorate-session").unwrap().to_str().unwrap().to_owned();
+    assert_eq!(read_after(old, &local).await.unwrap(), 2, "the primary accepts the tokens of its replica");
     assert_eq!(events.message().await.unwrap().unwrap().events[0].kv.as_ref().unwrap().version, 2);
     assert_refused(new.put("key", "3").await, Code::FailedPrecondition, "REPLICA");
     assert_refused(new.get("key").await, Code::FailedPrecondition, "REPLICA");

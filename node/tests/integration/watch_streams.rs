@@ -160,3 +160,28 @@ async fn unread_watch_events_do_not_block_other_calls_on_the_connection() {
         events += responses.message().await.expect("no error").expect("the stream stays open").events.len();
     }
 }
+
+#[tokio::test]
+async fn a_quiet_watcher_that_asks_for_progress_learns_the_revision_after_a_compaction_and_before_a_shutdown() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    member.put_surely("busy", "").await;
+    let (requests, mut responses) = watching(member).await;
+    let notified =
+        pb::WatchCreateRequest { key: "quiet".into(), watch_id: 2, progress_notify: true, ..Default::default() };
+    for request in [create("quiet", 1, 0), RequestUnion::CreateRequest(notified)] {
+        ask(&requests, request).await;
+        assert!(responses.message().await.expect("no error").expect("a response").created);
+    }
+    let mut next = async || {
+        let response = tokio::time::timeout(Duration::from_secs(90), responses.message()).await.expect("it arrives");
+        let response = response.expect("no error").expect("a response");
+        (response.watch_id, response.header.expect("a header").revision)
+    };
+    let revision = member.put("busy", "").await.expect("written");
+    member.kv().compact(pb::CompactionRequest { revision, physical: false }).await.expect("compacted");
+    assert_eq!(next().await, (2, revision));
+    let revision = member.put("busy", "").await.expect("written");
+    member.send_sigterm();
+    assert_eq!(next().await, (2, revision));
+}

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
+use quorate_member::check_founding;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -21,6 +22,7 @@ use quorate_state::quota::Resource;
 use quorate_state::{Event, KeyRange, StateError};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::middleware::budgeted::ClientContext;
@@ -77,20 +79,42 @@ impl pb::watch_server::Watch for Call<WatchApi> {
         if needs_leader {
             self.check_updates_arrive()?;
         }
+        self.check_same_history(request.metadata()).await?;
         let client = ClientContext::of(request.extensions())?;
         let session = Box::new(Session::new(self.clone(), request.into_inner(), needs_leader, &client));
         let chunks = futures::stream::try_unfold(session, |mut session| async move {
             Ok(session.next().await?.map(|chunk| (chunk, session)))
         });
         let mut response = StreamedResponse::replacing(futures::stream::empty(), chunks.boxed());
-        if let Some(origin) = self.handle().overview().catalog().origin_cluster_id() {
+        let overview = self.handle().overview();
+        if let Some(origin) = overview.catalog().origin_cluster_id() {
             headers::set_text(response.metadata_mut(), headers::ORIGIN, format!("{origin:x}"));
+        }
+        if let Some(founding_id) = overview.catalog().founding_id() {
+            headers::set_text(response.metadata_mut(), headers::FOUNDING, format!("{founding_id:x}"));
         }
         Ok(response)
     }
 }
 
 impl Call<WatchApi> {
+    /// Fails if the client resumes a watch of a cluster that was re-created since.
+    async fn check_same_history(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        let Some(text) = headers::text(metadata, headers::RESUME_FOUNDING)? else { return Ok(()) };
+        let seen = u64::from_str_radix(text, 16).map_err(|_| {
+            let (name, source) = (headers::RESUME_FOUNDING, headers::FOUNDING);
+            Status::invalid_argument(format!(
+                "{name}: {text:?} is invalid: send the value of the response header {source}"
+            ))
+        })?;
+        if check_founding(seen, &self.handle().overview()).is_ok() {
+            return Ok(());
+        }
+        // This member may not have applied the founding ID yet.
+        let latest = self.latest_overview().await?;
+        check_founding(seen, &latest).map_err(|why| status::invalid_header(headers::RESUME_FOUNDING, &why))
+    }
+
     /// Fails if new writes no longer reach this cluster. A client that requires a leader then gets an error instead of a stream that
     /// never delivers events.
     fn check_updates_arrive(&self) -> Result<(), Status> {
@@ -108,6 +132,8 @@ struct StreamWatcher {
     fragment: bool,
     /// When the watcher last received a response. `None` unless it asked for progress notifications.
     last_response: Option<Instant>,
+    /// The revision of the last event or progress notification that the watcher was sent.
+    reported: i64,
     _slot: TenantSlot,
 }
 
@@ -157,6 +183,7 @@ struct Session {
     /// Set while a progress request is unanswered. The value is the store revision at which the request arrived.
     progress_wanted: Option<i64>,
     moves: watch::Receiver<i64>,
+    resume_points: watch::Receiver<i64>,
     ticks: Interval,
     /// Whether a progress response for the whole stream is queued. New requests wait until that response is sent, because its revision
     /// would be wrong for a newly created watcher.
@@ -177,6 +204,7 @@ enum Woken {
     Request(Option<pb::WatchRequest>),
     Pushed,
     Moved,
+    ResumePoint,
     Tick,
 }
 
@@ -190,7 +218,7 @@ impl Session {
         let every = api.options().election_timeout.min(api.options().progress_notify_every);
         let mut ticks = interval(every.max(Duration::from_millis(10)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let moves = api.hub.moves();
+        let (moves, resume_points) = (api.hub.moves(), api.hub.resume_points());
         Session {
             api,
             requests,
@@ -209,6 +237,7 @@ impl Session {
             held: None,
             progress_wanted: None,
             moves,
+            resume_points,
             ticks,
             is_progress_queued: false,
             permissions: WatchPermissions::default(),
@@ -243,6 +272,7 @@ impl Session {
                 Woken::Request(request) => self.take(request),
                 Woken::Pushed => {}
                 Woken::Moved => self.progress(),
+                Woken::ResumePoint => self.notify_outdated(),
                 Woken::Tick if self.lacks_leader() => return Err(status::no_leader()),
                 Woken::Tick => {
                     if self.needs_leader {
@@ -285,6 +315,7 @@ impl Session {
             request = self.requests.message(), if self.has_requests => Woken::Request(request?),
             () = self.sink.pushed() => Woken::Pushed,
             Ok(()) = self.moves.changed(), if self.progress_wanted.is_some() => Woken::Moved,
+            Ok(()) = self.resume_points.changed(), if self.notified_watchers > 0 => Woken::ResumePoint,
             _ = self.ticks.tick(), if needs_ticks => Woken::Tick,
         })
     }
@@ -358,6 +389,7 @@ impl Session {
             prev_kv: request.prev_kv,
             fragment: request.fragment,
             last_response: request.progress_notify.then(Instant::now),
+            reported: if request.start_revision == 0 { begun.revision } else { request.start_revision - 1 },
             _slot: slot,
         };
         self.watchers.insert(begun.key, watcher);
@@ -439,6 +471,16 @@ impl Session {
         }
     }
 
+    /// Notifies the watchers that asked for progress notifications and would resume before the hub's latest resume point.
+    fn notify_outdated(&self) {
+        let revision = *self.resume_points.borrow();
+        for (key, watcher) in &self.watchers {
+            if watcher.last_response.is_some() && watcher.reported < revision {
+                self.api.hub.progress(std::iter::once(*key), Some(*key), &self.sink, 0);
+            }
+        }
+    }
+
     // The following methods deliver events.
 
     fn response(&self, watch_id: i64, revision: i64) -> pb::WatchResponse {
@@ -460,12 +502,15 @@ impl Session {
             }
             QueuedItem::Progress { watcher: None, revision } => {
                 self.is_progress_queued = false;
+                self.watchers.values_mut().for_each(|watcher| watcher.reported = revision);
                 let response = self.response(NO_WATCH_ID, revision);
                 self.write(&response, Part::default());
             }
             QueuedItem::Progress { watcher: Some(key), revision } => {
-                if let Some(watcher) = self.watchers.get(&key) {
-                    let response = self.response(watcher.id, revision);
+                if let Some(watcher) = self.watchers.get_mut(&key) {
+                    watcher.reported = revision;
+                    let id = watcher.id;
+                    let response = self.response(id, revision);
                     self.write(&response, Part::default());
                 }
             }
@@ -504,6 +549,7 @@ impl Session {
         if let Some(last_response) = &mut watcher.last_response {
             *last_response = Instant::now();
         }
+        watcher.reported = events.last().map_or(watcher.reported, Event::revision);
         let (id, fragment, prev_kv) = (watcher.id, watcher.fragment, watcher.prev_kv);
         // Obtain a view only if an event lacks its previous value, because holding a view makes writes more expensive. Recent events
         // already carry their previous values.

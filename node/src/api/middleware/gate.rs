@@ -149,8 +149,7 @@ fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> 
 /// published before a response is built from it.
 fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
     let overview = shared.state.overview();
-    let (incarnation, index) = (shared.incarnation_of(&overview), overview.applied_index());
-    let token = SessionToken { cluster_id: shared.identity.cluster_id, incarnation, index };
+    let token = SessionToken::of_state(shared.identity.cluster_id, shared.incarnation_of(&overview), &overview);
     let token = sent.map_or(token, |sent| token.at_least(sent));
     let mut value = HeaderValue::from_maybe_shared(Bytes::from(token.to_string())).ok()?;
     // Marking the value as sensitive keeps it out of the HPACK table. Tokens rarely repeat, so they would only evict useful entries.

@@ -41,6 +41,10 @@ pub(crate) const DEGRADED: &str = "quorate-degraded";
 /// Sent on a watch stream if the data originated in another cluster. The value is the ID of that cluster. Unlike the other response
 /// headers, this header is sent before the first message.
 pub(crate) const ORIGIN: &str = "quorate-origin";
+/// The founding ID, which is sent on a watch stream like `ORIGIN`. A client returns it in `RESUME_FOUNDING` when it resumes the watch.
+/// That name lacks the `quorate-` prefix so that older members ignore the header.
+pub(crate) const FOUNDING: &str = "quorate-founding";
+pub(crate) const RESUME_FOUNDING: &str = "resume-founding";
 
 /// Lets `Execute` return a commit that a participant has not applied yet. Older members always behave this way. The name lacks the
 /// `quorate-` prefix so that they ignore the header instead of rejecting it.
@@ -143,7 +147,7 @@ pub(crate) fn set_text(metadata: &mut MetadataMap, name: &'static str, text: Str
 /// Removes Quorate's headers from a response, so that they can be sent as trailers.
 pub(crate) fn take_ours(headers: &mut HeaderMap) -> HeaderMap {
     let names: Vec<HeaderName> =
-        headers.keys().filter(|name| is_ours(name) && name.as_str() != ORIGIN).cloned().collect();
+        headers.keys().filter(|name| is_ours(name) && ![ORIGIN, FOUNDING].contains(&name.as_str())).cloned().collect();
     names.into_iter().filter_map(|name| Some((name.clone(), headers.remove(&name)?))).collect()
 }
 

@@ -191,7 +191,7 @@ pub(crate) fn invalid_header(header: &str, error: &CarriedError) -> Status {
         CarriedError::NoSessionToken(_) | CarriedError::NoFence(_) | CarriedError::NoRequestId(_) => {
             (Code::InvalidArgument, "INVALID_ARGUMENT")
         }
-        CarriedError::OtherCluster { .. } | CarriedError::BeforeRestore { .. } => {
+        CarriedError::OtherCluster { .. } | CarriedError::BeforeRestore { .. } | CarriedError::Recreated => {
             (Code::FailedPrecondition, "RESTORED")
         }
         CarriedError::NotRestoredYet { .. } => (Code::Unavailable, "NOT_SERVING"),

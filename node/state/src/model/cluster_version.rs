@@ -87,6 +87,8 @@ pub enum Feature {
     RecordedRestores,
     /// A cluster can be a replica of another cluster, or be demoted.
     Replicas,
+    /// A cluster has a founding ID, which its session tokens and watch streams carry.
+    FoundingIds,
 }
 
 impl Feature {
@@ -112,6 +114,7 @@ impl Feature {
             | Feature::SharedLocks
             | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
+            Feature::FoundingIds => ClusterVersion::V0_5,
         }
     }
 }

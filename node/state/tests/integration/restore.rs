@@ -137,6 +137,18 @@ fn restore_commands_need_cluster_version_0_2() {
 }
 
 #[test]
+fn the_founding_id_needs_cluster_version_0_5_and_is_set_once() {
+    let mut machine = Machine::new();
+    let set = |founding_id| Command::Restore(RestoreCommand::SetFoundingId { founding_id });
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::V0_4)).unwrap();
+    assert_eq!(apply(&mut machine, set(1)), Err(StateError::NotAllMembersCan));
+    for command in [Command::ClusterVersion(ClusterVersion::V0_5), set(2), set(3)] {
+        apply(&mut machine, command).unwrap();
+    }
+    assert_eq!(machine.overview().catalog().founding_id(), Some(2));
+}
+
+#[test]
 fn revisions_after_a_restore_fit_in_14_digits_and_exceed_those_of_release_0_3() {
     const DAY_US: u64 = 86_400_000_000;
     let restore = |version, source: &Machine, unix_us| {

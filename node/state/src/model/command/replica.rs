@@ -220,7 +220,10 @@ impl Command {
         match self.without_caller() {
             Command::Restore(command) => match command {
                 RestoreCommand::Install { .. } => true,
-                RestoreCommand::Identify { .. } | RestoreCommand::Open { .. } | RestoreCommand::Stage { .. } => false,
+                RestoreCommand::Identify { .. }
+                | RestoreCommand::SetFoundingId { .. }
+                | RestoreCommand::Open { .. }
+                | RestoreCommand::Stage { .. } => false,
             },
             Command::Replica(command) => match **command {
                 ReplicaCommand::Install { .. } | ReplicaCommand::Failover { .. } => true,

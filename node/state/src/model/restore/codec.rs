@@ -31,6 +31,7 @@ layout!(enum RestoreCommand {
     1 => Identify { dataset_id },
     2 => Stage { upload, number, part },
     4 => Open { upload, ttl },
+    5 => SetFoundingId { founding_id },
 } put |out| {
     RestoreCommand::Install { upload, parts, keys, plan: RestorePlan { source, stamp, bump, overwrite } } => {
         out.put_u8(3);

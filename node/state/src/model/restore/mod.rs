@@ -18,6 +18,8 @@ use super::version::{KeyValue, VERSION_OVERHEAD_BYTES};
 pub enum RestoreCommand {
     /// Sets the [dataset ID](crate::Catalog::dataset_id) unless the cluster already has one.
     Identify { dataset_id: u64 },
+    /// Sets the [founding ID](crate::Catalog::founding_id) unless the cluster already has one.
+    SetFoundingId { founding_id: u64 },
     /// Grants the lease with the ID `upload`, unless that lease exists. Unlike an ordinary grant, this command is permitted while the
     /// CORRUPT alarm is raised.
     Open { upload: i64, ttl: i64 },
@@ -41,7 +43,7 @@ pub struct RestorePlan {
 impl RestoreCommand {
     pub(crate) fn growth(&self) -> u64 {
         match self {
-            RestoreCommand::Identify { .. } => 0,
+            RestoreCommand::Identify { .. } | RestoreCommand::SetFoundingId { .. } => 0,
             RestoreCommand::Open { .. } => LEASE_BYTES,
             RestoreCommand::Stage { part, .. } => part.len() as u64 + VERSION_OVERHEAD_BYTES,
             // Count only the overhead per key, because the keys and values were counted when their parts were uploaded.

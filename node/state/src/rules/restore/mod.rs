@@ -10,7 +10,7 @@ use crate::model::lease::TTL_MAX;
 use crate::model::response::Response;
 use crate::model::restore::{RestoreCommand, RestoreImage};
 use crate::storage::catalog::Table;
-use crate::storage::catalog::history::{DATASET_ID, RESTORED_UPLOAD};
+use crate::storage::catalog::history::{DATASET_ID, FOUNDING_ID, RESTORED_UPLOAD};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
@@ -24,6 +24,10 @@ impl<S: Store> State<S> {
         match command {
             RestoreCommand::Identify { dataset_id } => {
                 self.set_history_number(DATASET_ID, self.catalog.dataset_id().unwrap_or(*dataset_id));
+            }
+            RestoreCommand::SetFoundingId { founding_id } => {
+                self.require(Feature::FoundingIds)?;
+                self.set_history_number(FOUNDING_ID, self.catalog.founding_id().unwrap_or(*founding_id));
             }
             RestoreCommand::Open { upload, ttl } => self.open_upload(*upload, *ttl)?,
             RestoreCommand::Stage { upload, number, part } => self.stage(*upload, *number, part)?,

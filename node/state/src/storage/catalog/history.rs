@@ -7,6 +7,7 @@ use crate::model::restore::{LastRestore, SourceLabel};
 
 pub(crate) const INCARNATION: &[u8] = b"incarnation";
 pub(crate) const DATASET_ID: &[u8] = b"dataset_id";
+pub(crate) const FOUNDING_ID: &[u8] = b"founding_id";
 pub(crate) const ORIGIN: &[u8] = b"origin";
 pub(crate) const RESTORED_INDEX: &[u8] = b"index";
 pub(crate) const RESTORED_REVISION: &[u8] = b"revision";
@@ -26,6 +27,13 @@ impl Catalog {
     /// before.
     pub fn dataset_id(&self) -> Option<u64> {
         self.history_number(DATASET_ID)
+    }
+
+    /// A random number by which clients recognize a cluster that was re-created with the same flags. Replicas share it, and backups do
+    /// not contain it. It is generated as soon as the cluster version allows. The dataset ID cannot be generated that early, because
+    /// its absence shows that the cluster was never backed up.
+    pub fn founding_id(&self) -> Option<u64> {
+        self.history_number(FOUNDING_ID)
     }
 
     /// The ID of the cluster that served this data before a replica was first promoted. Returns `None` if no replica was ever promoted
