@@ -37,6 +37,9 @@ type call struct {
 	attemptHeaders func() []string
 	options        []grpc.CallOption
 	trailer        metadata.MD
+	// isLocal is set for a read that a replica can serve. Its response includes only the token in carried, if any.
+	isLocal bool
+	carried tokens
 }
 
 func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...string) *Error {
@@ -45,6 +48,10 @@ func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...strin
 		if strings.ContainsFunc(headers[i+1], func(r rune) bool { return r < ' ' || r > '~' }) {
 			return notApplied(ErrInvalidArgument, "%s is %q: use printable ASCII characters", headers[i], headers[i+1])
 		}
+	}
+	included := rpc.carried
+	if !rpc.isLocal {
+		included = c.seen.load()
 	}
 	options := append(slices.Clip(rpc.options), grpc.Trailer(&rpc.trailer))
 	err := c.conn.retry(ctx, rpc.method, s, func(r route) error {
@@ -63,7 +70,7 @@ func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...strin
 		return withTrailer(err, rpc.trailer)
 	})
 	if err == nil || err.Outcome == Applied {
-		c.seen.advance(first(rpc.trailer, "quorate-session"))
+		c.seen.update(func(seen tokens) tokens { return seen.record(first(rpc.trailer, "quorate-session"), included) })
 	}
 	return err
 }
@@ -119,32 +126,52 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 		return nil // An earlier attempt revoked the lease.
 	case *quoratepb.ReadRegisterRequest, *quoratepb.GetTransactionRequest,
 		*pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.MemberListRequest:
+		rpc.isLocal = true
 		return c.send(ctx, readOnly, rpc)
 	}
 	return c.send(ctx, unrepeatable, rpc)
 }
 
-func (c channel) readHeaders(ctx context.Context, isWeak bool) (headers []string, token string) {
+// readHeaders returns the headers of a read without its session token, and whether the read needs that token.
+func readHeaders(ctx context.Context, isWeak bool) (headers []string, needsToken bool) {
 	if level, ok := ctx.Value(consistencyKey{}).(Consistency); ok {
 		headers, isWeak = []string{"quorate-consistency", string(level)}, level != Linearizable
 	}
 	if !isWeak {
-		return append(headers, requireLeader...), ""
+		headers = append(headers, requireLeader...)
 	}
-	if token = c.SessionToken(); token != "" {
-		headers = append(headers, "quorate-session", token)
+	return headers, isWeak
+}
+
+func withToken(headers []string, carried tokens) []string {
+	if len(carried) == 0 {
+		return headers
 	}
-	return headers, token
+	return append(slices.Clip(headers), "quorate-session", carried[0].text)
 }
 
 func (c channel) read(ctx context.Context, rpc *call, isWeak bool) *Error {
-	headers, token := c.readHeaders(ctx, isWeak)
-	err := c.send(ctx, readOnly, rpc, headers...)
-	if err != nil && err.Is(ErrRestored) {
-		c.seen.forget(token)
+	headers, needsToken := readHeaders(ctx, isWeak)
+	var remaining tokens
+	if rpc.isLocal = needsToken; needsToken {
+		remaining = c.seen.load()
 	}
-	noteHistory(ctx, first(rpc.trailer, "quorate-session"))
-	return err
+	// A request carries one token. With tokens of several clusters, repeat the read until one token includes all the others.
+	for {
+		count := min(1, len(remaining))
+		rpc.carried, remaining = remaining[:count], remaining[count:]
+		err := c.send(ctx, readOnly, rpc, withToken(headers, rpc.carried)...)
+		if err != nil && err.Is(ErrRestored) {
+			isRefused := func(kept sessionToken) bool { return slices.Contains(rpc.carried, kept) }
+			c.seen.update(func(seen tokens) tokens { return seen.without(isRefused) })
+		}
+		token := first(rpc.trailer, "quorate-session")
+		noteHistory(ctx, token)
+		if err != nil || len(remaining) == 0 {
+			return err
+		}
+		remaining = remaining.record(token, nil)
+	}
 }
 
 func (c channel) writeHeaders(ctx context.Context) []string {
@@ -184,7 +211,14 @@ func (c channel) write(ctx context.Context, rpc *call) *Error {
 func (c channel) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
 	var headers []string
 	if method == pb.KV_RangeStream_FullMethodName {
-		headers, _ = c.readHeaders(ctx, false)
+		var needsToken bool
+		headers, needsToken = readHeaders(ctx, false)
+		if seen := c.seen.load(); needsToken && len(seen) > 1 {
+			// A stream cannot be repeated for each token, but a linearizable read includes all of them.
+			headers, _ = readHeaders(linearizable(ctx), false)
+		} else if needsToken {
+			headers = withToken(headers, seen)
+		}
 	}
 	opening, cancel := c.withTimeout(ctx)
 	defer cancel()

@@ -3,7 +3,7 @@ package quorate
 import "context"
 
 // history identifies a sequence of revisions. Revisions of different histories cannot be compared: a restore raises the
-// incarnation or creates a cluster with another ID.
+// incarnation, and the tokens of a re-created cluster name another cluster.
 type history struct{ cluster, incarnation uint64 }
 
 type historyKey struct{}
@@ -15,6 +15,7 @@ func recordHistory(ctx context.Context, into *history) context.Context {
 
 func noteHistory(ctx context.Context, token string) {
 	if into, ok := ctx.Value(historyKey{}).(*history); ok {
-		*into, _, _ = parseToken(token) // etcd sends no token, which leaves the zero value.
+		parsed, _ := parseToken(token) // etcd sends no token, which leaves the zero value.
+		*into = parsed.history
 	}
 }

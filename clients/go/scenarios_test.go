@@ -209,6 +209,32 @@ func (r *runner) perform(ctx context.Context, s step) (result, error) {
 			return result{"value": nil, "version": 0}, err
 		}
 		return result{"value": string(response.Kvs[0].Value), "version": response.Kvs[0].Version}, nil
+	case "causal_get":
+		response, err := r.client.Get(quorate.WithConsistency(ctx, quorate.Causal), s.Key)
+		if err != nil || len(response.Kvs) == 0 {
+			return result{"value": nil}, err
+		}
+		return result{"value": string(response.Kvs[0].Value)}, nil
+	case "advance":
+		source := r.writer(s).(*quorate.Client)
+		if _, err := source.Get(ctx, "any"); err != nil {
+			return nil, err
+		}
+		return nil, r.client.AdvanceSession(source.SessionToken())
+	case "watch":
+		events, err := r.client.Watch(ctx, s.Key)
+		if err != nil {
+			return nil, err
+		}
+		next, stop := iter.Pull2(events)
+		r.t.Cleanup(stop)
+		r.handles[s.As] = openScan(func() (*mvccpb.KeyValue, error, bool) {
+			event, err, ok := next()
+			return event.GetKv(), err, ok
+		})
+		return nil, nil
+	case "event":
+		return handle.(openScan).take(1)
 	case "count":
 		response, err := r.client.Get(ctx, s.Prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 		if err != nil {
@@ -277,12 +303,12 @@ func (r *runner) disrupt(ctx context.Context, verb string) error {
 		return err
 	case "backup":
 		return command("quorate-backup", "--endpoints", r.a.Endpoint, "save", r.backup)
-	case "restore":
+	case "restore", "wipe":
 		r.a.Stop()
 		if err := os.RemoveAll(r.a.DataDir); err != nil {
 			return err
 		}
-		r.a.Restart("--restore-from", r.backup)
+		r.a.Restart(map[string][]string{"restore": {"--restore-from", r.backup}}[verb]...)
 	case "stop":
 		r.a.Stop()
 	case "start":

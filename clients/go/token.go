@@ -2,62 +2,92 @@ package quorate
 
 import (
 	"cmp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 )
 
-// SessionToken covers everything this client has read or written. It is empty before the first call.
+// SessionToken covers everything this client has read or written. It is empty before the first call. After
+// [Client.AdvanceSession] with a token of another cluster, it is that token until the next read or write has succeeded.
 func (c *Client) SessionToken() string {
-	c.seen.mu.Lock()
-	defer c.seen.mu.Unlock()
-	return c.seen.text
+	if seen := c.seen.load(); len(seen) > 0 {
+		return seen[0].text
+	}
+	return ""
 }
 
 // AdvanceSession makes later reads include everything that another client's token covers.
 func (c *Client) AdvanceSession(token string) error {
-	if token != "" && !c.seen.advance(token) {
+	if parsed, ok := parseToken(token); ok {
+		c.seen.update(func(seen tokens) tokens { return seen.merge(parsed, 0) })
+	} else if token != "" {
 		return notApplied(ErrInvalidArgument, "invalid session token %q: pass the result of SessionToken", token)
 	}
 	return nil
 }
 
-// tokenTracker keeps the newest session token.
-type tokenTracker struct {
-	mu      sync.Mutex
-	text    string
-	history history
-	index   uint64
+type sessionToken struct {
+	text string
+	history
+	index uint64
 }
 
-func parseToken(text string) (h history, index uint64, ok bool) {
+func parseToken(text string) (sessionToken, bool) {
 	head, rest, _ := strings.Cut(text, ".")
 	middle, tail, _ := strings.Cut(rest, ".")
 	cluster, err1 := strconv.ParseUint(head, 16, 64)
 	incarnation, err2 := strconv.ParseUint(middle, 10, 64)
 	index, err3 := strconv.ParseUint(tail, 10, 64)
-	return history{cluster, incarnation}, index, cmp.Or(err1, err2, err3) == nil
+	return sessionToken{text, history{cluster, incarnation}, index}, cmp.Or(err1, err2, err3) == nil
 }
 
-// advance returns false if text is not a token.
-func (t *tokenTracker) advance(text string) bool {
-	h, index, ok := parseToken(text)
+// tokens holds the newest token of each cluster, and is never modified. Tokens of two clusters, such as a primary and its
+// replica, cannot be ordered, so each is kept until a response is known to include it.
+type tokens []sessionToken
+
+func (t tokens) merge(token sessionToken, positionIfNew int) tokens {
+	at := slices.IndexFunc(t, func(kept sessionToken) bool { return kept.cluster == token.cluster })
+	if at < 0 {
+		return slices.Insert(slices.Clone(t), positionIfNew, token)
+	}
+	if cmp.Or(cmp.Compare(token.incarnation, t[at].incarnation), cmp.Compare(token.index, t[at].index)) > 0 {
+		return slices.Replace(slices.Clone(t), at, at+1, token)
+	}
+	return t
+}
+
+// record adds the token of a response that includes everything in included. It ignores a response without a token.
+func (t tokens) record(text string, included tokens) tokens {
+	token, ok := parseToken(text)
 	if !ok {
-		return false
+		return t
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	isNewer := cmp.Or(cmp.Compare(h.incarnation, t.history.incarnation), cmp.Compare(index, t.index)) > 0
-	if t.text == "" || h.cluster != t.history.cluster || isNewer {
-		t.text, t.history, t.index = text, h, index
-	}
-	return true
+	t = t.without(func(kept sessionToken) bool { return kept.cluster != token.cluster && slices.Contains(included, kept) })
+	return t.merge(token, len(t))
 }
 
-func (t *tokenTracker) forget(text string) {
+func (t tokens) without(isDropped func(sessionToken) bool) tokens {
+	if !slices.ContainsFunc(t, isDropped) {
+		return t
+	}
+	return slices.DeleteFunc(slices.Clone(t), isDropped)
+}
+
+// tokenTracker shares the tokens of a client between its calls.
+type tokenTracker struct {
+	mu   sync.Mutex
+	seen tokens
+}
+
+func (t *tokenTracker) load() tokens {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.text == text {
-		t.text = ""
-	}
+	return t.seen
+}
+
+func (t *tokenTracker) update(change func(tokens) tokens) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.seen = change(t.seen)
 }

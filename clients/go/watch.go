@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"strconv"
@@ -9,6 +10,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 )
 
 // Watch returns once the watch exists, so it reports every later change. It takes etcd's options for the key range,
@@ -38,6 +40,7 @@ type watch struct {
 	afterConnect func() *Error
 	created      *pb.ResponseHeader // The header with which the current stream confirmed the watcher.
 	origin       uint64             // The ID of the cluster in which the watched history began.
+	founding     string             // With this ID, a member refuses to resume the watch if the cluster was re-created.
 	route        route
 	closeStream  context.CancelFunc
 
@@ -74,7 +77,7 @@ func (w *watch) connect(opening context.Context) *Error {
 			return err
 		}
 		// Request progress notifications, which keep the resume point of an idle watch ahead of compaction. Without a request,
-		// members send them only every ten minutes.
+		// etcd and members before release 0.5 send them only every ten minutes.
 		go func() {
 			for sleep(ctx, max(w.conn.config.Timeout/3, 100*time.Millisecond)) {
 				w.requestProgress()
@@ -89,6 +92,9 @@ func (w *watch) connect(opening context.Context) *Error {
 }
 
 func (w *watch) create(ctx context.Context) error {
+	if w.founding != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "resume-founding", w.founding)
+	}
 	stream, err := pb.NewWatchClient(w.route).Watch(ctx)
 	if err != nil {
 		return err
@@ -111,7 +117,7 @@ func (w *watch) create(ctx context.Context) error {
 	if w.created != nil && w.origin != origin {
 		return notApplied(ErrRestored, "the cluster was replaced: read the keys and watch again")
 	}
-	w.created, w.origin = response.Header, origin
+	w.created, w.origin, w.founding = response.Header, origin, cmp.Or(first(headers, "quorate-founding"), w.founding)
 	if w.request.StartRevision == 0 {
 		w.request.StartRevision = response.Header.GetRevision() + 1
 	}

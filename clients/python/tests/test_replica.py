@@ -20,6 +20,11 @@ def test_watches_and_locks_continue_across_a_switchover(
     cleanup.callback(follower.kill)
     wait_for(lambda: b"lag:" in subprocess.check_output([*command, "status"]))
     assert local.get("key", consistency="eventual")
+    primary = connect(a)
+    primary.advance_session(local.session_token)
+    assert primary.get("key", consistency="causal")
+    local.advance_session(primary.session_token)
+    assert local.get("key", consistency="causal")
     with fails(Reason.REPLICA):
         local.get("key", timeout=2)
 
@@ -34,3 +39,24 @@ def test_watches_and_locks_continue_across_a_switchover(
     for version in (1, 2):
         event = watch.next(60)
         assert event and event.kv.version == version
+
+
+def test_a_cache_reloads_if_the_history_changes_under_its_open_watch(
+    cluster: Callable[..., list[Member]], connect: Callable[..., Client]
+) -> None:
+    """The tokens name another cluster after the upgrade to cluster version 0.5, as they do after a switchover."""
+    members = cluster(3, "--max-cluster-version=0.4")
+
+    def upgrade(member: Member) -> None:
+        member.kill()
+        member.flags.pop()
+        member.start()
+        member.wait_ready()
+
+    upgrade(members[0])
+    upgrade(members[1])
+    client = connect(members[0])
+    cache, earlier = client.cache("k"), client.session_token.split(".")[0]
+    upgrade(members[2])
+    wait_for(lambda: client.put("k", "v") and not client.session_token.startswith(earlier))
+    assert list(cache.sync()) == [b"k"]

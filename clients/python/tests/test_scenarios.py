@@ -108,6 +108,21 @@ class Runner:
         kv = await done(self.clients[on].get(key))
         return {"value": kv.value.decode(), "version": kv.version} if kv else {"value": None, "version": 0}
 
+    async def do_causal_get(self, key: str) -> Result:
+        kv = await done(self.client.get(key, consistency="causal"))
+        return {"value": kv.value.decode() if kv else None}
+
+    async def do_advance(self, on: str) -> None:
+        await done(self.clients[on].get("any"))
+        self.client.advance_session(self.clients[on].session_token)
+
+    async def do_watch(self, key: str, as_: str) -> None:
+        self.handles[as_] = await done(self.client.watch(key))
+
+    async def do_event(self, handle: str) -> Result:
+        event = await done(self.handles[handle].next(60))
+        return items([event.kv] if event else [])
+
     async def do_count(self, prefix: str) -> Result:
         return {"count": await done(self.client.count(prefix))}
 
@@ -218,9 +233,12 @@ class Runner:
         run(PROGRAMS / "quorate-backup", "--endpoints", self.members["a"].endpoint, "save", self.backup)
 
     async def do_restore(self) -> None:
+        await self.do_wipe(f"--restore-from={self.backup}")
+
+    async def do_wipe(self, *flags: str) -> None:
         self.members["a"].stop()
         shutil.rmtree(self.members["a"].data_dir)
-        await asyncio.to_thread(self.members["a"].start, f"--restore-from={self.backup}")
+        await asyncio.to_thread(self.members["a"].start, *flags)
 
     async def do_stop(self) -> None:
         self.members["a"].stop()

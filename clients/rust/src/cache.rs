@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::retry::{RetryDelay, timed_out};
-use crate::session::ReadPosition;
+use crate::session::{ReadPosition, restored};
 use crate::watch::WatchUpdate;
 use crate::{Client, Error, Event, KeyValue, Keys, Result, bytes};
 
@@ -38,6 +38,8 @@ pub struct PrefixCache {
 #[derive(Clone, Debug)]
 pub struct CacheSnapshot {
     position: ReadPosition,
+    /// Counts the loads of the cache, from 1.
+    load_number: u64,
     kvs: Arc<BTreeMap<Bytes, KeyValue>>,
 }
 
@@ -47,6 +49,8 @@ struct CacheSource {
     keys: Keys,
     /// Sending on this channel makes the watch request a progress notification.
     progress_requests: watch::Sender<()>,
+    /// The highest [`CacheSnapshot::load_number`] whose contents the cluster no longer has.
+    outdated_load: watch::Sender<u64>,
 }
 
 #[derive(Debug)]
@@ -69,9 +73,14 @@ impl Drop for AbortOnDrop {
 impl Client {
     /// Loads the keys under `prefix`, and keeps them current in a background task.
     pub async fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<PrefixCache> {
-        let source =
-            CacheSource { client: self.plain(), keys: Keys::prefix(prefix), progress_requests: watch::Sender::new(()) };
-        let (publisher, state) = watch::channel(CacheState { snapshot: source.load().await?, changes: 0, error: None });
+        let source = CacheSource {
+            client: self.plain(),
+            keys: Keys::prefix(prefix),
+            progress_requests: watch::Sender::new(()),
+            outdated_load: watch::Sender::new(0),
+        };
+        let (publisher, state) =
+            watch::channel(CacheState { snapshot: source.load(1).await?, changes: 0, error: None });
         let task = tokio::spawn(source.clone().maintain(publisher)).abort_handle();
         Ok(PrefixCache { source, state, seen_changes: 0, _task: Arc::new(AbortOnDrop(task)) })
     }
@@ -105,10 +114,15 @@ impl PrefixCache {
     /// client's timeout.
     pub async fn sync(&self) -> Result<CacheSnapshot> {
         let (deadline, mut state) = (self.source.client.deadline(), self.state.clone());
+        let CacheSnapshot { position, load_number, .. } = self.snapshot();
         let target = self.source.position().await?;
-        let is_current = |state: &CacheState| state.snapshot.position.includes(target);
+        // A watch can continue without an error in another cluster, as after a switchover.
+        let outdated = if target.includes(position) { 0 } else { load_number };
+        self.source.outdated_load.send_if_modified(|known| std::mem::replace(known, outdated.max(*known)) < outdated);
+        let is_current =
+            |snapshot: &CacheSnapshot| snapshot.load_number > outdated && snapshot.position.includes(target);
         loop {
-            if let Some(snapshot) = Some(self.snapshot()).filter(|snapshot| snapshot.position.includes(target)) {
+            if let Some(snapshot) = Some(self.snapshot()).filter(is_current) {
                 return Ok(snapshot);
             }
             if Instant::now() >= deadline {
@@ -116,7 +130,7 @@ impl PrefixCache {
             }
             self.source.progress_requests.send_replace(());
             let caught_up = async {
-                if state.wait_for(is_current).await.is_err() {
+                if state.wait_for(|state| is_current(&state.snapshot)).await.is_err() {
                     std::future::pending::<()>().await;
                 }
             };
@@ -170,9 +184,9 @@ fn entry(kv: KeyValue) -> (Bytes, KeyValue) {
 
 impl CacheSource {
     /// Reads all keys in one request. A paginated load might never finish if compaction is frequent.
-    async fn load(&self) -> Result<CacheSnapshot> {
+    async fn load(&self, load_number: u64) -> Result<CacheSnapshot> {
         let (response, position) = self.client.range_with_position(self.keys.clone().into()).await?;
-        Ok(CacheSnapshot { position, kvs: Arc::new(response.kvs.into_iter().map(entry).collect()) })
+        Ok(CacheSnapshot { position, load_number, kvs: Arc::new(response.kvs.into_iter().map(entry).collect()) })
     }
 
     /// Returns the cluster's current incarnation and revision. The read covers the whole prefix, so it waits for any cross-cluster
@@ -183,12 +197,17 @@ impl CacheSource {
 
     async fn maintain(self, publisher: watch::Sender<CacheState>) {
         let mut delay = RetryDelay::default();
+        let mut outdated_load = self.outdated_load.subscribe();
         loop {
-            let Err(mut error) = self.follow(&publisher, &mut delay).await;
+            let load_number = publisher.borrow().snapshot.load_number;
+            let mut error = tokio::select! {
+                Err(error) = self.follow(&publisher, &mut delay) => error,
+                _ = outdated_load.wait_for(|outdated| *outdated >= load_number) => restored(),
+            };
             let snapshot = loop {
                 publisher.send_modify(|state| state.error = Some(error));
                 delay.wait().await;
-                match self.load().await {
+                match self.load(load_number + 1).await {
                     Ok(snapshot) => break snapshot,
                     Err(failure) => error = failure,
                 }

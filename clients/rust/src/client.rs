@@ -13,7 +13,10 @@ use crate::connection::UnaryCall;
 use crate::idempotency::MarkerLeases;
 use crate::request_ids::RequestIds;
 use crate::retry::CallKind;
-use crate::{ClientConfig, Connection, Consistency, Error, IdempotencyKey, Reason, Result, SessionToken, locked};
+use crate::session::SeenTokens;
+use crate::{
+    ClientConfig, Connection, Consistency, Error, IdempotencyKey, Outcome, Reason, Result, SessionToken, locked,
+};
 
 pub(crate) const SESSION: &str = "quorate-session";
 pub(crate) const FENCE: &str = "quorate-fence";
@@ -30,7 +33,7 @@ pub struct Client {
     pub(crate) connection: Connection,
     pub(crate) request_ids: Arc<RequestIds>,
     pub(crate) marker_leases: Arc<MarkerLeases>,
-    pub(crate) session: Arc<Mutex<Option<SessionToken>>>,
+    pub(crate) session: Arc<Mutex<SeenTokens>>,
     pub(crate) timeout: Duration,
     pub(crate) consistency: Option<Consistency>,
     pub(crate) replication: Replication,
@@ -162,17 +165,15 @@ impl Client {
         Client { request_id: Some(id.into()), ..self.clone() }
     }
 
-    /// Returns a token that covers everything that this client has read or written.
+    /// Returns a token that covers everything that this client has read or written. After [`Client::advance_session`] with a token
+    /// of another cluster, it returns that token until the next read or write has succeeded.
     pub fn session_token(&self) -> Option<SessionToken> {
-        *locked(&self.session)
+        locked(&self.session).first()
     }
 
     /// Makes later reads include everything that `token` covers.
     pub fn advance_session(&self, token: SessionToken) {
-        let mut current = locked(&self.session);
-        if current.is_none_or(|current| token.supersedes(current)) {
-            *current = Some(token);
-        }
+        locked(&self.session).adopt(token);
     }
 
     /// Revokes the idle leases that the client uses for request IDs. Without this call, the leases expire a minute after the process
@@ -222,8 +223,25 @@ impl Client {
         ])
     }
 
+    /// Makes a call that only the primary serves, so that its response includes everything that the client has seen.
     pub(crate) async fn call<Q, R>(
         &self,
+        kind: CallKind,
+        path: &'static str,
+        request: &Q,
+        headers: &MetadataMap,
+        deadline: Instant,
+    ) -> Result<Response<R>>
+    where
+        Q: prost::Message,
+        R: prost::Message + Default,
+    {
+        self.call_including(&self.seen_tokens(), kind, path, request, headers, deadline).await
+    }
+
+    pub(crate) async fn call_including<Q, R>(
+        &self,
+        included: &SeenTokens,
         kind: CallKind,
         path: &'static str,
         request: &Q,
@@ -238,14 +256,27 @@ impl Client {
         let timeout = || grpc_timeout(deadline.saturating_duration_since(Instant::now()));
         let attempt = || self.connection.unary(&call, Some(timeout()));
         let result = self.connection.retry(kind, deadline, attempt).await;
-        // A failed write may have been applied, so record the session token of an error too.
-        self.record_session(result.as_ref().map_or_else(|error| error.status().metadata(), Response::metadata));
+        match &result {
+            Ok(response) => self.record_session(response.metadata(), included),
+            Err(error) if error.outcome() == Outcome::Applied => {
+                self.record_session(error.status().metadata(), included)
+            }
+            // The write may have been applied, so record the session token of this error too.
+            Err(error) if error.outcome() == Outcome::Unknown => {
+                self.record_session(error.status().metadata(), &SeenTokens::default());
+            }
+            Err(_) => {}
+        }
         result
     }
 
-    pub(crate) fn record_session(&self, trailers: &MetadataMap) {
-        if let Some(token) = trailers.get(SESSION).and_then(|token| token.to_str().ok()?.parse().ok()) {
-            self.advance_session(token);
+    pub(crate) fn seen_tokens(&self) -> SeenTokens {
+        locked(&self.session).clone()
+    }
+
+    pub(crate) fn record_session(&self, trailers: &MetadataMap, included: &SeenTokens) {
+        if let Some(token) = SessionToken::of(trailers) {
+            locked(&self.session).record(token, included);
         }
     }
 }

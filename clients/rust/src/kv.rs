@@ -13,7 +13,7 @@ use tonic::Response;
 use crate::client::{SESSION, headers, trailer};
 use crate::retry::CallKind;
 use crate::session::ReadPosition;
-use crate::{Client, Consistency, Error, KeyValue, Outcome, Reason, Result, bytes, locked, request_ids};
+use crate::{Client, Consistency, Error, KeyValue, Outcome, Reason, Result, SessionToken, bytes, locked, request_ids};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -164,14 +164,23 @@ impl Client {
         R: prost::Message + Default,
     {
         let may_be_stale = self.consistency.map_or(is_serializable, |level| level != Consistency::Linearizable);
-        let token = self.session_token().filter(|_| may_be_stale);
-        let level = self.consistency.map(|level| level.to_string());
-        let headers = headers([("quorate-consistency", level), (SESSION, token.map(|token| token.to_string()))])?;
-        let result = self.call(CallKind::Read, path, request, &headers, self.deadline()).await;
-        if result.as_ref().is_err_and(|error| error.reason() == Reason::Restored) {
-            locked(&self.session).take_if(|current| Some(*current) == token);
+        let (deadline, mut remaining) = (self.deadline(), self.seen_tokens());
+        // A request carries one token. With tokens of several clusters, repeat the read until one token includes all the others.
+        loop {
+            let included = if may_be_stale { remaining.split_first() } else { std::mem::take(&mut remaining) };
+            let token = included.first().filter(|_| may_be_stale).map(|token| token.to_string());
+            let level = self.consistency.map(|level| level.to_string());
+            let headers = headers([("quorate-consistency", level), (SESSION, token)])?;
+            let result = self.call_including(&included, CallKind::Read, path, request, &headers, deadline).await;
+            if may_be_stale && result.as_ref().is_err_and(|error| error.reason() == Reason::Restored) {
+                locked(&self.session).forget(&included);
+            }
+            let response = result?;
+            match SessionToken::of(response.metadata()) {
+                Some(token) if !remaining.is_empty() => remaining.record(token, &included),
+                _ => return Ok(response),
+            }
         }
-        result
     }
 
     async fn write<Q, R>(&self, path: &'static str, request: &Q) -> Result<Written<R>>

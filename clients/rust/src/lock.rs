@@ -168,6 +168,7 @@ impl Client {
     ) -> Result<Lock> {
         let lease = self.lease(options.ttl).await?;
         request.lease = lease.id();
+        let included = self.seen_tokens();
         let response = tokio::select! {
             response = self.wait_in_queue(request, options, wait_until) => Some(response?),
             () = lease.lost() => None,
@@ -175,7 +176,7 @@ impl Client {
         let response = response.filter(|_| !lease.is_lost());
         let response = response
             .ok_or_else(|| Error::new(Reason::LeaseNotFound, "the lease expired while waiting for the lock"))?;
-        self.record_session(response.metadata());
+        self.record_session(response.metadata(), &included);
         let Some((fence, holder)) = trailer(&response, FENCE).zip(response.into_inner().leader) else {
             let message = "the server issued no fencing token; connect to a Quorate server, and use a lock name shorter than 1 KiB";
             return Err(Error::new(Reason::Unsupported, message));

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb::RangeResponse;
 use tonic::Response;
+use tonic::metadata::MetadataMap;
 
-use crate::client::{SESSION, trailer};
+use crate::client::SESSION;
 use crate::{Error, Reason, Result};
 
 /// The consistency level, which determines the writes that a read must include. At every level, a read also includes the writes that
@@ -50,8 +51,51 @@ pub struct SessionToken {
 }
 
 impl SessionToken {
-    pub(crate) fn supersedes(self, old: SessionToken) -> bool {
-        self.cluster != old.cluster || (self.incarnation, self.index) > (old.incarnation, old.index)
+    pub(crate) fn of(trailers: &MetadataMap) -> Option<SessionToken> {
+        trailers.get(SESSION)?.to_str().ok()?.parse().ok()
+    }
+}
+
+/// The newest token of each cluster. Tokens of two clusters, such as a primary and its replica, cannot be ordered, so each is kept
+/// until a response is known to include it.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct SeenTokens(Vec<SessionToken>);
+
+impl SeenTokens {
+    pub fn first(&self) -> Option<SessionToken> {
+        self.0.first().copied()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Removes the first token, and returns a set that contains only that token.
+    pub fn split_first(&mut self) -> SeenTokens {
+        SeenTokens(self.0.drain(..self.0.len().min(1)).collect())
+    }
+
+    /// Adds another client's token. If it is of another cluster, it becomes the first token.
+    pub fn adopt(&mut self, token: SessionToken) {
+        self.merge(token, 0);
+    }
+
+    /// Adds the token of a response that includes everything in `included`.
+    pub fn record(&mut self, token: SessionToken, included: &SeenTokens) {
+        self.0.retain(|kept| kept.cluster == token.cluster || !included.0.contains(kept));
+        self.merge(token, self.0.len());
+    }
+
+    pub fn forget(&mut self, refused: &SeenTokens) {
+        self.0.retain(|kept| !refused.0.contains(kept));
+    }
+
+    fn merge(&mut self, token: SessionToken, position_if_new: usize) {
+        match self.0.iter_mut().find(|kept| kept.cluster == token.cluster) {
+            Some(kept) if (token.incarnation, token.index) > (kept.incarnation, kept.index) => *kept = token,
+            Some(_) => {}
+            None => self.0.insert(position_if_new, token),
+        }
     }
 }
 
@@ -67,9 +111,10 @@ pub(crate) struct ReadPosition {
 impl ReadPosition {
     pub fn of(response: &Response<RangeResponse>) -> ReadPosition {
         let header = response.get_ref().header.unwrap_or_default();
-        let token = trailer(response, SESSION).and_then(|token| token.parse::<SessionToken>().ok());
+        let token = SessionToken::of(response.metadata());
         ReadPosition {
-            cluster: header.cluster_id,
+            // The token also distinguishes a cluster from its predecessor with the same ID.
+            cluster: token.map_or(header.cluster_id, |token| token.cluster),
             incarnation: token.map(|token| token.incarnation),
             revision: header.revision,
         }
@@ -82,9 +127,12 @@ impl ReadPosition {
 
     /// Fails unless this position [includes](ReadPosition::includes) that of an earlier read.
     pub fn check_includes(self, earlier: ReadPosition) -> Result<()> {
-        let restored = || Error::new(Reason::Restored, "the cluster was restored or replaced; read the keys again");
         if self.includes(earlier) { Ok(()) } else { Err(restored()) }
     }
+}
+
+pub(crate) fn restored() -> Error {
+    Error::new(Reason::Restored, "the cluster was restored or replaced; read the keys again")
 }
 
 impl fmt::Display for SessionToken {
@@ -104,5 +152,24 @@ impl FromStr for SessionToken {
         let mut number =
             |radix| parts.next().and_then(|part| u64::from_str_radix(part, radix).ok()).ok_or_else(invalid);
         Ok(SessionToken { cluster: number(16)?, incarnation: number(10)?, index: number(10)? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_of_another_cluster_is_kept_until_a_response_includes_it() {
+        let token = |text: &str| text.parse::<SessionToken>().unwrap();
+        let mut seen = SeenTokens::default();
+        seen.record(token("b.1.5"), &SeenTokens::default());
+        let before = seen.clone();
+        seen.adopt(token("a.1.9"));
+        seen.record(token("b.1.6"), &before);
+        assert_eq!(seen.0, [token("a.1.9"), token("b.1.6")]);
+        let before = seen.clone();
+        seen.record(token("b.1.4"), &before);
+        assert_eq!(seen.0, [token("b.1.6")]);
     }
 }

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{
     RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::{oneshot, watch};
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::{Request, Streaming};
 
 use crate::client::trailer;
@@ -25,6 +25,8 @@ pub struct Watcher {
     /// The ID of the cluster in which the watched revisions originated, as reported by the first stream. A stream that reports another
     /// ID has unrelated revisions and cannot resume this watch.
     origin: u64,
+    /// The cluster's founding ID, with which a member refuses to resume the watch if the cluster was re-created.
+    founding: Option<AsciiMetadataValue>,
     progress_requests: ProgressRequests,
     stream: Option<EventStream>,
     events: VecDeque<Event>,
@@ -48,6 +50,7 @@ struct EventStream {
     responses: Streaming<WatchResponse>,
     /// The ID of the cluster in which the watched revisions originated. A replica cluster and its source have the same origin.
     origin: u64,
+    founding: Option<AsciiMetadataValue>,
     isolation: Isolation,
     /// Dropping this sender ends the request body, so that HTTP/2 can release the stream.
     _open: oneshot::Sender<()>,
@@ -78,13 +81,14 @@ impl Client {
         // Request progress notifications. They advance the revision from which an idle watch resumes, so that this revision is not
         // compacted.
         let mut request = WatchCreateRequest { progress_notify: true, fragment: false, ..request };
-        let (stream, created) = self.open_watch(&request, &progress_requests).await?;
+        let (stream, created) = self.open_watch(&request, None, &progress_requests).await?;
         let header = created.header.unwrap_or_default();
         if request.start_revision == 0 {
             request.start_revision = header.revision + 1;
         }
         let (client, events, delay) = (self.clone(), VecDeque::new(), RetryDelay::default());
-        Ok(Watcher { client, request, origin: stream.origin, progress_requests, stream: Some(stream), events, delay })
+        let (origin, founding) = (stream.origin, stream.founding.clone());
+        Ok(Watcher { client, request, origin, founding, progress_requests, stream: Some(stream), events, delay })
     }
 
     /// Completes when `keys` may have changed since `read`.
@@ -100,13 +104,14 @@ impl Client {
     async fn open_watch(
         &self,
         request: &WatchCreateRequest,
+        founding: Option<&AsciiMetadataValue>,
         progress: &ProgressRequests,
     ) -> Result<(EventStream, WatchResponse)> {
         let attempt = || async {
-            match self.create_watch(request.clone(), progress.clone()).await {
+            match self.create_watch(request.clone(), founding, progress.clone()).await {
                 Err(error) if error.is_access_denied() => {
                     self.connection.reauthenticate();
-                    self.create_watch(request.clone(), progress.clone()).await
+                    self.create_watch(request.clone(), founding, progress.clone()).await
                 }
                 result => result,
             }
@@ -117,17 +122,22 @@ impl Client {
     async fn create_watch(
         &self,
         request: WatchCreateRequest,
+        founding: Option<&AsciiMetadataValue>,
         progress: ProgressRequests,
     ) -> Result<(EventStream, WatchResponse)> {
         let (open, closed) = oneshot::channel();
         let mut request = Request::new(request_stream(request, progress).take_until(closed));
         // With this header, a partitioned member ends the stream instead of leaving it open without events.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        if let Some(founding) = founding {
+            request.metadata_mut().insert("resume-founding", founding.clone());
+        }
         let mut stub = WatchClient::new(self.connection()).max_decoding_message_size(usize::MAX);
         let isolation = self.connection.isolation().await?;
         let response = stub.watch(request).await?;
         let origin = trailer(&response, "quorate-origin").and_then(|id| u64::from_str_radix(&id, 16).ok());
-        let mut stream = EventStream { responses: response.into_inner(), origin: 0, isolation, _open: open };
+        let founding = response.metadata().get("quorate-founding").cloned();
+        let mut stream = EventStream { responses: response.into_inner(), origin: 0, founding, isolation, _open: open };
         let created = stream.receive().await?;
         stream.origin = origin.unwrap_or(created.header.unwrap_or_default().cluster_id);
         Ok((stream, created))
@@ -225,10 +235,12 @@ impl Watcher {
 
     async fn advance(&mut self) -> Result<WatchUpdate> {
         let Some(stream) = &mut self.stream else {
-            let (stream, _) = self.client.open_watch(&self.request, &self.progress_requests).await?;
+            let (stream, _) =
+                self.client.open_watch(&self.request, self.founding.as_ref(), &self.progress_requests).await?;
             if stream.origin != self.origin {
                 return Err(Error::new(Reason::Restored, "the cluster was replaced; read the keys and watch again"));
             }
+            self.founding = stream.founding.clone().or(self.founding.take());
             self.stream = Some(stream);
             return Ok(WatchUpdate::Opened);
         };

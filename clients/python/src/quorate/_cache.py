@@ -186,15 +186,16 @@ class Cache:
         """Return contents that include every write that was acknowledged before this call."""
         follower = self._follower
         deadline = follower.store.session.deadline(timeout)
-        before, feed = follower.state()[0], follower.feed
+        (before, earlier_history, _), feed = follower.state(), follower.feed
         history, revision = await follower.position(deadline)
-        is_wiped = revision < before.revision  # A cluster that starts again empty can keep its ID and incarnation.
-        if is_wiped and feed:
+        # A watch can continue without an error in another history. A re-created etcd shows only a lower revision.
+        needs_load = history != earlier_history or revision < before.revision
+        if needs_load and feed:
             await feed.close()
         next_request = Deadline(0)
         while True:
             snapshot, loaded_history, updated = follower.state()
-            is_outdated = is_wiped and snapshot._loads == before._loads
+            is_outdated = needs_load and snapshot._loads == before._loads
             if loaded_history == history and snapshot.revision >= revision and not is_outdated:
                 return snapshot
             if deadline.left == 0:

@@ -65,7 +65,10 @@ class CoreClient(Keys):
 
     @property
     def session_token(self) -> str:
-        """A token that covers everything this client has read or written. It is empty before the first call."""
+        """A token that covers everything this client has read or written. It is empty before the first call.
+
+        After `advance_session` with a token of another cluster, it is that token until the next read or write succeeds.
+        """
         return self._session.token
 
     def advance_session(self, token: str) -> None:

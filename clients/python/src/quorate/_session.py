@@ -1,7 +1,6 @@
 """The state that a client shares with its locks: leases, request IDs and the session token."""
 
 import os
-import re
 import threading
 import time
 import warnings
@@ -14,6 +13,7 @@ from ._lease import Leases, Renewer
 from ._marker_leases import MarkerLeases
 from ._retry import REQUIRE_LEADER, Call, Deadline, Safety, deadline_for, obtain, send
 from ._runtime import Reply, SingleFlight, on_drop
+from ._tokens import Tokens, merged, parse_token, recorded
 
 SESSION_TTL = 60
 # How many results a member stores for one lease.
@@ -30,13 +30,6 @@ class _Numbering:
     used: float = field(default_factory=time.monotonic)
 
 
-def _parse_token(token: str) -> tuple[int, int, int]:
-    match = re.fullmatch(r"([0-9a-f]{1,16})\.([0-9]{1,19})\.([0-9]{1,19})", token)
-    if not match:
-        raise ValueError(f"invalid session token {token!r}: pass another client's session_token")
-    return int(match[1], 16), int(match[2]), int(match[3])
-
-
 def _close_dropped(connection: Connection, leases: Leases) -> None:
     if connection.has_connected and not leases.is_closing and connection.runtime.pid == os.getpid():
         connection.runtime.defer("quorate-close", leases.close)
@@ -50,7 +43,7 @@ class Session:
         self.connection = connection
         self.leases = Leases(connection)
         self.marker_leases = MarkerLeases(connection)
-        self.token = ""
+        self._tokens: Tokens = ()
         self._mutex = threading.Lock()
         message = "timed out waiting for a lease for request IDs"
         self._granting: SingleFlight[None] = SingleFlight(connection.runtime, "quorate-grant", message)
@@ -60,35 +53,49 @@ class Session:
     def deadline(self, timeout: float | None) -> Deadline:
         return deadline_for(timeout, self.connection.timeout)
 
-    def advance(self, token: str) -> None:
-        if not token:
-            return
-        new = _parse_token(token)
-        with self._mutex:
-            old = _parse_token(self.token) if self.token else None
-            if old is None or new[0] != old[0] or new > old:
-                self.token = token
+    @property
+    def token(self) -> str:
+        return next((token.text for token in self._tokens), "")
 
-    async def send(self, safety: Safety, call: Call) -> Reply:
+    def advance(self, token: str) -> None:
+        if token:
+            with self._mutex:
+                self._tokens = merged(self._tokens, parse_token(token), is_first=True)
+
+    def _record(self, token: str, included: Tokens) -> None:
+        with self._mutex:
+            self._tokens = recorded(self._tokens, token, included)
+
+    async def send(self, safety: Safety, call: Call, included: Tokens | None = None) -> Reply:
+        """By default, the response includes every token so far, because only the primary serves the call."""
+        included = self._tokens if included is None else included
         try:
             reply = await send(self.connection, safety, call)
         except AppliedError as error:
-            self.advance(error.details.get("session", ""))
+            self._record(error.details.get("session", ""), included)
             raise
-        self.advance(reply.trailers.get("quorate-session", ""))
+        self._record(reply.trailers.get("quorate-session", ""), included)
         return reply
 
     async def read(self, call: Call, consistency: str) -> Reply:
-        token, headers = self.token, [REQUIRE_LEADER]
-        if consistency != "linearizable":
-            headers = [("quorate-consistency", consistency), *([("quorate-session", token)] if token else [])]
-        try:
-            return await self.send(Safety.READ_ONLY, call._replace(headers=headers))
-        except QuorateError as error:
-            with self._mutex:
-                if error.reason is Reason.RESTORED and self.token == token:
-                    self.token = ""
-            raise
+        if consistency == "linearizable":
+            return await self.send(Safety.READ_ONLY, call._replace(headers=[REQUIRE_LEADER]))
+        # A request carries one token. With tokens of several clusters, repeat the read until one token includes all
+        # the others.
+        remaining = self._tokens
+        while True:
+            carried, remaining = remaining[:1], remaining[1:]
+            headers = [("quorate-consistency", consistency), *(("quorate-session", token.text) for token in carried)]
+            try:
+                reply = await self.send(Safety.READ_ONLY, call._replace(headers=headers), carried)
+            except QuorateError as error:
+                if error.reason is Reason.RESTORED:
+                    with self._mutex:
+                        self._tokens = tuple(kept for kept in self._tokens if kept not in carried)
+                raise
+            if not remaining:
+                return reply
+            remaining = recorded(remaining, reply.trailers.get("quorate-session", ""), ())
 
     async def write(self, call: Call) -> Reply:
         """Retry a write so that it takes effect at most once."""

@@ -17,7 +17,7 @@ from ._runtime import Headers, Reply, Signal
 from ._session import Session
 from ._transaction import Committed, committed, uuid7
 
-# The cluster's ID and incarnation. Revisions of different histories cannot be compared.
+# The cluster's ID, and the cluster and incarnation in its tokens. Revisions of different histories cannot be compared.
 History = tuple[int, Sequence[str]]
 
 
@@ -75,7 +75,7 @@ class Store:
         reply = await self.session.read(call, consistency)
         response = pb.RangeResponse.FromString(reply.data)
         revision = request.revision if request.revision > 0 else response.header.revision
-        history = response.header.cluster_id, reply.trailers.get("quorate-session", "").split(".")[1:2]
+        history = response.header.cluster_id, reply.trailers.get("quorate-session", "").split(".")[:2]
         return RangeResult(relative(self.prefix, response.kvs), revision, response.more, response.count), history
 
     async def put(self, request: pb.PutRequest, replication: Replication | None, deadline: Deadline) -> WriteResult:

@@ -29,6 +29,7 @@ class Feed:
         self._closed = self._connection.runtime.signal()
         self._open: tuple[Route, Stream] | None = None
         self._origin, self._logins, self._backoff = 0, 0, MIN_BACKOFF
+        self._founding = ""  # With this ID, a member refuses to resume the watch if the cluster was re-created.
 
     @property
     def is_closed(self) -> bool:
@@ -69,6 +70,7 @@ class Feed:
         route = await self._connection.route(min(deadline.left, MAX_BACKOFF))  # The limit lets the loop notice close().
         if self._open is None:
             request, headers = WatchRequest(create_request=self._request), [*route.login.headers, REQUIRE_LEADER]
+            headers += [("resume-founding", self._founding)] if self._founding else []
             self._open = route, route.link.stream("/etcdserverpb.Watch/Watch", request, headers, duplex=self._is_duplex)
 
     async def _recover(self, error: QuorateError, deadline: Deadline) -> None:
@@ -94,6 +96,7 @@ class Feed:
             if self._origin not in (0, origin):
                 raise NotAppliedError(Reason.RESTORED, "the cluster was replaced: read the keys and watch again")
             self._origin, self._logins, self._backoff = origin, 0, MIN_BACKOFF
+            self._founding = (stream.headers or {}).get("quorate-founding", self._founding)
             self.error = None
         if response.events:
             self._request.start_revision = response.events[-1].kv.mod_revision + 1

@@ -22,3 +22,20 @@ async fn a_cache_reloads_from_a_cluster_that_lost_its_data_and_has_a_lower_revis
     let synced = tokio::spawn(async move { cache.sync().await }).await.unwrap().unwrap();
     assert_eq!(synced.iter().map(|kv| &kv.key[..]).collect::<Vec<_>>(), [b"c/new"]);
 }
+
+/// The tokens name another cluster after the upgrade to cluster version 0.5, as they do after a switchover.
+#[tokio::test]
+async fn a_cache_reloads_if_the_history_changes_under_its_open_watch() {
+    let mut cluster = quorate_testbed::Testbed::configure(3, "http", &[]);
+    cluster.members[2].flags.push("--max-cluster-version=0.4".to_owned());
+    let mut cluster = cluster.launch();
+    let client = crate::connect(cluster.endpoints()[..1].to_vec()).await;
+    let cache = client.cache("k").await.unwrap();
+    let issuer = || client.session_token().unwrap().to_string().split('.').next().unwrap().to_owned();
+    let earlier = issuer();
+    cluster.members[2].kill();
+    cluster.members[2].flags.pop();
+    cluster.members[2].start();
+    crate::until(async || client.put("k", "v").await.is_ok() && issuer() != earlier).await;
+    assert_eq!(cache.sync().await.unwrap().len(), 1);
+}

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use quorate_client::proto::etcdserverpb::kv_client::KvClient;
 use quorate_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_client::proto::etcdserverpb::{CompactionRequest, SnapshotRequest};
-use quorate_client::{Client, Error, KeyValue, Keys, Lock, LockOptions, PrefixCache, Result, Scan, Transaction, Txn};
+use quorate_client::{
+    Client, Consistency, Error, KeyValue, Keys, Lock, LockOptions, PrefixCache, Result, Scan, Transaction, Txn, Watcher,
+};
 use quorate_testbed::Testbed;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -47,6 +49,10 @@ type Amounts = BTreeMap<String, i64>;
 enum Step {
     Put { key: String, value: String },
     Get { key: String },
+    CausalGet { key: String },
+    Advance {},
+    Watch { key: String, r#as: String },
+    Event { handle: String },
     Count { prefix: String },
     Txn(Share),
     Execute { shares: Vec<Share> },
@@ -66,6 +72,7 @@ enum Step {
     Compact {},
     Backup {},
     Restore {},
+    Wipe {},
     Stop {},
     Start {},
 }
@@ -126,6 +133,7 @@ struct Runner<'a> {
     waiters: BTreeMap<String, JoinHandle<Result<Lock>>>,
     scans: BTreeMap<String, Scan>,
     caches: BTreeMap<String, PrefixCache>,
+    watchers: BTreeMap<String, Watcher>,
 }
 
 #[tokio::test]
@@ -302,6 +310,7 @@ impl<'a> Runner<'a> {
             waiters: BTreeMap::new(),
             scans: BTreeMap::new(),
             caches: BTreeMap::new(),
+            watchers: BTreeMap::new(),
         }
     }
 
@@ -343,6 +352,18 @@ impl<'a> Runner<'a> {
                     client.get(key).await?.map_or((None, 0), |kv| (Some(text(&kv.value)), kv.version));
                 return Ok(json!({"value": value, "version": version}));
             }
+            Step::CausalGet { key } => {
+                let found = client.with_consistency(Consistency::Causal).get(key).await?;
+                return Ok(json!({"value": found.map(|kv| text(&kv.value))}));
+            }
+            Step::Advance {} => {
+                client.get("any").await?;
+                self.client.advance_session(client.session_token().unwrap());
+            }
+            Step::Watch { key, r#as } => drop(self.watchers.insert(r#as, client.watch(key.as_str()).await?)),
+            Step::Event { handle } => {
+                return Ok(items(self.watchers.get_mut(&handle).unwrap().next().await?.kv.iter()));
+            }
             Step::Count { prefix } => return Ok(json!({"count": client.range(Keys::prefix(prefix)).await?.count})),
             Step::Txn(share) => return Ok(json!({"succeeded": client.txn(share.txn()).await?.succeeded})),
             Step::Execute { shares } => {
@@ -380,6 +401,7 @@ impl<'a> Runner<'a> {
             }
             Step::Backup {} => self.back_up().await?,
             Step::Restore {} => self.restore(),
+            Step::Wipe {} => self.wipe(),
             Step::Stop {} => self.a.members[0].kill(),
             Step::Start {} => self.start(),
         }
@@ -421,12 +443,15 @@ impl<'a> Runner<'a> {
 
     fn restore(&mut self) {
         let flag = format!("--restore-from={}", self.a.dir().join("backup").display());
-        let member = &mut self.a.members[0];
-        member.kill();
-        std::fs::remove_dir_all(&member.data_dir).unwrap();
-        member.flags.push(flag);
-        self.start();
+        self.a.members[0].flags.push(flag);
+        self.wipe();
         self.a.members[0].flags.pop();
+    }
+
+    fn wipe(&mut self) {
+        self.a.members[0].kill();
+        std::fs::remove_dir_all(&self.a.members[0].data_dir).unwrap();
+        self.start();
     }
 
     fn start(&mut self) {
