@@ -1,28 +1,26 @@
 //! The `lock` and `elect` commands.
 
-use std::ffi::{OsStr, OsString};
-use std::io::IsTerminal;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::ExitStatusExt;
-use std::process::ExitCode;
+mod processes;
+mod signals;
+mod supervisor;
+
+use std::ffi::OsString;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use quorate_client::{Client, Error, Lock, LockOptions, Reason};
 use quorate_process::note;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::json;
-use tokio::process::Command;
-use tokio::signal::unix::{self, SignalKind};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::exit::EXIT_UNKNOWN;
 use crate::invocation::Invocation;
 use crate::options::ttl;
 use crate::output::{base64, hex, kv_json};
+use signals::CaughtSignals;
+use supervisor::supervise;
 
-const KILL_AFTER: Duration = Duration::from_secs(2);
 /// How long the process delays its exit after it gives up waiting for a lock, so that the lock's lease can be revoked in the
 /// background.
 const LEAVE_QUEUE: Duration = Duration::from_millis(300);
@@ -32,7 +30,8 @@ Without a command, quoratectl prints the fence and waits for a signal.
 
 A command inherits the endpoints and credentials. It also gets QUORATE_FENCE, which fences the writes of quoratectl
 and of clients that are configured from the environment, and ETCD_LOCK_KEY and ETCD_LOCK_REV. quoratectl exits with the
-command's status. If the lock is lost, the command gets SIGTERM, then SIGKILL after two seconds, and the status is 3.
+command's status. If the lock is lost, the command and its child processes get SIGTERM, then SIGKILL after two seconds,
+and the status is 3. Processes that the command leaves running are stopped in the same way before the lock is released.
 
 With --try or --wait, a lock that stays busy fails with the reason LOCK_BUSY, and the error names the key that holds it.
 An unreachable cluster fails with another reason.";
@@ -127,7 +126,7 @@ impl HoldArgs {
         acquire: impl AsyncFnOnce(&Client) -> Result<Lock, Error>,
     ) -> Result<ExitCode> {
         let client = invocation.client().await?;
-        let (endpoints, mut signals) = (invocation.connection.config()?.endpoints, ForwardedSignals::listen()?);
+        let (endpoints, mut signals) = (invocation.connection.config()?.endpoints, CaughtSignals::listen()?);
         let acquired = tokio::select! {
             held = acquire(client) => held.map_err(Some),
             _ = signals.next() => Err(None),
@@ -169,7 +168,7 @@ impl HoldArgs {
     }
 }
 
-async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut ForwardedSignals) -> Result<ExitCode> {
+async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut CaughtSignals) -> Result<ExitCode> {
     let json =
         json!({"fence": lock.fence(), "key": base64(lock.key()), "token": lock.token(), "lease": hex(lock.lease_id())});
     invocation.print([lock.fence()], json)?;
@@ -177,83 +176,4 @@ async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut ForwardedSigna
         _ = signals.next() => Ok(ExitCode::SUCCESS),
         () = lock.lost() => bail!("the lock was lost"),
     }
-}
-
-async fn supervise(mut command: Command, lock: &Lock, signals: &mut ForwardedSignals) -> Result<ExitCode> {
-    command.env("QUORATE_FENCE", lock.fence()).env("ETCD_LOCK_REV", lock.token().to_string());
-    command.env("ETCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
-    // Run the command in its own process group, so that signals also reach its children. Do not do so on a terminal, because the
-    // command would lose access to the terminal.
-    let has_group = !std::io::stdin().is_terminal();
-    if has_group {
-        command.process_group(0);
-    }
-    let mut child =
-        command.spawn().with_context(|| format!("cannot run {}", command.as_std().get_program().display()))?;
-    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("the command has no process ID")?;
-    let send = |signal| {
-        // This fails only if the command has exited.
-        let _ = if has_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
-    };
-    loop {
-        tokio::select! {
-            biased;
-            () = lock.lost() => break,
-            status = child.wait() => {
-                let status = status?;
-                let code = status.code().or(status.signal().map(|signal| 128 + signal));
-                return Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from));
-            }
-            // Forward the signal to the command, and keep holding the lock until the command exits.
-            signal = signals.next() => send(signal),
-        }
-    }
-    note("quoratectl: the lock was lost; stopping the command");
-    send(Signal::TERM);
-    if timeout(KILL_AFTER, child.wait()).await.is_err() || has_group {
-        send(Signal::KILL);
-    }
-    child.wait().await?;
-    Ok(EXIT_UNKNOWN.into())
-}
-
-struct ForwardedSignals {
-    interrupt: unix::Signal,
-    terminate: unix::Signal,
-    /// The SIGHUP handler. It is `None` if SIGHUP is ignored, as under `nohup`, so that the command ignores SIGHUP too.
-    hangup: Option<unix::Signal>,
-}
-
-impl ForwardedSignals {
-    fn listen() -> Result<ForwardedSignals> {
-        let hangup = if hangup_is_ignored() == Some(false) { Some(unix::signal(SignalKind::hangup())?) } else { None };
-        let (interrupt, terminate) = (unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?);
-        Ok(ForwardedSignals { interrupt, terminate, hangup })
-    }
-
-    async fn next(&mut self) -> Signal {
-        let ForwardedSignals { interrupt, terminate, hangup } = self;
-        let hung_up = async {
-            match hangup {
-                Some(hangup) => hangup.recv().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            _ = interrupt.recv() => Signal::INT,
-            _ = terminate.recv() => Signal::TERM,
-            _ = hung_up => Signal::HUP,
-        }
-    }
-}
-
-/// Whether SIGHUP is ignored, or `None` if that cannot be determined. The lowest bit of the signal mask is SIGHUP.
-fn hangup_is_ignored() -> Option<bool> {
-    let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
-        // macOS has no procfs, so probe with a child process. If SIGHUP is ignored, the child inherits that and survives the signal.
-        let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).output();
-        return probe.ok().map(|probe| probe.status.success());
-    };
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    u128::from_str_radix(mask.trim(), 16).ok().map(|mask| (mask & 1) == 1)
 }

@@ -56,3 +56,47 @@ fn a_hangup_reaches_the_command_unless_it_is_ignored() {
     ];
     check(&Testbed::start(1, &[]), &steps);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn no_process_of_a_command_outlives_the_lock() {
+    let cluster = Testbed::start(1, &[]);
+    for (signal, status) in [("QUIT", 131), ("USR1", 138), ("ALRM", 142), ("XCPU", 152), ("RTMIN", 143)] {
+        let command = format!("bash -c 'ulimit -c 0; kill -{signal} $PPID; exec sleep 150'");
+        let script = format!("env --default-signal quoratectl lock l --ttl 600 -- {command} | cat");
+        check(&cluster, &[(&script, status, ""), ("quoratectl get l/ --prefix", 0, "")]);
+    }
+    let steps = [
+        ("quoratectl lock l -- sh -c '(setsid sleep 150 &); exit 7' | cat", 7, "left running"),
+        (
+            "quoratectl lock l -- sh -c '(setsid sleep 150 &); quoratectl del $ETCD_LOCK_KEY; sleep 150' | cat",
+            3,
+            "was lost",
+        ),
+        // The reader is a child of quoratectl, but not a part of the command.
+        ("(exec quoratectl lock l -- echo kept > >(tac)) | cat", 0, "kept\n"),
+    ];
+    check(&cluster, &steps);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_command_is_suspended_and_continued_together_with_quoratectl() {
+    let script = "env --default-signal quoratectl lock l --ttl 600 -- sh -c 'echo $$ >pid; kill -TSTP $PPID; exec sleep 150' & \
+                  until grep -q 'State:.T' /proc/$!/status; do sleep 0.05; done; grep -o stopped /proc/$(<pid)/status; \
+                  kill -TERM $!; kill -CONT $!; wait $!";
+    check(&Testbed::start(1, &[]), &[(script, 143, "stopped\n")]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_command_can_use_the_terminal_and_its_children_stop_when_the_lock_is_lost() {
+    let cluster = Testbed::start(1, &[]);
+    let job = "read answer; echo \"got $answer\"; nohup sleep 150 >/dev/null 2>&1 & echo $! >pid; quoratectl del $ETCD_LOCK_KEY; wait";
+    std::fs::write(cluster.dir().join("job"), job).expect("the directory is writable");
+    let steps = [
+        ("echo yes | script -qec 'quoratectl lock l -- sh job' /dev/null", 3, "got yes"),
+        ("test -s pid && ! test -e /proc/$(<pid)", 0, ""),
+    ];
+    check(&cluster, &steps);
+}
