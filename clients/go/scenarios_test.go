@@ -217,8 +217,10 @@ func (r *runner) perform(ctx context.Context, s step) (result, error) {
 		return result{"value": string(response.Kvs[0].Value)}, nil
 	case "advance":
 		source := r.writer(s).(*quorate.Client)
-		if _, err := source.Get(ctx, "any"); err != nil {
-			return nil, err
+		if source.SessionToken() == "" {
+			if _, err := source.Get(ctx, "any"); err != nil {
+				return nil, err
+			}
 		}
 		return nil, r.client.AdvanceSession(source.SessionToken())
 	case "watch":

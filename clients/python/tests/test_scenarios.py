@@ -113,7 +113,8 @@ class Runner:
         return {"value": kv.value.decode() if kv else None}
 
     async def do_advance(self, on: str) -> None:
-        await done(self.clients[on].get("any"))
+        if not self.clients[on].session_token:
+            await done(self.clients[on].get("any"))
         self.client.advance_session(self.clients[on].session_token)
 
     async def do_watch(self, key: str, as_: str) -> None:
