@@ -57,7 +57,7 @@ impl Node {
         if !self.hear_leader(from, term, out) {
             return self.reject_earlier_term(from, out);
         }
-        if self.installing.is_some() || !is_well_formed(term, prev, &entries) {
+        if self.installing.is_some() || !is_well_formed(term, prev, &entries) || self.contradicts_checkpoint(&entries) {
             return;
         }
         let last_sent = prev.index + entries.len() as u64;
@@ -81,6 +81,13 @@ impl Node {
 
     fn reject(&self, to: MemberId, prev_index: Index, hint: LogPosition, out: &mut Vec<Effect>) {
         self.send(to, Msg::AppendReject { term: self.hard.term, prev_index, hint }, out);
+    }
+
+    /// Whether an entry conflicts with one that the checkpoint covers. A checkpoint can be durable before the term in which its entries
+    /// were committed. A member that restarts with it can therefore hear from a deposed leader that lacks those entries.
+    fn contradicts_checkpoint(&self, entries: &[Entry]) -> bool {
+        let mut covered = entries.iter().take_while(|entry| entry.index <= self.persisted);
+        covered.any(|entry| self.log.term_at(entry.index).is_some_and(|term| term != entry.term))
     }
 
     /// Drops the already committed entries from an append, and returns the position that precedes the remaining entries. Committed
