@@ -233,7 +233,10 @@ impl World {
             up.retain(|id| self.oracle.config.contains(*id));
         }
         let target = if is_latest { leader } else { self.rng.pick(&up).copied().unwrap_or(leader) };
-        let committed = is_latest.then_some(self.oracle.committed.len() as u64);
+        // A linearizable read also meets the requested level, so it replaces the read instead of preceding it.
+        let has_read_latest = self.process(target).is_some_and(|process| process.has_read_latest());
+        let level = ReadLevel::needed_after_start(has_read_latest).unwrap_or(level);
+        let committed = matches!(level, ReadLevel::Latest(_)).then_some(self.oracle.committed.len() as u64);
         let token = Token(ticket.0);
         self.ask(target, token, TokenPurpose::Read(ticket, committed));
         self.request(target, MemberInput::Read { token, level })
@@ -429,6 +432,11 @@ impl World {
                 answer.revision() >= pending_replies,
                 "I8 {id} answers at revision {}, and owes {pending_replies}",
                 answer.revision()
+            );
+            let highest = self.members[&id].highest_applied;
+            hold!(
+                applied >= highest,
+                "I8 {id} answers at index {applied}, and had applied {highest} before it restarted"
             );
             self.count("reads answered");
             self.answered(id, ticket, answer);

@@ -89,6 +89,7 @@ impl Process {
             asked: BTreeMap::new(),
             given_up: BTreeSet::new(),
             reads_ready: Vec::new(),
+            first_read_index: None,
             queries_ready: Vec::new(),
             lessor: Lessor::default(),
         }

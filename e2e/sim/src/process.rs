@@ -118,12 +118,19 @@ pub(crate) struct Process {
     /// Requests that their senders have abandoned. A slow driver may still answer such a request before it processes the cancellation.
     pub(crate) given_up: BTreeSet<Token>,
     pub(crate) reads_ready: Vec<(Index, Ticket)>,
+    /// The index of the first linearizable read of this process.
+    pub(crate) first_read_index: Option<Index>,
     /// Queries for which a quorum has confirmed the leader.
     pub(crate) queries_ready: Vec<(Index, LeaderQuery)>,
     pub(crate) lessor: Lessor,
 }
 
 impl Process {
+    /// Whether a linearizable read has completed since the process started.
+    pub(crate) fn has_read_latest(&self) -> bool {
+        self.first_read_index.is_some_and(|index| index <= self.machine.applied())
+    }
+
     /// Returns the state at the applied index, with its snapshot metadata.
     fn image(&self) -> (SnapshotMeta, SimMachine) {
         let meta = SnapshotMeta {
@@ -847,6 +854,7 @@ impl World {
             Some((_, TokenPurpose::Read(ticket, committed))) => {
                 process.reads_ready.push((index, ticket));
                 let Some(committed) = committed else { return self.answer_reads(id) };
+                process.first_read_index.get_or_insert(index);
                 hold!(
                     index >= committed,
                     "I2 {id} reads at index {index} in term {term}, but entry {committed} was committed before the request"

@@ -17,7 +17,7 @@ pub const INVARIANTS: [(&str, &str, &str); 20] = [
     (
         "I8",
         "ReadsKeepTheirLevel",
-        "a read reflects every write that its client has seen and every write older than the read's staleness limit",
+        "a read reflects every write that its client has seen or its member has applied, and every write older than its staleness limit",
     ),
     ("I9", "LocksHold", "no lease expires early, and a former lock holder cannot write after the next holder"),
     (
