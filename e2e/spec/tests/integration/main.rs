@@ -1,5 +1,7 @@
 //! The integration tests of this crate, linked as one binary.
 
+mod bounds;
+mod explore;
 mod model;
 mod scopes;
 mod situations;

@@ -1,0 +1,145 @@
+//! The bounds of a search, and the actions that stay within them.
+
+use quorate_spec::SpecAction::{self, *};
+use quorate_spec::log::{IdSet, SpecConfig};
+use quorate_spec::state::{LeaderMessages, OlderReleases, SpecRole};
+use quorate_spec::{Id, SpecState, Term};
+
+use crate::situations::Situation;
+
+#[derive(Clone, Debug, Default)]
+pub struct Scope {
+    pub voters: Id,
+    /// The number of those voters that never campaign.
+    pub passive: Id,
+    pub learners: Id,
+    pub terms: Term,
+    /// The number of entries that leaders append in total, besides the first of each term.
+    pub entries: u64,
+    /// Whether those entries change the voters. If not, they are commands.
+    pub changes: Changes,
+    /// The number of members that can have unflushed writes at the same time, and the number of such writes on each.
+    pub slow_disks: usize,
+    pub unflushed: usize,
+    /// Whether members restart. The number of restarts is not limited.
+    pub restarts: bool,
+    /// Whether followers learn the commit index, and members write checkpoints and install snapshots.
+    pub snapshots: bool,
+    /// Whether there is a read. One is enough, because a read affects no other action, and its member makes no difference to a leader.
+    pub reads: bool,
+    /// The number of heartbeat rounds in each term.
+    pub rounds: u64,
+    /// Whether voters make promises and leaders transfer.
+    pub leases: bool,
+    pub releases: OlderReleases,
+    pub reaches: Vec<Situation>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Changes {
+    #[default]
+    None,
+    /// Promotions and demotions. A removal has the same quorums as a demotion.
+    Single,
+    Swaps,
+}
+
+impl Scope {
+    /// The number of voters that campaign. They have the lowest numbers.
+    pub fn active(&self) -> Id {
+        self.voters - self.passive
+    }
+
+    /// Offers the actions that do not depend on the member's term.
+    pub fn local_actions(&self, spec: &SpecState, id: Id, offer: &mut impl FnMut(SpecAction)) {
+        let member = spec.member(id);
+        let checkpoint = member.checkpoint.last_index();
+        // A restart that loses none of these is no different from stepping down.
+        let can_lose = member.unflushed() > 0 || member.commit > checkpoint || member.installing.is_some();
+        let optional = [
+            (member.unflushed() > 0, Flush),
+            (self.restarts && can_lose, Restart),
+            (member.role == SpecRole::Candidate, Lead),
+            (self.reads && id == 0 && member.reads_begun == 0 && spec.committed() > 0, BeginRead),
+        ];
+        optional.into_iter().filter(|(is_offered, _)| *is_offered).for_each(|(_, action)| offer(action));
+        if self.snapshots && self.restarts {
+            (checkpoint + 1..=member.commit).map(Checkpoint).for_each(&mut *offer);
+        }
+        if member.role == SpecRole::Leader {
+            self.leader_actions(spec, id, offer);
+        }
+    }
+
+    /// Offers the actions of a member that is in `term`, or is about to enter it.
+    pub fn term_actions(&self, spec: &SpecState, id: Id, term: Term, offer: &mut impl FnMut(SpecAction)) {
+        let member = spec.member(id);
+        if term < self.terms && !(self.active()..self.voters).contains(&id) {
+            offer(Campaign);
+        }
+        if member.installing.is_some() {
+            offer(FinishInstall);
+        }
+        spec.sent.vote_requests.keys().filter(|(at, _)| *at == term).for_each(|(_, candidate)| offer(Vote(*candidate)));
+        for (&term, sent) in spec.sent.leaders.range(..=term) {
+            let rounds = self.releases.first_round(term)..sent.next_round;
+            rounds.for_each(|round| offer(AnswerHeartbeat { term, round, promises: self.leases }));
+        }
+        let Some(sent) = spec.sent.leaders.get(&term).filter(|sent| sent.leader != id) else { return };
+        // An acknowledgement stands for all lower ones, so only the longest match is offered.
+        let common = member.memory().log.equal_upto(&sent.log);
+        offer(Truncate(common));
+        offer(Match(common.max(member.commit)));
+        (member.memory().log.last_index() + 1..=sent.log.last_index()).map(Append).for_each(&mut *offer);
+        if self.snapshots {
+            (member.commit + 1..=sent.commit)
+                .flat_map(|index| [LearnCommit(index), BeginInstall(index)])
+                .for_each(offer);
+        }
+    }
+
+    fn leader_actions(&self, spec: &SpecState, id: Id, offer: &mut impl FnMut(SpecAction)) {
+        let term = spec.member(id).memory().term;
+        let sent = &spec.sent.leaders[&term];
+        (sent.commit + 1..=sent.log.last_index()).map(Commit).for_each(&mut *offer);
+        if sent.log.last().config_index > sent.commit {
+            offer(Withdraw);
+        }
+        if appended(spec) < self.entries {
+            self.entries_after(sent.log.last().config, offer);
+        }
+        if sent.next_round < self.releases.first_round(term) + self.rounds {
+            offer(Heartbeat(sent.next_round));
+        }
+        if self.leases && !sent.has_transferred {
+            offer(Transfer);
+        }
+        for read in spec.sent.read_requests.keys() {
+            (1..=sent.commit).for_each(|index| offer(ConfirmRead(*read, index)));
+        }
+    }
+
+    fn entries_after(&self, config: SpecConfig, offer: &mut impl FnMut(SpecAction)) {
+        let members = || (0..self.voters + self.learners).map(|id| 1 << id);
+        let mut change = |voters: IdSet, outgoing: IdSet| offer(Reconfigure(SpecConfig { voters, outgoing, ..config }));
+        match self.changes {
+            Changes::None => offer(Propose),
+            Changes::Single => members().for_each(|member: IdSet| change(config.voters ^ member, 0)),
+            Changes::Swaps if config.outgoing != 0 => change(config.voters, 0),
+            Changes::Swaps => {
+                for old in members().filter(|old| config.voters & old != 0) {
+                    let learners = members().filter(|new| config.voters & new == 0);
+                    learners.for_each(|new| change(config.voters ^ old ^ new, config.voters));
+                }
+            }
+        }
+    }
+}
+
+/// The number of entries that leaders have appended, besides the first of each term.
+fn appended(spec: &SpecState) -> u64 {
+    let own = |(term, sent): (&Term, &LeaderMessages)| {
+        (1..sent.log.last_index()).filter(|index| sent.log.term_at(*index) == Some(*term)).count() as u64
+    };
+    spec.sent.leaders.iter().map(own).sum()
+}
