@@ -2,7 +2,7 @@
 //! it uses that ID to recognize the same failure. The invariant's name appears only in reports.
 
 /// The ID, name and description of each invariant.
-pub const INVARIANTS: [(&str, &str, &str); 20] = [
+pub const INVARIANTS: [(&str, &str, &str); 21] = [
     ("I1", "AcknowledgedWritesSurvive", "acknowledged writes and votes are durable and survive a crash"),
     ("I2", "OneOrderOfCalls", "responses are linearizable: they match one order of calls that respects real time"),
     ("I3", "EqualStates", "members that have applied the same entries hold the same state"),
@@ -49,7 +49,12 @@ pub const INVARIANTS: [(&str, &str, &str); 20] = [
         "ReplicasCopyExactly",
         "a replica has its source's data and events, and a switchover keeps every acknowledged write and lease",
     ),
-    ("I24", "StepsFollowTheSpecification", "every step of the Raft core is one that the specification allows"),
+    (
+        "I24",
+        "SlowClustersServe",
+        "slow members do not stop writes, and leadership moves only away from a single slow member",
+    ),
+    ("I25", "StepsFollowTheSpecification", "every step of the Raft core is one that the specification allows"),
     ("I18", "HealthyClustersServe", "while no fault is active, requests are answered and members catch up"),
 ];
 

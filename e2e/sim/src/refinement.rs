@@ -1,4 +1,4 @@
-//! Trace validation (I24): every step of the shipped core must be a sequence of actions that `quorate_spec` allows.
+//! Trace validation (I25): every step of the shipped core must be a sequence of actions that `quorate_spec` allows.
 //!
 //! This module only translates. It derives the actions from a step's input and effects, and the specification decides whether they are
 //! allowed. Each message must then be one that the specification has sent, and both must agree on the member's state.
@@ -77,7 +77,7 @@ fn ensure(holds: bool, problem: impl FnOnce() -> String) -> Refined {
 }
 
 fn violation(member: MemberId, problem: &str) -> SimViolation {
-    SimViolation(format!("I24 {member} departs from the specification: {problem}"))
+    SimViolation(format!("I25 {member} departs from the specification: {problem}"))
 }
 
 impl Refinement {

@@ -154,7 +154,6 @@ fn a_forwarded_write_is_retried_with_backoff_only_if_the_receiver_is_not_the_lea
         bench.write(Token(number), "key", 1);
         bench.hear(LEADER, PeerMessage::ForwardRefused { number, term: 1, refusal }).failed
     };
-    assert!(refuse(1, ForwardRefusal::Overloaded) == [(Token(1), CallError::TooManyRequests)], "overloaded");
     assert!(refuse(2, ForwardRefusal::NoSpace) == [(Token(2), CallError::NoSpace)], "no space");
     let large = refuse(3, ForwardRefusal::TooLarge { limit_bytes: 5 });
     let is_large = |error: &CallError| matches!(error, CallError::TooLarge { bytes, limit_bytes: 5 } if *bytes > 5);
@@ -267,4 +266,22 @@ fn a_leader_shares_sealed_indexes_only_from_cluster_version_0_4() {
     bench.acknowledge(OTHER, term, 2);
     let report = vec![(LEADER, 0), (OTHER, 2), (OWN, 2)];
     assert_eq!(bench.pass(150_000).sealed, [report.clone(), report], "one for each peer, and no repetition");
+}
+
+#[test]
+fn a_write_that_meets_an_overloaded_leader_is_retried_until_it_times_out() {
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.follow(LEADER, 1);
+    let (mut output, mut attempts) = (bench.write(Token(1), "key", 1), 0);
+    while output.failed.is_empty() {
+        for (_, term, Token(number)) in forwards(&output) {
+            attempts += 1;
+            let refusal = PeerMessage::ForwardRefused { number, term, refusal: ForwardRefusal::Overloaded };
+            assert!(bench.hear(LEADER, refusal).failed.is_empty());
+        }
+        output = bench.follow(LEADER, 1);
+        output.add(bench.pass(1_000));
+    }
+    assert_eq!(output.failed, [(Token(1), CallError::TooManyRequests)]);
+    assert!(attempts > 10, "{attempts} attempts");
 }
