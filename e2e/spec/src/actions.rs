@@ -335,8 +335,9 @@ impl SpecState {
             self.sent.leaders.get(&term).filter(|sent| sent.leader != id).ok_or("another member led the term")?;
         require((first..sent.next_round).contains(&round), "the leader has sent the round")?;
         require(term == own_term || (term < own_term && self.releases.echo_stale_rounds), "the round is of its term")?;
-        raise(&mut self.sent.answers, (own_term, id), Some(round));
-        raise(&mut self.sent.promises, (own_term, id), promises.then_some(round));
+        let answer = (own_term, id, sent.leader);
+        raise(&mut self.sent.answers, answer, Some(round));
+        raise(&mut self.sent.promises, answer, promises.then_some(round));
         if term == own_term {
             self.edit(id).take_role(Follower);
             self.edit(id).promises.extend(promises.then_some(term));
@@ -345,8 +346,7 @@ impl SpecState {
     }
 
     fn expire_promise(&mut self, id: Id, term: Term) -> Allowed {
-        require(self.sent.promises.contains_key(&(term, id)), "it has made a promise")?;
-        self.sent.promises.remove(&(term, id));
+        self.sent.promises.retain(|(at, voter, _), _| (*at, *voter) != (term, id));
         self.edit(id).promises.remove(&term);
         Ok(())
     }
@@ -358,9 +358,11 @@ impl SpecState {
     }
 
     /// Whether the leader and the members that have answered `round` or a later one are a quorum.
-    fn has_answers(&self, id: Id, answers: &BTreeMap<(Term, Id), Round>, round: Round) -> bool {
+    fn has_answers(&self, id: Id, answers: &BTreeMap<(Term, Id, Id), Round>, round: Round) -> bool {
         let StoredState { term, log, .. } = self.member(id).memory();
-        log.last().config.has_quorum(|voter| voter == id || answers.get(&(*term, voter)).is_some_and(|r| *r >= round))
+        log.last()
+            .config
+            .has_quorum(|voter| voter == id || answers.get(&(*term, voter, id)).is_some_and(|r| *r >= round))
     }
 
     // Reads. A leader treats its own reads like those of a follower, and one round confirms any number of reads.

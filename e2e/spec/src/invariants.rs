@@ -44,6 +44,13 @@ pub fn leases_exclude_later_leaders(state: &SpecState) -> bool {
     (0..).zip(&state.members).all(|(id, member)| !state.has_lease(id) || newest == Some(&member.memory().term))
 }
 
+/// While a leader has a lease, a quorum refuses to vote.
+pub fn leases_rest_on_refusals(state: &SpecState) -> bool {
+    (0..).zip(&state.members).filter(|(id, _)| state.has_lease(*id)).all(|(id, member)| {
+        member.memory().log.last().config.has_quorum(|voter| voter == id || !state.member(voter).promises.is_empty())
+    })
+}
+
 /// No member is halted for lost data. Wherever a crash cuts its writes, its log reaches its sealed index, and also the index that it
 /// has acknowledged to a leader that still leads.
 pub fn no_false_halt(state: &SpecState) -> bool {

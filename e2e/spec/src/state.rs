@@ -79,10 +79,10 @@ pub struct SentMessages {
     pub acks: CopyOnWrite<BTreeMap<(Term, Id), Index>>,
     /// The highest index that each member has acknowledged to a leader that committed it. A member with a shorter log must halt.
     pub sealed: CopyOnWrite<BTreeMap<Id, Index>>,
-    /// The heartbeat round that each member has answered.
-    pub answers: CopyOnWrite<BTreeMap<(Term, Id), Round>>,
+    /// The answered heartbeat round, by term, sender and receiver.
+    pub answers: CopyOnWrite<BTreeMap<(Term, Id, Id), Round>>,
     /// The answers that carried a promise not to vote, until the promise expires.
-    pub promises: CopyOnWrite<BTreeMap<(Term, Id), Round>>,
+    pub promises: CopyOnWrite<BTreeMap<(Term, Id, Id), Round>>,
     /// Each read, with the highest index that was committed anywhere when it began. Only an invariant reads that index.
     pub read_requests: CopyOnWrite<BTreeMap<ReadId, Index>>,
     pub read_indexes: CopyOnWrite<BTreeSet<(ReadId, Index)>>,

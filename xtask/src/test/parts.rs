@@ -157,7 +157,7 @@ pub static PARTS: &[TestPart] = {
         full("simulation-long", &[], |_| xtask(&["sim", "--seeds", "10000"])),
         full("raft-search", &[Build], |_| {
             let mut tests = BuildProfile::Test.cargo("test")?;
-            cmd::run(tests.args(["--test=integration", "--", "--ignored", "--nocapture", "scopes::larger::"]))
+            cmd::run(tests.args(["--test=integration", "--", "--ignored", "--show-output", "scopes::larger::"]))
         }),
         full("mutants", &[], |_| xtask(&["mutants"])),
         full("guard-mutants", &[], |_| guard_mutants::run()),

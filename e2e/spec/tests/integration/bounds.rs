@@ -23,8 +23,8 @@ pub struct Scope {
     pub unflushed: usize,
     /// Whether members restart. The number of restarts is not limited.
     pub restarts: bool,
-    /// Whether followers learn the commit index, and members write checkpoints and install snapshots.
-    pub snapshots: bool,
+    /// The members that learn the commit index as followers, write checkpoints and install snapshots.
+    pub snapshots: Snapshots,
     /// Whether there is a read. One is enough, because a read affects no other action, and its member makes no difference to a leader.
     pub reads: bool,
     /// The number of heartbeat rounds in each term.
@@ -44,7 +44,23 @@ pub enum Changes {
     Swaps,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Snapshots {
+    #[default]
+    None,
+    PassiveVoters,
+    All,
+}
+
 impl Scope {
+    fn is_passive(&self, id: Id) -> bool {
+        (self.active()..self.voters).contains(&id)
+    }
+
+    fn has_snapshots(&self, id: Id) -> bool {
+        self.snapshots == Snapshots::All || (self.snapshots == Snapshots::PassiveVoters && self.is_passive(id))
+    }
+
     /// The number of voters that campaign. They have the lowest numbers.
     pub fn active(&self) -> Id {
         self.voters - self.passive
@@ -63,7 +79,7 @@ impl Scope {
             (self.reads && id == 0 && member.reads_begun == 0 && spec.committed() > 0, BeginRead),
         ];
         optional.into_iter().filter(|(is_offered, _)| *is_offered).for_each(|(_, action)| offer(action));
-        if self.snapshots && self.restarts {
+        if self.has_snapshots(id) && self.restarts {
             (checkpoint + 1..=member.commit).map(Checkpoint).for_each(&mut *offer);
         }
         if member.role == SpecRole::Leader {
@@ -74,7 +90,7 @@ impl Scope {
     /// Offers the actions of a member that is in `term`, or is about to enter it.
     pub fn term_actions(&self, spec: &SpecState, id: Id, term: Term, offer: &mut impl FnMut(SpecAction)) {
         let member = spec.member(id);
-        if term < self.terms && !(self.active()..self.voters).contains(&id) {
+        if term < self.terms && !self.is_passive(id) {
             offer(Campaign);
         }
         if member.installing.is_some() {
@@ -91,7 +107,7 @@ impl Scope {
         offer(Truncate(common));
         offer(Match(common.max(member.commit)));
         (member.memory().log.last_index() + 1..=sent.log.last_index()).map(Append).for_each(&mut *offer);
-        if self.snapshots {
+        if self.has_snapshots(id) {
             (member.commit + 1..=sent.commit)
                 .flat_map(|index| [LearnCommit(index), BeginInstall(index)])
                 .for_each(offer);

@@ -1,7 +1,6 @@
 //! The integration tests of this crate, linked as one binary.
 
 mod bounds;
-mod explore;
 mod model;
 mod scopes;
 mod situations;

@@ -64,13 +64,14 @@ impl Model for Scope {
     }
 
     fn properties(&self) -> Vec<Property<Scope>> {
-        let always: [(&str, Condition); 7] = [
+        let always: [(&str, Condition); 8] = [
             ("one leader per term", |_, state| invariants::one_leader_per_term(&state.spec)),
             ("logs match", |_, state| invariants::logs_match(&state.spec)),
             ("leaders are complete", |_, state| invariants::leaders_are_complete(&state.spec)),
             ("commits agree", |_, state| invariants::commits_agree(&state.spec)),
             ("reads are fresh", |_, state| invariants::reads_are_fresh(&state.spec)),
             ("leases exclude later leaders", |_, state| invariants::leases_exclude_later_leaders(&state.spec)),
+            ("leases rest on refusals", |_, state| invariants::leases_rest_on_refusals(&state.spec)),
             ("no false halt", |_, state| invariants::no_false_halt(&state.spec)),
         ];
         let always = always.into_iter().map(|(name, holds)| Property::always(name, holds));
@@ -103,9 +104,20 @@ fn take_early_actions(spec: &mut SpecState) {
             }
         }
     }
-    while let Some((term, id)) = spec.sent.promises.keys().copied().find(|(term, _)| is_over(spec, *term)) {
-        spec.step(id, ExpirePromise(term)).expect("the promise exists");
+    while let Some(&(term, id, _)) = spec.sent.promises.keys().find(|(term, ..)| is_over(spec, *term)) {
+        spec.step(id, ExpirePromise(term)).expect("a promise can always expire");
     }
+}
+
+/// Whether the member campaigns in the term, or still can.
+fn is_candidate(spec: &SpecState, term: Term, id: Id) -> bool {
+    let member = spec.member(id);
+    (member.role == SpecRole::Candidate && member.memory().term == term) || member.disk().term < term
+}
+
+fn can_lead(spec: &SpecState, term: Term, id: Id) -> bool {
+    let member = spec.member(id);
+    (member.role == SpecRole::Leader && member.memory().term == term) || is_candidate(spec, term, id)
 }
 
 fn is_over(spec: &SpecState, term: Term) -> bool {
@@ -125,10 +137,6 @@ impl Scope {
     /// Drops the responses to former leaders and former candidates, so that states which differ only in them are explored once. A vote
     /// for a former candidate would only prevent another vote, so its request is dropped too.
     fn drop_useless_messages(&self, spec: &mut SpecState) {
-        let is_candidate = |spec: &SpecState, term: Term, id: Id| {
-            let member = spec.member(id);
-            (member.role == SpecRole::Candidate && member.memory().term == term) || member.disk().term < term
-        };
         while let Some(&old) = spec.sent.vote_requests.keys().find(|(term, id)| !is_candidate(spec, *term, *id)) {
             spec.sent.vote_requests.remove(&old);
         }
@@ -138,8 +146,12 @@ impl Scope {
         while let Some(&old) = spec.sent.acks.keys().find(|(term, _)| is_over(spec, *term)) {
             spec.sent.acks.remove(&old);
         }
-        while let Some(&old) = spec.sent.answers.keys().find(|(term, _)| !self.reads || is_over(spec, *term)) {
+        while let Some(&old) = spec.sent.answers.keys().find(|(term, _, to)| !self.reads || !can_lead(spec, *term, *to))
+        {
             spec.sent.answers.remove(&old);
+        }
+        while let Some(&old) = spec.sent.promises.keys().find(|(term, _, to)| !can_lead(spec, *term, *to)) {
+            spec.sent.promises.remove(&old);
         }
     }
 }

@@ -3,7 +3,7 @@
 use quorate_spec::state::OlderReleases;
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::bounds::{Changes, Scope};
+use crate::bounds::{Changes, Scope, Snapshots};
 use crate::situations::*;
 
 /// A search that takes this many steps is too large to finish, and fails.
@@ -27,7 +27,178 @@ fn check(scope: Scope) {
 }
 
 fn assert_violates(scope: Scope, invariant: &'static str) {
-    let checker = scope.checker().finish_when(HasDiscoveries::AnyFailures).target_state_count(STEPS_MAX);
-    let checker = checker.spawn_bfs().join();
+    let finish = HasDiscoveries::AnyOf([invariant].into());
+    let checker = scope.checker().finish_when(finish).target_state_count(STEPS_MAX).spawn_dfs().join();
     println!("{} states: {:?}", checker.unique_state_count(), checker.assert_any_discovery(invariant).into_actions());
+}
+
+fn reads() -> Scope {
+    Scope { reads: true, rounds: 1, reaches: vec![READ_AFTER_FAILOVER], ..three_voters() }
+}
+
+fn leases() -> Scope {
+    Scope { leases: true, rounds: 1, reaches: vec![LEASE_AFTER_TRANSFER], ..three_voters() }
+}
+
+fn restarts() -> Scope {
+    Scope { restarts: true, slow_disks: 1, unflushed: 2, reaches: vec![COMMIT_BEFORE_FLUSH], ..three_voters() }
+}
+
+fn snapshots() -> Scope {
+    Scope { passive: 1, snapshots: Snapshots::PassiveVoters, reaches: vec![CHECKPOINT_AHEAD], ..restarts() }
+}
+
+fn changes() -> Scope {
+    Scope { changes: Changes::Single, entries: 2, reaches: vec![WITHDRAWAL], ..three_voters() }
+}
+
+fn swaps() -> Scope {
+    let reaches = vec![WITHDRAWAL, LEARNER_LEADS, JOINT_INHERITED];
+    Scope { voters: 2, learners: 1, changes: Changes::Swaps, reaches, ..changes() }
+}
+
+mod small {
+    use super::*;
+
+    #[test]
+    fn elections_and_replication() {
+        check(Scope { terms: 3, reaches: vec![ENTRY_REPLACED], ..three_voters() });
+    }
+
+    #[test]
+    fn restarts_that_lose_unflushed_writes() {
+        check(Scope { passive: 1, ..restarts() });
+    }
+
+    #[test]
+    fn snapshots_and_checkpoints() {
+        check(snapshots());
+    }
+
+    #[test]
+    fn read_indexes() {
+        check(reads());
+    }
+
+    #[test]
+    fn leases_and_transfers() {
+        check(leases());
+    }
+
+    #[test]
+    fn leases_with_followers_of_0_3() {
+        check(Scope { passive: 1, releases: FOLLOWERS_OF_0_3, ..leases() });
+    }
+
+    #[test]
+    fn leases_with_leaders_of_0_4() {
+        check(Scope { passive: 1, releases: LEADERS_OF_0_4, ..leases() });
+    }
+
+    #[test]
+    fn changes_of_one_voter() {
+        check(Scope { passive: 1, ..changes() });
+    }
+
+    #[test]
+    fn joint_configurations() {
+        check(swaps());
+    }
+}
+
+/// The bug that commit 045b35c7 fixed: a leader counts the response to a heartbeat of its earlier term.
+mod stale_rounds_of_0_3 {
+    use super::*;
+
+    #[test]
+    fn confirm_a_stale_read() {
+        assert_violates(Scope { terms: 3, passive: 1, releases: ALL_OF_0_3, ..reads() }, "reads are fresh");
+    }
+
+    #[test]
+    fn extend_a_lease() {
+        assert_violates(Scope { passive: 1, releases: ALL_OF_0_3, ..leases() }, "leases rest on refusals");
+    }
+}
+
+mod larger {
+    use super::*;
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn three_terms_with_a_command() {
+        check(Scope { terms: 3, entries: 1, reaches: vec![ENTRY_REPLACED], ..three_voters() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn two_slow_disks() {
+        check(Scope { slow_disks: 2, ..restarts() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn snapshots_on_every_member() {
+        check(Scope { snapshots: Snapshots::All, ..snapshots() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn snapshots_in_three_terms() {
+        check(Scope { terms: 3, reaches: vec![LEADER_LACKS_COMMITTED], ..snapshots() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn reads_with_followers_of_0_3() {
+        check(Scope { terms: 3, passive: 1, releases: FOLLOWERS_OF_0_3, ..reads() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn changes_in_three_terms() {
+        check(Scope { terms: 3, passive: 1, ..changes() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn a_fourth_voter() {
+        check(Scope { passive: 1, learners: 1, entries: 1, reaches: vec![WITHDRAWAL, LEARNER_LEADS], ..changes() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn a_swap_among_three_voters() {
+        check(Scope { voters: 3, passive: 1, ..swaps() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn leases_during_a_swap() {
+        check(Scope { leases: true, rounds: 1, ..swaps() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn reads_during_a_swap() {
+        check(Scope { reads: true, rounds: 1, ..swaps() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn restarts_during_a_swap() {
+        check(Scope { restarts: true, slow_disks: 1, unflushed: 1, ..swaps() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn leases_across_restarts() {
+        check(Scope { passive: 1, restarts: true, slow_disks: 1, unflushed: 1, ..leases() });
+    }
+
+    #[test]
+    #[ignore = "run by `cargo xtask test raft-search`"]
+    fn reads_across_restarts() {
+        check(Scope { passive: 1, restarts: true, slow_disks: 1, unflushed: 1, ..reads() });
+    }
 }
