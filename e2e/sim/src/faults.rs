@@ -6,12 +6,12 @@ use std::str::FromStr;
 
 use quorate_raft::io::Change;
 use quorate_raft::settings::LeaseSettings;
-use quorate_raft::types::{ConfigId, MemberId};
+use quorate_raft::types::{ConfigId, MemberId, Membership};
 
 use crate::net::{CALM, NetworkConditions, Wire};
 use crate::oracle::SimViolation;
 use crate::rng::Rng;
-use crate::world::{Shape, World};
+use crate::world::{Shape, World, WorldEvent};
 
 /// Maximum number of entries by which a learner may lag when it is promoted.
 const LAG_MAX: u64 = 500;
@@ -112,6 +112,7 @@ enum Fault {
     PowerLossAll,
     CrashInWrite,
     CrashInRecovery,
+    RestartInLease,
     SlowDisk,
     DiskStall,
     FsyncError,
@@ -156,7 +157,7 @@ enum Fault {
 }
 
 /// The fault classes. A run over many seeds must trigger each class at least once.
-pub const CLASSES: [&str; 86] = [
+pub const CLASSES: [&str; 88] = [
     "lost messages",
     "duplicated messages",
     "reordered messages",
@@ -171,6 +172,7 @@ pub const CLASSES: [&str; 86] = [
     "replay after a truncation or restart",
     "replay to a deposed leader",
     "replay of a read index",
+    "replay of a snapshot",
     "isolated member",
     "one-way cut",
     "split",
@@ -187,6 +189,7 @@ pub const CLASSES: [&str; 86] = [
     "power loss of all",
     "crash inside a write",
     "crash inside recovery",
+    "restart during a lease",
     "torn sectors",
     "slow disk",
     "disk stall",
@@ -263,7 +266,14 @@ fn weights(profile: Profile) -> Vec<(Fault, u64)> {
         (Compact, 1),
         (HealLinks, 10),
     ];
-    let crashes = vec![(Crash, 5), (PowerLoss, 3), (PowerLossAll, 1), (CrashInWrite, 4), (CrashInRecovery, 1)];
+    let crashes = vec![
+        (Crash, 5),
+        (PowerLoss, 3),
+        (PowerLossAll, 1),
+        (CrashInWrite, 4),
+        (CrashInRecovery, 1),
+        (RestartInLease, 2),
+    ];
     let disk = vec![(SlowDisk, 4), (DiskStall, 2)];
     let errors = vec![
         (FsyncError, 2),
@@ -549,6 +559,7 @@ impl Faults {
                 world.count("crash");
                 down(world, target, false, rng)?;
             }
+            Fault::RestartInLease => restart_in_lease(world, rng)?,
             Fault::PowerLoss => {
                 world.count("power loss");
                 down(world, target, true, rng)?;
@@ -775,21 +786,8 @@ impl Faults {
                 let learners: Vec<MemberId> =
                     up.into_iter().filter(|id| world.config().learners.contains(id)).collect();
                 if let (Some(new), Some(old)) = (rng.pick(&learners).copied(), rng.pick(&others).copied()) {
-                    world.count("joint and cut");
-                    if world.shape.leases.is_some() {
-                        // Slow the leader's clock, so that the outgoing voters' lease grants expire as early as possible relative to
-                        // the leader's clock.
-                        world.set_clock_rate(leader, LEASE_RATES[0]);
-                    }
-                    // Cut the links before proposing the change. Otherwise the outgoing voters would receive the configuration entry
-                    // and count it as contact with the leader.
-                    for peer in others {
-                        world.net.cut(leader, peer);
-                        world.net.cut(peer, leader);
-                        if world.shape.leases.is_some() {
-                            world.set_clock_rate(peer, LEASE_RATES[1]);
-                        }
-                    }
+                    // The links stay up until the voters have acknowledged the barrier entry.
+                    world.cuts_when_joint = Some(leader);
                     world.change(leader, Change::Swap { new, old, lag_max: LAG_MAX })?;
                 }
             }
@@ -807,7 +805,7 @@ impl Faults {
 fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), SimViolation> {
     let config = world.config().clone();
     let new = World::add_learner(MemberId(1_000 + rng.below(9)));
-    match rng.below(4) {
+    match rng.below(5) {
         0 => {
             let far = ConfigId { incarnation: 1, term: 1 + rng.below(3), index: 1 << 40 };
             world.change_wrongly(leader, Some(far), new)
@@ -824,14 +822,55 @@ fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), 
             // as a member, but the leader must still refuse to reuse it.
             world.change_wrongly(leader, None, World::add_learner(*id))
         }
+        3 => {
+            // The first change needs no barrier entry, so the second arrives while it is in the log and not committed.
+            world.change(leader, World::update_info(leader))?;
+            world.change(leader, World::update_info(leader))
+        }
         _ => {
-            // Submit two changes back to back, so that the second arrives while the first is in flight.
+            // Submit two changes back to back, so that the second arrives while the first waits for its barrier entry.
             let ids: Vec<MemberId> = config.learners.iter().copied().collect();
             let Some(id) = rng.pick(&ids).copied() else { return Ok(()) };
             world.change(leader, Change::Promote { id, lag_max: LAG_MAX })?;
             world.change(leader, Change::Remove { id })
         }
     }
+}
+
+impl World {
+    /// Cuts a leader off before it has sent its joint configuration, and asks it for another change. The learners may then complete a
+    /// quorum of the new voters, which must neither commit an entry nor extend the lease.
+    pub(crate) fn cut_from_outgoing_voters(&mut self, leader: MemberId, joint: &Membership) {
+        self.count("joint and cut");
+        for peer in joint.voters_outgoing.iter().copied().filter(|peer| *peer != leader) {
+            cut_while_leased(self, leader, peer);
+        }
+        self.at(self.now + 50, WorldEvent::Eager { member: leader });
+    }
+}
+
+/// Cuts the link between a leader and a voter for a second. Their clocks drift so that the voter's promise expires as early as possible.
+fn cut_while_leased(world: &mut World, leader: MemberId, voter: MemberId) {
+    for (from, to) in [(leader, voter), (voter, leader)] {
+        world.net.cut(from, to);
+        world.schedule_link(from, to, false, 1_000_000);
+    }
+    if world.shape.leases.is_some() {
+        world.set_clock_rate(leader, LEASE_RATES[0]);
+        world.set_clock_rate(voter, LEASE_RATES[1]);
+    }
+}
+
+/// Restarts the followers at once and cuts them off from the leader, so that they campaign while their earlier promises may still last.
+fn restart_in_lease(world: &mut World, rng: &mut Rng) -> Result<(), SimViolation> {
+    let Some(leader) = world.leader().filter(|_| world.shape.leases.is_some()) else { return Ok(()) };
+    world.count("restart during a lease");
+    for follower in world.up().into_iter().filter(|id| *id != leader) {
+        cut_while_leased(world, leader, follower);
+        world.crash(follower, false)?;
+        world.schedule_restart(follower, rng.between(1_000, 20_000));
+    }
+    Ok(())
 }
 
 fn down(world: &mut World, id: MemberId, power: bool, rng: &mut Rng) -> Result<(), SimViolation> {

@@ -82,6 +82,7 @@ impl Process {
             persisting: false,
             latest: time,
             resumed_at: 0,
+            extension_us: 0,
             over_since: None,
             has_sent_snapshot: false,
             fed: BTreeMap::new(),

@@ -89,6 +89,13 @@ impl World {
         }
     }
 
+    /// Sometimes returns the delay of a second copy of a snapshot, which arrives when its receiver has moved on.
+    pub(crate) fn late_snapshot_delay(&mut self) -> Option<u64> {
+        let delay = self.rng.chance(250).then(|| self.rng.between(10_000, 200_000))?;
+        self.count("replay of a snapshot");
+        Some(delay)
+    }
+
     /// Whether `id` considers itself the leader although a later term has one.
     pub(crate) fn is_deposed(&self, id: MemberId) -> bool {
         let process = self.members.get(&id).and_then(|member| member.process.as_ref());

@@ -107,6 +107,8 @@ pub(crate) struct Process {
     pub(crate) latest: Time,
     /// When the last pause of this process ended. Requests do not time out during a pause.
     pub(crate) resumed_at: u64,
+    /// The longest time by which this process has extended its request timeouts.
+    pub(crate) extension_us: u64,
     /// The index of the checkpoint that was current when the in-memory log first exceeded its size limit.
     pub(crate) over_since: Option<Index>,
     /// Whether a snapshot transfer started since the last check of the bounds.
@@ -329,6 +331,9 @@ impl World {
                 }
                 if at.index > 0 {
                     self.oracle.config_placed((at.index, at.term), &config);
+                }
+                if config.is_joint() && self.cuts_when_joint.take_if(|leader| *leader == id).is_some() {
+                    self.cut_from_outgoing_voters(id, &config);
                 }
                 let now = self.now;
                 if let Some(process) = self.process(id) {
@@ -722,12 +727,13 @@ impl World {
         let Some(process) = member.process.as_ref() else { return Ok(()) };
         let (meta, machine) = process.image();
         let (mut image, life, boot) = ((meta, machine.chunks()), member.life, process.boot);
-        let copies = self.net.deliveries(id, to, self.now);
+        let mut copies = self.net.deliveries(id, to, self.now);
         if copies.is_empty() {
             inputs.push_back(MemberInput::SnapshotSent { to, index: image.0.index, ok: false });
             return Ok(());
         }
         self.count("snapshots sent");
+        copies.extend(self.late_snapshot_delay());
         let is_whole = !self.net.is_damaging();
         if !is_whole {
             self.damage_chunks(&mut image.1)?;

@@ -82,9 +82,8 @@ fn violation(member: MemberId, problem: &str) -> SimViolation {
 
 impl Refinement {
     pub(crate) fn new(bootstrap: &Membership) -> Refinement {
-        let releases = OlderReleases { restart_rounds: true, ..OlderReleases::default() };
         Refinement {
-            spec: SpecState::new(NEVER_STARTED + 1, spec_config(bootstrap), releases),
+            spec: SpecState::new(NEVER_STARTED + 1, spec_config(bootstrap), OlderReleases::default()),
             processes: BTreeMap::new(),
             read_requests: BTreeMap::new(),
             promised_until: BTreeMap::new(),
@@ -216,7 +215,11 @@ impl Refinement {
                 let waiting: Vec<ReadId> = self.process(id).reads.values().copied().collect();
                 waiting.into_iter().try_for_each(|read| self.accept_read(id, read))
             }
-            Effect::Acked { .. } | Effect::SendSnapshot { .. } | Effect::Event(_) => Ok(()),
+            Effect::Acked { peer, durable } => {
+                let acked = self.spec.sent.acks.get(&(self.spec.member(id).memory().term, number(*peer)));
+                ensure(acked >= Some(durable), || format!("{peer} has not acknowledged {durable} in this term"))
+            }
+            Effect::SendSnapshot { .. } | Effect::Event(_) => Ok(()),
         }
     }
 

@@ -370,6 +370,8 @@ pub struct World {
     hash: u64,
     /// The request tokens of invalid membership changes, which the leader must reject regardless of its state.
     pub(crate) must_refuse: BTreeSet<Token>,
+    /// The leader that is cut off as soon as it enters a joint configuration.
+    pub(crate) cuts_when_joint: Option<MemberId>,
     pub(crate) watchers: Vec<SimWatcher>,
     /// `None` if this run does not use registers.
     pub(crate) registers: Option<Box<SimRegisters>>,
@@ -435,6 +437,7 @@ impl World {
             values: 0,
             hash: 0,
             must_refuse: BTreeSet::new(),
+            cuts_when_joint: None,
             watchers: Vec::new(),
             registers: None,
             net_calm_since: None,
@@ -548,6 +551,7 @@ impl World {
 
     /// Cancels all scheduled link changes.
     pub fn forget_links(&mut self) {
+        self.cuts_when_joint = None;
         self.events.retain(|_, event| !matches!(event, WorldEvent::Link { .. }));
     }
 
@@ -827,6 +831,11 @@ impl World {
 
     pub fn add_learner(id: MemberId) -> Change {
         Change::AddLearner { id, info: info(id) }
+    }
+
+    /// A change that leaves the configuration as it is.
+    pub(crate) fn update_info(id: MemberId) -> Change {
+        Change::UpdateInfo { id, info: info(id) }
     }
 
     /// The newest committed configuration.

@@ -326,7 +326,7 @@ impl Member {
         }
     }
 
-    pub(crate) fn timeout_extension_us(&self, now: Time) -> u64 {
+    pub fn timeout_extension_us(&self, now: Time) -> u64 {
         self.slowness.timeout_extension_us(now, self.config.voters.len(), self.node().leader().is_some())
     }
 
