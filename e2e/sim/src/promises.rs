@@ -2,7 +2,7 @@
 //! it uses that ID to recognize the same failure. The invariant's name appears only in reports.
 
 /// The ID, name and description of each invariant.
-pub const INVARIANTS: [(&str, &str, &str); 20] = [
+pub const INVARIANTS: [(&str, &str, &str); 21] = [
     ("I1", "AcknowledgedWritesSurvive", "acknowledged writes and votes are durable and survive a crash"),
     ("I2", "OneOrderOfCalls", "responses are linearizable: they match one order of calls that respects real time"),
     ("I3", "EqualStates", "members that have applied the same entries hold the same state"),
@@ -17,7 +17,7 @@ pub const INVARIANTS: [(&str, &str, &str); 20] = [
     (
         "I8",
         "ReadsKeepTheirLevel",
-        "a read reflects every write that its client has seen and every write older than the read's staleness limit",
+        "a read reflects every write that its client has seen or its member has applied, and every write older than its staleness limit",
     ),
     ("I9", "LocksHold", "no lease expires early, and a former lock holder cannot write after the next holder"),
     (
@@ -54,6 +54,7 @@ pub const INVARIANTS: [(&str, &str, &str); 20] = [
         "SlowClustersServe",
         "slow members do not stop writes, and leadership moves only away from a single slow member",
     ),
+    ("I25", "StepsFollowTheSpecification", "every step of the Raft core is one that the specification allows"),
     ("I18", "HealthyClustersServe", "while no fault is active, requests are answered and members catch up"),
 ];
 

@@ -33,6 +33,8 @@ pub(crate) fn run<D: Disk>(
 ) {
     let mut thread = LogThread { log, shared, is_sealed: true, quiet: QUIET, measured: Time(0) };
     if let Err(error) = thread.serve(batches, inbox) {
+        // If the files are gone, report that cause instead of the operation that failed because of it.
+        let error = thread.log.check_files().err().unwrap_or(error);
         // Include the source chain, so that the message has the operating system's error.
         inbox.post(DriverInput::WriteFailed { error: format!("{:#}", anyhow::Error::from(error)) });
     }
@@ -87,6 +89,7 @@ impl<D: Disk> LogThread<'_, D> {
 
     fn measure(&mut self) -> Result<(), LogError> {
         self.measured = clock::now();
+        self.log.check_files()?;
         self.shared.disk.note(self.log.space()?);
         Ok(())
     }
