@@ -160,6 +160,13 @@ impl RunningCommand {
     }
 }
 
+impl Drop for RunningCommand {
+    /// Leaves no zombies behind, because the first process of a container may never collect them.
+    fn drop(&mut self) {
+        self.reap();
+    }
+}
+
 fn send(processes: &[ListedProcess], signal: Signal) {
     for id in processes.iter().filter_map(|process| Pid::from_raw(process.id)) {
         // This fails only if the process has exited or belongs to another user.
