@@ -170,7 +170,10 @@ async fn recovery_from_a_restarted_survivor_keeps_all_data_and_refuses_old_membe
 
     cluster.members.iter_mut().for_each(|member| member.kill());
     cluster.run(last, "new");
-    until("the survivor answers", || cluster.members[last].count_here()).await;
+    until("the survivor answers", || async {
+        cluster.members[last].cluster().member_list(pb::MemberListRequest::default()).await.ok()
+    })
+    .await;
     assert_eq!(content(&succeeds(&cluster, &[last], &["save", file, "--consistency", "eventual"]).await), whole);
     cluster.members[last].kill();
     assert_eq!(content(&succeeds(&cluster, &[last], &["save", file, "--data-dir", data_dir]).await), whole);
