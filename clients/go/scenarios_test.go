@@ -216,11 +216,9 @@ func (r *runner) perform(ctx context.Context, s step) (result, error) {
 		}
 		return result{"value": string(response.Kvs[0].Value)}, nil
 	case "advance":
-		source := r.writer(s).(*quorate.Client)
-		if source.SessionToken() == "" {
-			if _, err := source.Get(ctx, "any"); err != nil {
-				return nil, err
-			}
+		source := r.connect(map[string]*quoratetest.Member{"a": r.a, "b": r.b}[s.On])
+		if _, err := source.Get(ctx, "any"); err != nil {
+			return nil, err
 		}
 		return nil, r.client.AdvanceSession(source.SessionToken())
 	case "watch":

@@ -113,9 +113,9 @@ class Runner:
         return {"value": kv.value.decode() if kv else None}
 
     async def do_advance(self, on: str) -> None:
-        if not self.clients[on].session_token:
-            await done(self.clients[on].get("any"))
-        self.client.advance_session(self.clients[on].session_token)
+        source = self.connect(on)
+        await done(source.get("any"))
+        self.client.advance_session(source.session_token)
 
     async def do_watch(self, key: str, as_: str) -> None:
         self.handles[as_] = await done(self.client.watch(key))

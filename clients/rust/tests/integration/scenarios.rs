@@ -357,10 +357,9 @@ impl<'a> Runner<'a> {
                 return Ok(json!({"value": found.map(|kv| text(&kv.value))}));
             }
             Step::Advance {} => {
-                if client.session_token().is_none() {
-                    client.get("any").await?;
-                }
-                self.client.advance_session(client.session_token().unwrap());
+                let source = Client::from(client.connection());
+                source.get("any").await?;
+                self.client.advance_session(source.session_token().unwrap());
             }
             Step::Watch { key, r#as } => drop(self.watchers.insert(r#as, client.watch(key.as_str()).await?)),
             Step::Event { handle } => {
