@@ -202,8 +202,10 @@ fn seen(kv: &KeyValue) -> Kv {
     }
 }
 
-fn answer(response: Response) -> Answer {
+fn answer(mut response: Response) -> Answer {
+    response.complete();
     match response {
+        Response::Deferred(_) => unreachable!("the response is complete"),
         Response::Put(put) => Answer::Put { revision: put.revision },
         Response::DeleteRange(delete) => Answer::DeleteRange { revision: delete.revision, deleted: delete.deleted },
         Response::Range(range) => {

@@ -33,6 +33,7 @@ use crate::features::leases::LeaseService;
 use crate::features::load::LoadService;
 use crate::features::registers::Registers;
 use crate::features::transactions::VoteHoldService;
+use crate::system::connection_shares::ConnectionShares;
 use crate::system::connections::Connections;
 use crate::system::tasks;
 use crate::tls::{self, AcceptGate, Listener, Mode, Tls};
@@ -156,6 +157,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let client = wiring.client_routes(&Caller::Anonymous);
     let admin = admin_port::routes(&wiring, &listeners.admin, &listeners.client)?;
     let metrics = wiring.with_http(Routes::default());
+    let shares = ConnectionShares::new(connections.clients.clone(), shared.memory.budgets().clone(), CONNECTION_BYTES);
     let (mut clients, mut others) = (Vec::new(), Vec::new());
     for (what, routes, group, sockets) in [
         ("clients", client, &tls.client, listeners.client),
@@ -178,14 +180,11 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             };
             let incoming = tls::incoming(socket, (group.clone(), mode), KEEPALIVE_EVERY, accept_gate, slots.clone());
             if is_for_clients {
-                clients.push(tasks::spawn(serve_on(
-                    incoming,
-                    routes,
-                    CONNECTION_BYTES,
-                    async move { shared.left().await },
-                )));
+                clients.push(tasks::spawn(serve_on(incoming, routes, Some(shares.clone()), async move {
+                    shared.left().await
+                })));
             } else {
-                others.push(tasks::spawn(serve_on(incoming, routes, 0, std::future::pending())));
+                others.push(tasks::spawn(serve_on(incoming, routes, None, std::future::pending())));
             }
         }
     }

@@ -98,7 +98,8 @@ impl Wiring {
         let Services { leases, registers, holds, load } = services;
         let hub = Hub::start(handle.clone());
         let transactions = Transactions::new(handle.clone(), tls.clone(), holds);
-        let (tenants, scans) = (Arc::<Tenants>::default(), Scans::default());
+        let tenants = Arc::<Tenants>::default();
+        let scans = Scans::new(handle.shared.state.clone(), tenants.clone());
         let reads = ReadPath { handle: handle.clone(), transactions: transactions.clone() };
         let writes = WritePath {
             handle: handle.clone(),

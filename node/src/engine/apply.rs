@@ -241,6 +241,7 @@ impl Applier {
                 }
                 let author = ChangeAuthor::of(&command, turn.machine().catalog());
                 let replaced_histories = turn.machine().catalog().site().replaced_histories;
+                let charged_since = (!author.user.is_empty() && command.searches_store()).then(clock::now);
                 let mut applied = turn.apply(index, term, Some(&command));
                 if command.as_on_primary().replaces_keys() && applied.outcome.is_ok() {
                     let what =
@@ -261,6 +262,9 @@ impl Applier {
                     self.shared.key_changes.note(&events);
                     self.changes.extend(events.iter().map(|event| event.kv.clone()));
                     pending_replies.batches.push(EventBatch::new(applied.revision, events));
+                }
+                if let Some(began) = charged_since {
+                    self.shared.apply_time.charge(&author.user, began);
                 }
                 let changed = turn.machine().changed_transaction(&command, &applied);
                 pending_replies.transactions.extend(changed.map(|(number, state)| TransactionNotice::Changed {

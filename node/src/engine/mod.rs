@@ -1,6 +1,7 @@
 //! The threads that replicate and apply the log, and the handle through which services use them.
 
 pub(crate) mod apply;
+mod apply_time;
 mod checkpoint_policy;
 pub(crate) mod checkpoint_thread;
 pub(crate) mod disk;

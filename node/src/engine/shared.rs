@@ -17,6 +17,7 @@ use super::leader_watch::LeaderWatch;
 use super::status::{Identity, KeyChanges, NodeStatus};
 use super::transaction_notices::TransactionNotice;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
+use crate::engine::apply_time::SharedApplyTime;
 use crate::engine::disk::{DiskHealth, Fullness};
 use crate::mailbox::channels::EventBatch;
 use crate::system::durations::Durations;
@@ -65,6 +66,7 @@ pub(crate) struct Shared {
     pub findings: CheckFindings,
     pub key_changes: KeyChanges,
     pub journal: SharedJournal,
+    pub apply_time: SharedApplyTime,
 }
 
 /// Counts one waiting read for as long as this value exists.
@@ -133,6 +135,7 @@ impl Shared {
             findings: CheckFindings::default(),
             key_changes: KeyChanges::default(),
             journal: SharedJournal::default(),
+            apply_time: SharedApplyTime::default(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Tracks each user's resource usage on this member: request rates, watchers, lock waiters, register calls and memory.
+//! Tracks each user's resource usage on this member: request rates, watchers, lock waiters, register calls, memory, and
+//! scans and large writes in progress.
 //!
 //! [`quorate_state::request::quota`] decides whether a write is within its limits. This module holds the rate meter for those
 //! decisions. It also counts the resources that a call or a stream holds until it ends.
@@ -8,24 +9,44 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use quorate_state::quota::{Quota, QuotaRefusal, Resource};
+use quorate_state::request::apply_time::WEIGHT_IN_PROGRESS_MAX;
 use quorate_state::request::quota::QuotaMeter;
 use quorate_state::request::rate::BreachAction;
 use quorate_state::{Caller, Overview};
 use tokio::sync::Semaphore;
 
 use crate::system::memory::budget::UserBudget;
+use crate::system::threads;
 
 /// If there are more user accounts than this, the accounts that no call is using are dropped.
 const IDLE_ACCOUNTS_MAX: usize = 4_096;
 
-/// The memory and the register call permits that one user holds on this member.
-#[derive(Clone, Debug, Default)]
+/// The memory and the permits that one user holds on this member.
+#[derive(Debug)]
 pub(crate) struct UserAccount {
+    pub tenant: Bytes,
     pub memory: Arc<UserBudget>,
-    register_calls: Arc<OnceLock<Semaphore>>,
+    /// One permit for each long scan in progress.
+    pub scans: Arc<Semaphore>,
+    /// One permit for each unit of weight of the large writes in progress.
+    pub writes: Arc<Semaphore>,
+    /// One permit for the usage report in progress.
+    pub reports: Arc<Semaphore>,
+    register_calls: OnceLock<Semaphore>,
 }
 
 impl UserAccount {
+    pub fn new(tenant: &[u8]) -> UserAccount {
+        UserAccount {
+            tenant: Bytes::copy_from_slice(tenant),
+            memory: Arc::default(),
+            scans: Arc::new(Semaphore::new(threads::half_of_cores())),
+            writes: Arc::new(Semaphore::new(WEIGHT_IN_PROGRESS_MAX as usize)),
+            reports: Arc::new(Semaphore::new(1)),
+            register_calls: OnceLock::new(),
+        }
+    }
+
     /// The permits for this user's concurrent register calls. A user gets three quarters of `calls_max`, the limit for the whole
     /// member.
     pub fn register_calls(&self, calls_max: usize) -> &Semaphore {
@@ -36,7 +57,7 @@ impl UserAccount {
 #[derive(Debug, Default)]
 pub(crate) struct Tenants {
     meter: Mutex<QuotaMeter>,
-    accounts: Mutex<BTreeMap<Bytes, UserAccount>>,
+    accounts: Mutex<BTreeMap<Bytes, Arc<UserAccount>>>,
     /// The number of watchers and lock waiters of each user. Callers that are not users are counted under the empty name.
     slots: Mutex<BTreeMap<(Bytes, Resource), u64>>,
 }
@@ -55,16 +76,18 @@ impl Tenants {
     }
 
     /// Returns the caller's resource account, or `None` if the caller is exempt from per-user limits.
-    pub fn account(&self, state: &Overview, caller: &Caller) -> Option<UserAccount> {
+    pub fn account(&self, state: &Overview, caller: &Caller) -> Option<Arc<UserAccount>> {
         let tenant = state.tenant(caller).filter(|tenant| !tenant.is_root)?;
         let mut accounts = locked(&self.accounts);
         if let Some(known) = accounts.get(&tenant.name) {
             return Some(known.clone());
         }
         if accounts.len() >= IDLE_ACCOUNTS_MAX {
-            accounts.retain(|_, account| Arc::strong_count(&account.memory) > 1);
+            accounts.retain(|_, account| Arc::strong_count(account) > 1 || Arc::strong_count(&account.memory) > 1);
         }
-        Some(accounts.entry(Bytes::copy_from_slice(&tenant.name)).or_default().clone())
+        let account = Arc::new(UserAccount::new(&tenant.name));
+        accounts.insert(account.tenant.clone(), account.clone());
+        Some(account)
     }
 
     /// Counts one watcher or lock waiter against the caller's limits until the returned value is dropped.

@@ -355,6 +355,7 @@ impl Origin<'_> {
             findings: CheckFindings::default(),
             key_changes: KeyChanges::default(),
             journal: Default::default(),
+            apply_time: Default::default(),
         })
     }
 

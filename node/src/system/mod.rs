@@ -1,6 +1,7 @@
 //! Interfaces to the operating system: the clock, threads, tasks, log files, and the limits on memory and file descriptors.
 
 pub(crate) mod clock;
+pub(crate) mod connection_shares;
 pub(crate) mod connections;
 pub(crate) mod durations;
 pub(crate) mod ids;

@@ -1,4 +1,6 @@
-//! Named threads that abort the process if they panic.
+//! The member's own threads.
+
+use std::sync::LazyLock;
 
 use anyhow::{Context, Result};
 
@@ -17,6 +19,22 @@ pub(crate) fn spawn<T: Send + 'static>(
         .name(name.to_owned())
         .spawn(guarded)
         .with_context(|| format!("cannot start thread {name}"))
+}
+
+/// Runs `work` at low priority on a new thread. A pooled thread is not used, because it could not raise its priority again afterwards.
+pub(crate) fn spawn_low_priority(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(|| {
+        quorate_process::lower_thread_priority();
+        work();
+    });
+    spawned.map(drop)
+}
+
+/// Half of the cores that the process may use, but at least one.
+pub(crate) fn half_of_cores() -> usize {
+    static HALF: LazyLock<usize> =
+        LazyLock::new(|| (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1));
+    *HALF
 }
 
 struct AbortOnPanic;

@@ -34,6 +34,7 @@
 //! numbered within it by *sub-revisions* from 0. Validation rejects a transaction that changes a key twice, so a key and a main
 //! revision identify one version. Compares, including those of nested transactions, see the state before the transaction; a read inside
 //! it sees the changes made before the read. A transaction is atomic: a rejected command changes nothing and produces no event.
+//! Long reads are returned as [`Response::Deferred`], so that only the member that answers the client evaluates them.
 //!
 //! # Compaction
 //!

@@ -9,6 +9,7 @@ mod permissions;
 mod quotas;
 mod restarts;
 mod rpc;
+mod shares;
 mod transactions;
 
 use quorate_testbed::Testbed;

@@ -57,7 +57,7 @@ fn txn_of(command: &Command) -> Option<&Txn> {
 /// have reached the required members yet.
 fn contains_write(response: &Response) -> bool {
     match response {
-        Response::Range(_) => false,
+        Response::Range(_) | Response::Deferred(_) => false,
         Response::Txn(txn) => txn.responses.iter().any(contains_write),
         _ => true,
     }

@@ -22,17 +22,18 @@ use crate::api::request::headers::{self, CONSISTENCY};
 use crate::api::request::{Call, reads, status};
 use crate::config::consistency;
 use crate::engine::handle::Handle;
+use crate::system::threads;
 
-/// The size of each chunk in which a backup is streamed, as in etcd.
-const PIECE_BYTES: usize = 32 << 10;
+/// The maximum size of the chunks in which a backup is streamed.
+const PIECE_BYTES: usize = 64 << 10;
 /// The number of backup chunks that are buffered for the client.
 const PIECES_AHEAD: usize = 16;
 /// The initial time allowance for a client that reads a backup. Beyond this allowance, the client must read at least `PACE_BYTES` per
 /// second, because the state that is being backed up stays in memory until the backup ends.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PACE_BYTES: u64 = 256 << 10;
-/// While clients are writing, a backup sends at most this many bytes per `BURST_INTERVAL`, which limits it to 64 MiB/s.
-const BURST_BYTES: usize = 64 << 10;
+/// While clients are writing, a backup sends at most this many bytes per `BURST_INTERVAL`, which limits it to 256 MiB/s.
+const BURST_BYTES: usize = 256 << 10;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
 /// The factor by which hashing a byte is cheaper than sending it.
@@ -135,14 +136,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Runs `work` at low priority on a dedicated thread. A pooled thread is not used, because it could not raise its priority again
-/// afterwards.
 pub(crate) fn spawn_background(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
-    let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(|| {
-        quorate_process::lower_thread_priority();
-        work();
-    });
-    spawned.map(drop).map_err(|error| Status::resource_exhausted(format!("cannot start the backup thread: {error}")))
+    threads::spawn_low_priority("backup", work)
+        .map_err(|error| Status::resource_exhausted(format!("cannot start the backup thread: {error}")))
 }
 
 async fn send(backup: &Backup, sender: &mpsc::Sender<Result<SnapshotResponse, Status>>, mut pacer: BackupPacer) {

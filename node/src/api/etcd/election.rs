@@ -40,7 +40,7 @@ impl Call<LockApi> {
     ) -> Result<(pb::LeaderResponse, (i64, i64)), Status> {
         loop {
             let view = self.view_of_election(name, &MetadataMap::new()).await?;
-            let leader = lock_queue::first_in_line(&view, name)?;
+            let leader = self.first_in_line(&view, name).await?;
             if let Some(leader) = &leader
                 && (leader.create_revision(), leader.mod_revision()) != last_sent
             {
@@ -85,7 +85,7 @@ impl Election for Call<LockApi> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let view = self.view_of_election(&request.get_ref().name, request.metadata()).await?;
         let leader =
-            lock_queue::first_in_line(&view, &request.into_inner().name)?.ok_or_else(status::no_elected_leader)?;
+            self.first_in_line(&view, &request.into_inner().name).await?.ok_or_else(status::no_elected_leader)?;
         Ok(Response::new(self.leader_response(view.revision(), &leader)))
     }
 

@@ -88,7 +88,7 @@ impl Call<KvApi> {
             responder.write(header, result)?
         } else {
             // Box the scan future, so that the future of an ordinary small write stays small.
-            Box::pin(self.scans.run_long(move || responder.write(header, result))).await?
+            Box::pin(self.scans.run_long(self.caller(), move || responder.write(header, result))).await?
         };
         let (_, message, extensions) = encoded.into_parts();
         let mut response = written.respond(message);
@@ -106,7 +106,7 @@ impl Kv for Call<KvApi> {
         let range = convert::range(request)?;
         range.validate().map_err(status::of_state)?;
         let view = self.reads.view(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
-        let reading = self.scans.run(view.is_brief(&range), self, move |api| {
+        let reading = self.scans.run(self.caller(), view.is_brief(&range), self, move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             responder.read(api.header(result.revision), StoreResult::Range(result))
         });
@@ -131,7 +131,7 @@ impl Kv for Call<KvApi> {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let view = self.reads.view(self.caller(), &metadata, is_serializable, ReadQuery::Range(&range)).await?;
-        let reading = self.scans.run(view.is_brief(&range), self, move |api| {
+        let reading = self.scans.run(self.caller(), view.is_brief(&range), self, move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             Ok(responder.stream(stream_messages(api.header(result.revision), result, api.options().max_request_bytes)))
         });
@@ -178,7 +178,7 @@ impl Kv for Call<KvApi> {
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
             let is_serializable = is_serializable && has_ranges;
             let view = self.reads.view(self.caller(), &metadata, is_serializable, ReadQuery::Txn(&txn)).await?;
-            let reading = self.scans.run(scans::is_brief(&view, &txn), self, move |api| {
+            let reading = self.scans.run(self.caller(), scans::is_brief(&view, &txn), self, move |api| {
                 api.reserve_txn(&view, &txn, &responder)?;
                 let result = view.txn(&txn).map_err(status::of_state)?;
                 responder.read(api.header(result.revision), StoreResult::Txn(result))

@@ -1,13 +1,14 @@
 //! `etcdserverpb.Lease`.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use quorate_member::LeaseTime;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_server::Lease;
-use quorate_state::{Command, Feature, KeyAccess, StateError};
+use quorate_state::{Command, Feature, KeyAccess, Overview, StateError};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -27,6 +28,8 @@ const KEPT_ALIVE_AT_ONCE: usize = 512;
 const KEEP_ALIVE_BYTES: usize = 2 << 10;
 /// The TTL that is reported for an unknown lease.
 const TTL_OF_NONE: i64 = -1;
+/// A longer list of leases or keys is collected on a thread for long scans.
+const BRIEF_LIST_MAX: usize = 1_024;
 const AGREED_POLL: Duration = Duration::from_millis(20);
 
 type KeptAlive = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
@@ -152,12 +155,16 @@ impl Lease for Call<LeaseApi> {
         };
         self.authorize(&overview, |rights| if keys { rights.lease(KeyAccess::Read, id) } else { Ok(()) }).await?;
         let LeaseTime { remaining, granted } = time.unwrap_or(LeaseTime { remaining: TTL_OF_NONE, granted: 0 });
+        let listed = if keys { usize::MAX } else { 0 };
+        let is_brief = overview.leases().keys(id).take(listed).nth(BRIEF_LIST_MAX).is_none();
+        let list = move |state: &Arc<Overview>| Ok(state.leases().keys(id).take(listed).cloned().collect());
+        let keys = self.writes.scans.run(self.caller(), is_brief, &overview, list).await?;
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
             header: Some(self.header(overview.revision())),
             id,
             ttl: remaining,
             granted_ttl: granted,
-            keys: if keys { overview.leases().keys(id).cloned().collect() } else { Vec::new() },
+            keys,
         }))
     }
 
@@ -167,9 +174,14 @@ impl Lease for Call<LeaseApi> {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        let leases: Vec<_> = overview.leases().iter().map(|(id, _)| pb::LeaseStatus { id }).collect();
-        self.authorize(&overview, |rights| leases.iter().try_for_each(|lease| rights.lease(KeyAccess::Read, lease.id)))
-            .await?;
+        let (caller, is_brief) = (self.caller().clone(), overview.leases().len() <= BRIEF_LIST_MAX);
+        let list = move |state: &Arc<Overview>| {
+            let rights = state.rights(&caller).map_err(status::of_auth)?;
+            let listed =
+                state.leases().iter().map(|(id, _)| rights.lease(KeyAccess::Read, id).map(|()| pb::LeaseStatus { id }));
+            listed.collect::<Result<_, _>>().map_err(status::of_auth)
+        };
+        let leases = self.writes.scans.run(self.caller(), is_brief, &overview, list).await?;
         Ok(Response::new(pb::LeaseLeasesResponse { header: Some(self.header(overview.revision())), leases }))
     }
 }

@@ -80,30 +80,45 @@ pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
     Txn { compares, success, failure: Vec::new() }.into()
 }
 
-/// The keys that a contender created at `revision` waits for. See [`HolderLimit::blockers`].
-fn blockers(view: &View, name: &[u8], limit: HolderLimit, revision: i64) -> Result<Vec<KeyValue>, Status> {
-    let older = Range {
-        range: line_of(name),
-        // Read only one key for an exclusive contender, because it waits only for its immediate predecessor in the queue.
-        limit: i64::from(limit == HolderLimit::EXCLUSIVE),
-        sort_target: SortTarget::CreateRevision,
-        sort_order: SortOrder::Descend,
-        max_create_revision: revision - 1,
-        ..Range::default()
-    };
-    Ok(limit.blockers(&view.range(&older).map_err(status::of_state)?.kvs))
-}
+impl Call<LockApi> {
+    /// Reads keys of a queue. A queue is a prefix, so it can hold any number of keys.
+    async fn read_queue(&self, view: &Arc<View>, range: Range) -> Result<Vec<KeyValue>, Status> {
+        let is_brief = view.is_brief(&range);
+        let read = move |view: &Arc<View>| Ok(view.range(&range).map_err(status::of_state)?.kvs);
+        self.writes.scans.run(self.caller(), is_brief, view, read).await
+    }
 
-/// The oldest key in a queue, which always holds the lock or leads the election.
-pub(crate) fn first_in_line(view: &View, name: &[u8]) -> Result<Option<KeyValue>, Status> {
-    let (sort_target, sort_order) = (SortTarget::CreateRevision, SortOrder::Ascend);
-    let oldest = Range { range: line_of(name), limit: 1, sort_target, sort_order, ..Range::default() };
-    Ok(view.range(&oldest).map_err(status::of_state)?.kvs.pop())
-}
+    /// The keys that a contender created at `revision` waits for. See [`HolderLimit::blockers`].
+    async fn blockers(
+        &self,
+        view: &Arc<View>,
+        name: &[u8],
+        limit: HolderLimit,
+        revision: i64,
+    ) -> Result<Vec<KeyValue>, Status> {
+        let older = Range {
+            range: line_of(name),
+            // Read only one key for an exclusive contender, because it waits only for its immediate predecessor in the queue.
+            limit: i64::from(limit == HolderLimit::EXCLUSIVE),
+            sort_target: SortTarget::CreateRevision,
+            sort_order: SortOrder::Descend,
+            max_create_revision: revision - 1,
+            ..Range::default()
+        };
+        Ok(limit.blockers(&self.read_queue(view, older).await?))
+    }
 
-/// The error for a contender that is blocked in `view` and will not wait any longer.
-fn busy_in(view: &View, name: &[u8]) -> Result<Status, Status> {
-    Ok(busy(&first_in_line(view, name)?.map(|oldest| oldest.copy_key()).unwrap_or_default()))
+    /// The oldest key in a queue, which always holds the lock or leads the election.
+    pub(crate) async fn first_in_line(&self, view: &Arc<View>, name: &[u8]) -> Result<Option<KeyValue>, Status> {
+        let (sort_target, sort_order) = (SortTarget::CreateRevision, SortOrder::Ascend);
+        let oldest = Range { range: line_of(name), limit: 1, sort_target, sort_order, ..Range::default() };
+        Ok(self.read_queue(view, oldest).await?.pop())
+    }
+
+    /// The error for a contender that is blocked in `view` and will not wait any longer.
+    async fn busy_in(&self, view: &Arc<View>, name: &[u8]) -> Result<Status, Status> {
+        Ok(busy(&self.first_in_line(view, name).await?.map(|oldest| oldest.copy_key()).unwrap_or_default()))
+    }
 }
 
 /// One call's ownership of a key in a lock queue. If the call is cancelled before it acquires the lock, dropping this value deletes the
@@ -209,10 +224,10 @@ impl Call<LockApi> {
         self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
         // A retried call may already have a key in the queue, and may even hold the lock.
         let is_queued = view.get(&limit.key(&prefix_of(name), lease)).is_some();
-        if is_queued || blockers(&view, name, limit, i64::MAX)?.is_empty() {
+        if is_queued || self.blockers(&view, name, limit, i64::MAX).await?.is_empty() {
             Ok(())
         } else {
-            Err(busy_in(&view, name)?)
+            Err(self.busy_in(&view, name).await?)
         }
     }
 
@@ -300,7 +315,7 @@ impl Call<LockApi> {
                 let may_enter_again = place.written.is_none() && view.leases().get(contender.lease).is_some();
                 return if may_enter_again { Ok(None) } else { Err(status::session_expired()) };
             };
-            let blockers = blockers(&view, name, contender.limit, contender.revision)?;
+            let blockers = self.blockers(&view, name, contender.limit, contender.revision).await?;
             if blockers.is_empty() {
                 if place.written == Some(own.mod_revision()) {
                     return Ok(Some(view.revision()));
@@ -327,7 +342,7 @@ impl Call<LockApi> {
                 continue;
             }
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                let error = busy_in(&view, name)?;
+                let error = self.busy_in(&view, name).await?;
                 place.leave().await;
                 return Err(error);
             }

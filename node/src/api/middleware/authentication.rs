@@ -1,7 +1,5 @@
 //! Identifies the caller of each RPC and enforces the RPC's [`AccessRule`] before the request is read.
 
-use std::sync::Arc;
-
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, header};
 use quorate_state::request::access::{AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal};
@@ -12,13 +10,13 @@ use tonic::metadata::MetadataMap;
 
 use super::budgeted::ClientContext;
 use crate::api::ForLearner;
+use crate::api::request::details::ErrorDetails;
 use crate::api::request::freshness::{has_outdated_users, overview_with};
 use crate::api::request::{Call, status};
 use crate::auth::Authenticator;
 use crate::config::settings::PARTICIPANT_SECRET;
 use crate::features::transactions::unix_ms;
 use crate::features::transactions::wire::SECRET_HEADER;
-use crate::system::memory::budget::ClientAccount;
 use crate::tls::CallRights;
 
 static TOKEN: HeaderName = HeaderName::from_static("token");
@@ -149,12 +147,21 @@ pub(super) async fn admit_caller<A>(call: &Call<A>, rule: AccessRule, request: &
     }
 }
 
-/// Returns a memory account that charges both the connection and the calling user. Returns `None` if the caller is exempt from
-/// per-user limits.
-pub(super) fn user_account<A>(call: &Call<A>, connection: &ClientAccount) -> Option<Arc<ClientAccount>> {
-    if matches!(call.caller(), Caller::Anonymous | Caller::System) {
-        return None;
+/// Counts the connection against the calling user's share, and makes `client` charge memory to both the connection and that user. Fails
+/// if the user already has its share of the connections.
+pub(super) fn charge_user<A>(call: &Call<A>, rule: AccessRule, client: &mut ClientContext) -> Result<(), Status> {
+    if matches!(call.caller(), Caller::Anonymous | Caller::System) && rule != AccessRule::Participant {
+        return Ok(());
     }
-    let account = call.tenants().account(&call.handle().overview(), call.caller())?;
-    Some(connection.for_user(account.memory))
+    let state = call.handle().overview();
+    let account = call.tenants().account(&state, call.caller());
+    let is_identified = account.is_some() || rule == AccessRule::Participant || state.tenant(call.caller()).is_some();
+    if let Some(owner) = client.owner.as_ref().filter(|_| is_identified) {
+        let identified = owner.identify(account.as_ref().map(|account| &account.tenant));
+        identified.map_err(|exceeded| Status::resource_exhausted(exceeded.to_string()).not_applied("OVERLOADED"))?;
+    }
+    if let Some(account) = account {
+        client.account = client.account.for_user(account.memory.clone());
+    }
+    Ok(())
 }

@@ -291,7 +291,7 @@ impl Connected for Tolerant {
     fn connect_info(&self) -> Self::ConnectInfo {
         let (served, account) = (self.stream.stream(), self.memory.account().clone());
         let (rights, origin) = (served.connect_info(), served.origin.clone());
-        ClientContext { rights, origin, account, response_encoding: None, wants_json: false, record: None }
+        ClientContext { rights, origin, account, response_encoding: None, wants_json: false, record: None, owner: None }
     }
 }
 

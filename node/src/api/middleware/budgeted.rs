@@ -15,7 +15,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
-use super::authentication::{admit_caller, admit_caller_now, user_account, with_record_of};
+use super::authentication::{admit_caller, admit_caller_now, charge_user, with_record_of};
 use super::compression::{ENCODING, MessageEncoding};
 use super::direct::{DirectMethod, ResponseFuture};
 use super::inbound::MessageReader;
@@ -27,6 +27,7 @@ use crate::api::request::Call;
 use crate::api::request::record::OpenRecord;
 use crate::api::response::StreamedResponse;
 use crate::auth::rules::{AccessRule, rule_of};
+use crate::system::connection_shares::ConnectionOwner;
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::tls::{CallRights, ConnectionOrigin};
 
@@ -50,6 +51,8 @@ pub(crate) struct ClientContext {
     /// Whether the call came through the JSON gateway, which consumes a [`StreamedResponse`] directly.
     pub wants_json: bool,
     pub record: Option<Arc<OpenRecord>>,
+    /// `None` on the admin and metrics ports, whose connections count against no user.
+    pub owner: Option<Arc<ConnectionOwner>>,
 }
 
 impl ClientContext {
@@ -174,8 +177,8 @@ where
             // The message is left empty, because the `gate` middleware adds the name of the unknown method to the error.
             return refuse(Status::unimplemented(""));
         };
-        if let Some(account) = admitted.as_ref().and_then(|api| user_account(api, &client.account)) {
-            client.account = account;
+        if let Some(Err(refused)) = admitted.as_ref().map(|api| charge_user(api, method.rule, client)) {
+            return refuse(refused);
         }
         let call = match method.admit(&client.account, &parts.headers) {
             Ok(call) => call,
@@ -222,8 +225,12 @@ where
         }
         let port = self.port.clone();
         Box::pin(async move {
-            match admit_caller(&port, method.rule, &parts).await {
-                Ok(api) => serve(with_record_of(api, method.rule, &parts), parts).await,
+            let admitted = admit_caller(&port, method.rule, &parts).await.and_then(|api| {
+                let api = with_record_of(api, method.rule, &parts);
+                charge_user(&api, method.rule, &mut ClientContext::of(&parts.extensions)?).map(|()| api)
+            });
+            match admitted {
+                Ok(api) => serve(api, parts).await,
                 Err(refused) => Ok(refused.into_http()),
             }
         })

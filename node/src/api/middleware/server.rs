@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -9,6 +10,7 @@ use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use quorate_state::{Feature, Overview};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -17,11 +19,12 @@ use tower::ServiceExt;
 use tracing::Instrument;
 
 use super::authority::Tolerant;
-use super::budgeted::expose_rights;
+use super::budgeted::{ClientContext, expose_rights};
 use super::gate::{Gated, is_grpc};
 use super::gateway;
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
+use crate::system::connection_shares::{ConnectionOwner, ConnectionShares};
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::system::tasks;
 use crate::tls::{AcceptedConnections, SILENCE_MAX};
@@ -40,26 +43,33 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// lease keep-alives.
 const PENDING_RESETS_MAX: usize = 4_096;
 
+/// While connections are scarce, a connection is closed if it makes no authenticated call within this time.
+const LOGIN_WITHIN: Duration = Duration::from_secs(5);
+/// The time that an evicted connection gets to receive its last responses.
+const EVICTED_WITHIN: Duration = Duration::from_secs(2);
+
 /// The listener's shutdown waits until every clone of this value is dropped. Each HTTP/1 request carries a clone, so that the shutdown
 /// also waits for connections that were upgraded to WebSocket.
 #[derive(Clone, Debug)]
 pub(super) struct ShutdownGuard(watch::Receiver<()>);
 
-/// Serves connections until `leave` completes and the last connection is closed. A connection is refused if its memory budget cannot
-/// cover `connection_bytes`.
+/// Serves connections until `leave` completes and the last connection is closed. `shares` is set on client ports, which refuse a
+/// connection that the memory budget cannot cover.
 pub(crate) async fn serve_on(
     incoming: AcceptedConnections,
     routes: Gated,
-    connection_bytes: usize,
+    shares: Option<Arc<ConnectionShares>>,
     leave: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let shutdown = watch::Sender::new(());
+    let connection_bytes = shares.as_ref().map_or(0, |shares| shares.connection_bytes);
     let mut incoming = Box::pin(incoming.take_until(leave));
     while let Some(accepted) = incoming.next().await {
+        let owner = shares.as_ref().map(ConnectionShares::open);
         let account = ClientAccount::new(routes.shared.memory.budgets().clone());
         if let (Ok(stream), Ok(memory)) = (accepted, account.reserve(BudgetKind::Connections, connection_bytes)) {
             let stream = Tolerant::new(stream, routes.calls.clone(), memory);
-            tasks::spawn(serve_connection(stream, routes.clone(), ShutdownGuard(shutdown.subscribe())));
+            tasks::spawn(serve_connection(stream, owner, routes.clone(), ShutdownGuard(shutdown.subscribe())));
         }
     }
     drop(incoming);
@@ -68,8 +78,15 @@ pub(crate) async fn serve_on(
     Ok(())
 }
 
-async fn serve_connection(stream: Tolerant, routes: Gated, guard: ShutdownGuard) {
-    let (client, mut shutdown) = (stream.connect_info(), guard.0.clone());
+async fn serve_connection(stream: Tolerant, owner: Option<Arc<ConnectionOwner>>, routes: Gated, guard: ShutdownGuard) {
+    let (client, mut shutdown) = (ClientContext { owner: owner.clone(), ..stream.connect_info() }, guard.0.clone());
+    let state = routes.shared.state.clone();
+    let evicted = async {
+        match &owner {
+            Some(owner) => owner.evicted(LOGIN_WITHIN, || identifies_users(&state.overview())).await,
+            None => std::future::pending().await,
+        }
+    };
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(client.clone());
         if request.version() == Version::HTTP_11 {
@@ -100,10 +117,18 @@ async fn serve_connection(stream: Tolerant, routes: Gated, guard: ShutdownGuard)
             connection.as_mut().graceful_shutdown();
             connection.await
         }
+        () = evicted => {
+            connection.as_mut().graceful_shutdown();
+            tokio::time::timeout(EVICTED_WITHIN, connection).await.unwrap_or(Ok(()))
+        }
     };
     if let Err(error) = ended {
         tracing::debug!("a connection failed: {error}");
     }
+}
+
+fn identifies_users(state: &Overview) -> bool {
+    state.require(Feature::Quotas).is_ok() && state.catalog().auth().is_enabled()
 }
 
 /// Handles a request. The `grpc-timeout` header limits only the time until the response begins.

@@ -33,7 +33,7 @@ impl History for Call<HistoryApi> {
         let range = Range { range: keys, revision: 1, ..Range::default() };
         let view = self.reads.view(self.caller(), &metadata, false, ReadQuery::Range(&range)).await?;
         range.validate().map_err(status::of_state)?;
-        let reading = self.scans.run(false, self, move |api| {
+        let reading = self.scans.run(self.caller(), false, self, move |api| {
             responder.reserve(PAGE_BYTES)?;
             let mut page = if request.start_revision > 0 {
                 page_of(&view, &range.range, &request)?

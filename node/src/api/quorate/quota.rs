@@ -178,7 +178,9 @@ impl Quotas for Call<QuotasApi> {
         let holders = held.into_iter().map(|(user, held)| pb::QuotaHolder { user, held: amounts(held) }).collect();
         let mut leases: Vec<i64> = match request.into_inner().leases_of.as_ref().map(tenant_name) {
             Some(tenant) => {
-                self.scans.run_long(move || Ok(state.leases_of(&tenant).take(LISTED_LEASES_MAX + 1).collect())).await?
+                self.scans
+                    .run_long(self.caller(), move || Ok(state.leases_of(&tenant).take(LISTED_LEASES_MAX + 1).collect()))
+                    .await?
             }
             None => Vec::new(),
         };

@@ -11,7 +11,7 @@ use quorate_proto::quorate::v1::{
 use quorate_state::store::KeyUsage;
 use quorate_state::view::usage::{TableUsage, UsageEntry, UsageGrouping, UsageOrder, UsageQuery};
 use quorate_state::{Caller, KeyAccess, KeyRange};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tonic::{Request, Response, Status};
 
 use crate::api::ForLearner;
@@ -73,9 +73,10 @@ impl Usage for Call<UsageApi> {
 }
 
 impl Call<UsageApi> {
-    async fn wait_for_turn(&self) -> Option<SemaphorePermit<'static>> {
-        let is_root = self.handle().overview().rights(self.caller()).is_ok_and(|rights| rights.root().is_ok());
-        if is_root { None } else { RESTRICTED_CALLS.acquire().await.ok() }
+    /// Each user has at most one call in the queue of restricted calls, so users are served in turn.
+    async fn wait_for_turn(&self) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'static>)> {
+        let account = self.tenants().account(&self.handle().overview(), self.caller())?;
+        Some((account.reports.clone().acquire_owned().await.ok()?, RESTRICTED_CALLS.acquire().await.ok()?))
     }
 
     /// Returns whether a quorum has confirmed that the local state is current.

@@ -183,6 +183,7 @@ fn op_response(response: &state::Response) -> pb::ResponseOp {
         | state::Response::Transaction { .. }
         | state::Response::Nothing { .. }
         | state::Response::NotKept { .. }
+        | state::Response::Deferred(_)
         | state::Response::Decided(_) => None,
     };
     pb::ResponseOp { response }

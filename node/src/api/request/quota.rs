@@ -2,12 +2,13 @@
 //! request is within the limits. This module reads the state for that decision and delays requests.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_state::quota::{QuotaRefusal, Resource};
 use quorate_state::request::quota::{Assessment, SizeCheck, SizeVerdict};
 use quorate_state::request::rate::QUEUE_US;
 use quorate_state::{Applied, Command, Response, StateError, View};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use crate::api::request::record::Requester;
@@ -70,6 +71,31 @@ impl WritePath {
         }
     }
 
+    /// Delays a large write until its user has time left on the apply thread. The caller must hold the returned permit until the write
+    /// is applied.
+    pub(super) async fn await_apply_time(
+        &self,
+        requester: &Requester,
+        command: &Command,
+    ) -> Option<OwnedSemaphorePermit> {
+        if command.is_brief() {
+            return None;
+        }
+        let account = self.tenants.account(&self.handle.overview(), command.caller())?;
+        let weight = self.handle.view().write_weight(command);
+        let (permits, began) = (weight.in_progress()?, Instant::now());
+        // Box this future, so that the future of a small write stays small.
+        Box::pin(async move {
+            let permit = account.writes.clone().acquire_many_owned(permits).await.ok();
+            requester.note(|record| record.throttled += began.elapsed());
+            if weight.is_paced() {
+                requester.throttle(self.handle.shared.apply_time.delay(&account.tenant)).await;
+            }
+            permit
+        })
+        .await
+    }
+
     /// If the state machine refused the write because of a quota, counts the refusal and delays the response.
     pub(super) async fn pace_refusal(&self, requester: &Requester, applied: &Applied) {
         if let Some(refusal) = refusal_in(&applied.outcome) {
@@ -115,7 +141,7 @@ impl WritePath {
         if check.is_brief(command) {
             return Ok(check.run(&view, command));
         }
-        let (check, command) = (check.clone(), command.clone());
-        self.scans.run_long(move || Ok(check.run(&view, &command))).await
+        let (check, caller, command) = (check.clone(), command.caller().clone(), command.clone());
+        self.scans.run_long(&caller, move || Ok(check.run(&view, &command))).await
     }
 }

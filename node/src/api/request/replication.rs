@@ -115,12 +115,16 @@ impl WritePath {
             (guards::guarded(&overview, command, guard)?, terms)
         };
         match self.write_on(requester, &command, terms).await? {
-            WriteOutcome::Done { response, report } => Ok(Written { answer: response, report }),
+            WriteOutcome::Done { response, report } => {
+                Ok(Written { answer: self.complete(requester, response).await?, report })
+            }
             // Box this future, so that the future of an ordinary write stays small.
-            WriteOutcome::ResponseLost { effect, report } => match Box::pin(self.read_again(&command, effect)).await {
-                Some(answer) => Ok(Written { answer, report }),
-                None => Err(status::already_executed(effect)),
-            },
+            WriteOutcome::ResponseLost { effect, report } => {
+                match Box::pin(self.read_again(requester, &command, effect)).await {
+                    Some(answer) => Ok(Written { answer, report }),
+                    None => Err(status::already_executed(effect)),
+                }
+            }
             WriteOutcome::NotReplicated { effect, report: Some(report) } => {
                 Err(status::not_replicated(effect, &report, &self.hint_at_names(&report)))
             }
@@ -171,8 +175,10 @@ impl WritePath {
         loop {
             let write = self.with_caller(requester, command).await?.unwrap_or_else(|| command.clone());
             self.admit_quotas(requester, &write, true).await?;
+            let permit = self.await_apply_time(requester, &write).await;
             let applied =
                 self.handle.propose_pending(write.clone(), &demand, terms.timeout).await.map_err(status::of_call)?;
+            drop(permit);
             self.pace_refusal(requester, &applied).await;
             if !self.lacked_caller(requester, &write, &applied) {
                 return Ok(applied);

@@ -23,7 +23,8 @@ pub(crate) struct WritePath {
 }
 
 impl WritePath {
-    /// Commits a command and returns the state machine's response.
+    /// Commits a command and returns the state machine's response. Use [`WritePath::write`] for a transaction that reads ranges,
+    /// because this function does not evaluate deferred reads.
     pub(crate) async fn propose(&self, requester: &Requester, command: &Command) -> Result<Response, Status> {
         self.propose_applied(requester, command).await?.outcome.map_err(status::of_state)
     }
@@ -35,7 +36,9 @@ impl WritePath {
             let with_caller = self.with_caller(requester, command).await?;
             let proposed = with_caller.as_ref().unwrap_or(command);
             self.admit_quotas(requester, proposed, false).await?;
+            let permit = self.await_apply_time(requester, proposed).await;
             let applied = self.handle.propose(proposed).await.map_err(status::of_call)?;
+            drop(permit);
             self.pace_refusal(requester, &applied).await;
             if !self.lacked_caller(requester, proposed, &applied) {
                 return Ok(applied);
@@ -71,16 +74,32 @@ impl WritePath {
             && access::lacked_caller(proposed, &applied.outcome, &requester.caller, &self.handle.overview())
     }
 
+    /// Evaluates the reads that the state machine has deferred.
+    pub(super) async fn complete(&self, requester: &Requester, mut response: Response) -> Result<Response, Status> {
+        let is_complete = response.is_complete();
+        let complete = move |(): &()| {
+            response.complete();
+            Ok(response)
+        };
+        self.scans.run(&requester.caller, is_complete, &(), complete).await
+    }
+
     /// Rebuilds the response of a retried `Txn` whose executed branch contains only reads, by repeating those reads at the original
     /// revision. Returns `None` if that revision is compacted.
     ///
     /// This function needs no permission check or memory reservation. The retry was authorized when it was applied, and
     /// the KV service has reserved the memory.
-    pub(super) async fn read_again(&self, command: &Command, effect: WriteEffect) -> Option<Response> {
+    pub(super) async fn read_again(
+        &self,
+        requester: &Requester,
+        command: &Command,
+        effect: WriteEffect,
+    ) -> Option<Response> {
         let (reads, revision, succeeded) = (effect.repeatable_reads(command)?, effect.revision, effect.succeeded?);
         let view = self.handle.view();
-        let reading =
-            self.scans.run(scans::is_brief(&view, &reads), &(), move |()| view.txn(&reads).map_err(status::of_state));
+        let reading = self.scans.run(&requester.caller, scans::is_brief(&view, &reads), &(), move |()| {
+            view.txn(&reads).map_err(status::of_state)
+        });
         let mut responses = reading.await.ok()?.responses;
         for response in &mut responses {
             if let Response::Range(range) = response {

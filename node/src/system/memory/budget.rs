@@ -114,6 +114,11 @@ impl ClientBudgets {
         self.memory_bytes.load(Relaxed).max(MEMORY_BYTES_MIN)
     }
 
+    /// The size of each budget.
+    pub(crate) fn budget_bytes(&self) -> usize {
+        self.memory_bytes() / 4
+    }
+
     /// The name, bytes in use and number of refusals of each budget.
     pub fn usage(&self) -> [(&'static str, u64, u64); KINDS] {
         BudgetKind::ALL.map(|kind| {

@@ -87,6 +87,8 @@ pub enum Feature {
     RecordedRestores,
     /// A cluster can be a replica of another cluster, or be demoted.
     Replicas,
+    /// A session does not store the response of a transaction with long reads, so that only one member must evaluate them.
+    DeferredReads,
 }
 
 impl Feature {
@@ -112,6 +114,7 @@ impl Feature {
             | Feature::SharedLocks
             | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
+            Feature::DeferredReads => ClusterVersion::V0_5,
         }
     }
 }

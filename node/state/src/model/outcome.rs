@@ -99,6 +99,8 @@ fn put_response(out: &mut BytesMut, response: &Response) -> Option<()> {
             put_u64(out, responses.len() as u64);
             responses.iter().try_for_each(|response| put_response(out, response))?;
         }
+        // Only the member that answers the client evaluates a deferred read.
+        Response::Deferred(_) => return None,
         // Writes never produce these responses.
         Response::Compact { .. }
         | Response::Transaction { .. }

@@ -1,5 +1,8 @@
 //! Responses and watch events.
 
+use std::fmt;
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::error::StateError;
@@ -11,6 +14,8 @@ pub enum Response {
     Put(PutResult),
     DeleteRange(DeleteRangeResult),
     Range(RangeResult),
+    /// A range read of a writing transaction that has not been evaluated. [`Response::complete`] replaces it with its result.
+    Deferred(DeferredRead),
     Txn(TxnResult),
     Compact {
         revision: i64,
@@ -40,6 +45,7 @@ impl Response {
             Response::Put(put) => put.revision,
             Response::DeleteRange(delete) => delete.revision,
             Response::Range(range) => range.revision,
+            Response::Deferred(read) => read.revision,
             Response::Txn(txn) => txn.revision,
             Response::Decided(decided) => decided.revision,
             Response::Compact { revision }
@@ -47,6 +53,48 @@ impl Response {
             | Response::Nothing { revision }
             | Response::NotKept { revision, .. } => *revision,
         }
+    }
+
+    /// Whether the response contains no deferred read.
+    pub fn is_complete(&self) -> bool {
+        match self {
+            Response::Deferred(_) => false,
+            Response::Txn(txn) => txn.responses.iter().all(Response::is_complete),
+            Response::Decided(decided) => decided.outcome.iter().all(Response::is_complete),
+            _ => true,
+        }
+    }
+
+    /// Evaluates the deferred reads, which can take seconds.
+    pub fn complete(&mut self) {
+        match self {
+            Response::Deferred(read) => *self = Response::Range((read.evaluate)()),
+            Response::Txn(txn) => txn.responses.iter_mut().for_each(Response::complete),
+            Response::Decided(decided) => decided.outcome.iter_mut().for_each(Response::complete),
+            _ => {}
+        }
+    }
+}
+
+/// A read together with the keys as they were at its position in the transaction. Later writes and compactions do not change its
+/// result.
+#[derive(Clone)]
+pub struct DeferredRead {
+    pub(crate) revision: i64,
+    pub(crate) evaluate: Arc<dyn Fn() -> RangeResult + Send + Sync>,
+}
+
+impl PartialEq for DeferredRead {
+    fn eq(&self, other: &DeferredRead) -> bool {
+        (self.evaluate)() == (other.evaluate)()
+    }
+}
+
+impl Eq for DeferredRead {}
+
+impl fmt::Debug for DeferredRead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DeferredRead").field("revision", &self.revision).finish_non_exhaustive()
     }
 }
 

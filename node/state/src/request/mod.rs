@@ -3,6 +3,7 @@
 //! This module does not change the replicated state. The member and the simulator supply the time and send the messages.
 
 pub mod access;
+pub mod apply_time;
 pub mod delegation;
 pub mod holds;
 pub mod provenance;

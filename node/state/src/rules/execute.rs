@@ -113,7 +113,11 @@ pub(crate) fn execute_guarded<S: Store>(
         Ok(Some(first)) => return (first, Vec::new()),
         Err(error) => return refused(error),
     }
-    let (outcome, events) = execute_fenced(state, guard, write);
+    let (mut outcome, events) = execute_fenced(state, guard, write);
+    if state.require(Feature::DeferredReads).is_err() {
+        // Earlier releases store every small response, and the session is part of the state hash.
+        outcome.iter_mut().for_each(Response::complete);
+    }
     if let Some(encoded) = session.encode_with(request.number, content, &outcome, state.cluster_version) {
         state.store_session(caller, request.session, &session, encoded);
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod compaction;
+mod compare;
 pub(crate) mod execute;
 mod guard;
 mod holdings;

@@ -1,13 +1,18 @@
 //! Evaluates range requests on a store.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use crate::model::error::StateError;
 use crate::model::kv::{Range, SortOrder, SortTarget};
-use crate::model::response::RangeResult;
-use crate::model::version::KeyValue;
+use crate::model::response::{DeferredRead, RangeResult};
+use crate::model::version::{KeyValue, VERSION_OVERHEAD_BYTES};
 use crate::storage::state::State;
 use crate::storage::store::Store;
+
+/// The number of keys that the range reads of a writing transaction may visit while it is applied. Reads beyond it are deferred. The
+/// number decides which responses a session stores, so changing it needs a new cluster version.
+pub(crate) const APPLIED_READ_KEYS_MAX: usize = 4_096;
 
 impl<S: Store> State<S> {
     /// Fails if `revision` cannot be read. 0 and negative numbers mean the current revision.
@@ -27,29 +32,54 @@ impl<S: Store> State<S> {
     /// Filters and sorting apply to the whole range before the limit is applied. etcd differs if a request has a sort target but no
     /// sort order: it then applies the limit first, and can therefore omit the keys that sort first.
     pub(crate) fn read(&self, range: &Range, current: i64) -> RangeResult {
-        self.read_counted(range, current, None)
+        read_counted(&self.store, range, current, None)
     }
 
-    /// Like [`State::read`], but uses `count` as the number of keys in the range if the caller already knows it.
-    pub(crate) fn read_counted(&self, range: &Range, current: i64, count: Option<usize>) -> RangeResult {
-        let revision = if range.revision > 0 { range.revision } else { current };
-        let limit = limit_of(range);
-        let count = || count.unwrap_or_else(|| self.store.count(&range.range, revision));
-        if range.range.is_one() {
-            let found = self.store.at(&range.range.key, revision).filter(|version| !version.is_tombstone());
-            return answer(range, current, found.into_iter(), limit);
-        }
-        if range.count_only {
-            return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(count()) };
-        }
-        let scan = self.store.scan(&range.range, revision);
-        if is_shaped(range) {
-            return answer(range, current, scan, limit);
-        }
-        let kvs: Vec<_> = scan.take(limit).map(|kv| project(range, kv)).collect();
-        let count = if kvs.len() < limit { kvs.len() } else { count() };
-        RangeResult { revision: current, more: count > kvs.len(), kvs, count: as_i64(count) }
+    /// Like [`State::read`], but evaluates nothing yet.
+    pub(crate) fn defer_read(&self, range: &Range, current: i64) -> DeferredRead {
+        let (store, range) = (self.store.clone(), range.clone());
+        DeferredRead { revision: current, evaluate: Arc::new(move || read_counted(&store, &range, current, None)) }
     }
+
+    /// Estimates, without a scan, how many keys a read visits. A read of one key counts as 0.
+    pub(crate) fn visited_keys(&self, range: &Range) -> usize {
+        if range.range.is_one() {
+            return 0;
+        }
+        let usage = self.store.usage(&range.range);
+        let keys = |count| usize::try_from(count).unwrap_or(usize::MAX);
+        if range.revision > 0 {
+            // A read of an earlier revision also visits the deleted keys.
+            keys(usage.keys + usage.history_bytes / VERSION_OVERHEAD_BYTES)
+        } else if range.count_only {
+            0
+        } else if is_shaped(range) {
+            keys(usage.keys)
+        } else {
+            keys(usage.keys).min(limit_of(range))
+        }
+    }
+}
+
+/// Like [`State::read`], but uses `count` as the number of keys in the range if the caller already knows it.
+pub(crate) fn read_counted(store: &impl Store, range: &Range, current: i64, count: Option<usize>) -> RangeResult {
+    let revision = if range.revision > 0 { range.revision } else { current };
+    let limit = limit_of(range);
+    let count = || count.unwrap_or_else(|| store.count(&range.range, revision));
+    if range.range.is_one() {
+        let found = store.at(&range.range.key, revision).filter(|version| !version.is_tombstone());
+        return answer(range, current, found.into_iter(), limit);
+    }
+    if range.count_only {
+        return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(count()) };
+    }
+    let scan = store.scan(&range.range, revision);
+    if is_shaped(range) {
+        return answer(range, current, scan, limit);
+    }
+    let kvs: Vec<_> = scan.take(limit).map(|kv| project(range, kv)).collect();
+    let count = if kvs.len() < limit { kvs.len() } else { count() };
+    RangeResult { revision: current, more: count > kvs.len(), kvs, count: as_i64(count) }
 }
 
 pub(crate) fn limit_of(range: &Range) -> usize {

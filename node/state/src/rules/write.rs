@@ -2,37 +2,38 @@
 //!
 //! A transaction runs in two passes. The first pass evaluates all compares, including nested compares, and all checks that depend on
 //! the state. It uses the state from before the transaction, and yields either the branches to take or an error. The second pass
-//! executes those branches and cannot fail.
+//! executes those branches and cannot fail. It defers long reads, because later writes wait for it on every member.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::compare::{Branches, branch};
 use super::quota::KeyWrites;
-use super::read::as_i64;
+use super::read::{APPLIED_READ_KEYS_MAX, as_i64};
 use crate::model::cluster_version::Feature;
 use crate::model::error::StateError;
-use crate::model::kv::{Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Txn, TxnOp};
+use crate::model::kv::{DeleteRange, KeyRange, Put, Range, Txn, TxnOp};
 use crate::model::response::{DeleteRangeResult, Event, PutResult, Response, TxnResult};
 use crate::model::version::{KeyValue, KeyValueFields};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// One flag per transaction, which is true if that transaction takes its success branch. The outer transaction comes first, followed by
-/// the nested transactions in the order of execution.
-type Branches = Vec<bool>;
-
 impl<S: Store> State<S> {
     /// The first pass: chooses the branches and checks that their operations can be executed.
-    fn decide(&self, txn: &Txn, branches: &mut Branches) -> Result<(), StateError> {
-        let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
-        branches.push(succeeded);
-        for op in branch(txn, succeeded) {
+    fn decide(&self, txn: &Txn) -> Result<Branches, StateError> {
+        let branches = self.choose_branches(txn);
+        self.check_branches(txn, &mut branches.iter())?;
+        Ok(branches)
+    }
+
+    fn check_branches(&self, txn: &Txn, branches: &mut std::slice::Iter<'_, bool>) -> Result<(), StateError> {
+        for op in branch(txn, branches.next().is_some_and(|succeeded| *succeeded)) {
             match op {
                 TxnOp::Range(range) => self.check_revision(range.revision)?,
                 TxnOp::Put(put) => self.check_put(put)?,
                 TxnOp::DeleteRange(delete) => self.check_unlocked(&delete.range)?,
-                TxnOp::Txn(nested) => self.decide(nested, branches)?,
+                TxnOp::Txn(nested) => self.check_branches(nested, branches)?,
             }
         }
         Ok(())
@@ -47,32 +48,12 @@ impl<S: Store> State<S> {
         if needs_key && self.living(&put.key).is_none() { Err(StateError::KeyNotFound) } else { Ok(()) }
     }
 
-    pub(crate) fn holds(&self, compare: &Compare) -> bool {
-        if !compare.range.is_one() {
-            let mut found = self.store.scan(&compare.range, self.revision).peekable();
-            if found.peek().is_some() {
-                return found.all(|kv| holds_for(compare, kv));
-            }
-        } else if let Some(kv) = self.living(&compare.range.key) {
-            return holds_for(compare, kv);
-        }
-        match compare.target {
-            CompareTarget::Value(_) => false,
-            CompareTarget::Version(_)
-            | CompareTarget::CreateRevision(_)
-            | CompareTarget::ModRevision(_)
-            | CompareTarget::Lease(_) => holds_for(compare, &KeyValue::new(KeyValueFields::default())),
-        }
-    }
-
     /// Evaluates a read-only transaction.
     pub(crate) fn read_txn(&self, txn: &Txn) -> Result<TxnResult, StateError> {
         if !txn.is_read_only() {
             return Err(StateError::NotReadOnly);
         }
-        let mut branches = Branches::new();
-        self.decide(txn, &mut branches)?;
-        let succeeded = branches[0];
+        let succeeded = self.decide(txn)?[0];
         let responses = branch(txn, succeeded)
             .iter()
             .map(|op| match op {
@@ -84,10 +65,6 @@ impl<S: Store> State<S> {
     }
 }
 
-fn branch(txn: &Txn, succeeded: bool) -> &[TxnOp] {
-    if succeeded { &txn.success } else { &txn.failure }
-}
-
 /// Collects the puts and deletes of the branches that the first pass chose.
 fn collect_writes<'a>(txn: &'a Txn, branches: &mut std::slice::Iter<'_, bool>, writes: &mut KeyWrites<'a>) {
     for op in branch(txn, branches.next().is_some_and(|succeeded| *succeeded)) {
@@ -95,22 +72,6 @@ fn collect_writes<'a>(txn: &'a Txn, branches: &mut std::slice::Iter<'_, bool>, w
             TxnOp::Txn(nested) => collect_writes(nested, branches, writes),
             op => writes.add(op),
         }
-    }
-}
-
-fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
-    let ordering = match &compare.target {
-        CompareTarget::Version(given) => kv.version().cmp(given),
-        CompareTarget::CreateRevision(given) => kv.create_revision().cmp(given),
-        CompareTarget::ModRevision(given) => kv.mod_revision().cmp(given),
-        CompareTarget::Value(given) => kv.value().cmp(given),
-        CompareTarget::Lease(given) => kv.lease().cmp(given),
-    };
-    match compare.result {
-        CompareResult::Equal => ordering.is_eq(),
-        CompareResult::Greater => ordering.is_gt(),
-        CompareResult::Less => ordering.is_lt(),
-        CompareResult::NotEqual => ordering.is_ne(),
     }
 }
 
@@ -124,12 +85,20 @@ pub(crate) struct RevisionWriter<'a, S> {
     events: Vec<Event>,
     /// Keys that a delete skips because a later put of the same transaction recreates them. See [`Txn::replacing_puts`].
     recreated: BTreeSet<Bytes>,
+    /// The number of keys that further reads may visit without being deferred.
+    read_keys_left: usize,
 }
 
 impl<'a, S: Store> RevisionWriter<'a, S> {
     pub fn new(state: &'a mut State<S>) -> RevisionWriter<'a, S> {
         let main = state.revision.checked_add(1).expect("the revision does not overflow");
-        RevisionWriter { state, main, events: Vec::new(), recreated: BTreeSet::new() }
+        RevisionWriter {
+            state,
+            main,
+            events: Vec::new(),
+            recreated: BTreeSet::new(),
+            read_keys_left: APPLIED_READ_KEYS_MAX,
+        }
     }
 
     /// Completes the revision and returns its changes.
@@ -155,8 +124,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
 
     pub fn txn(&mut self, txn: &Txn) -> Result<TxnResult, StateError> {
         self.state.check_reads_settled(txn)?;
-        let mut branches = Branches::new();
-        self.state.decide(txn, &mut branches)?;
+        let branches = self.state.decide(txn)?;
         if self.state.catalog.quotas().has_prefixes() {
             let mut writes = KeyWrites::default();
             collect_writes(txn, &mut branches.iter(), &mut writes);
@@ -179,13 +147,21 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
                 self.recreated.extend(puts.map(|put| put.key.clone()));
             }
             responses.push(match op {
-                TxnOp::Range(range) => Response::Range(self.state.read(range, self.current())),
+                TxnOp::Range(range) => self.read(range),
                 TxnOp::Put(put) => Response::Put(self.put(put)),
                 TxnOp::DeleteRange(delete) => Response::DeleteRange(self.delete(delete)),
                 TxnOp::Txn(nested) => Response::Txn(self.run(nested, branches)),
             });
         }
         TxnResult { revision: self.current(), succeeded, responses }
+    }
+
+    fn read(&mut self, range: &Range) -> Response {
+        let Some(left) = self.read_keys_left.checked_sub(self.state.visited_keys(range)) else {
+            return Response::Deferred(self.state.defer_read(range, self.current()));
+        };
+        self.read_keys_left = left;
+        Response::Range(self.state.read(range, self.current()))
     }
 
     /// The revision that reads inside the transaction see.

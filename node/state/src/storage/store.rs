@@ -16,7 +16,7 @@ pub use super::key_usage::KeyUsage;
 pub use crate::model::version::ChangePosition;
 
 /// A multi-version key store. Cloning takes O(1), and later changes do not affect the clone.
-pub trait Store: Clone + Default + Send + Sync {
+pub trait Store: Clone + Default + Send + Sync + 'static {
     /// Returns the newest version of `key`, which may be a tombstone.
     fn latest(&self, key: &[u8]) -> Option<&KeyValue>;
 
@@ -116,8 +116,16 @@ impl TreeStore {
         low
     }
 
-    /// Returns the newest version of each key in `range`, including tombstones. A scan of `range` visits exactly these keys, regardless
-    /// of the revision that it reads.
+    /// The keys that a scan of `range` at `revision` visits. A scan of the current revision passes over runs of deleted keys, so its
+    /// cost follows the number of keys that exist.
+    fn visited<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = KeyVersions<'a>> {
+        let (from, end) = (Bound::Included(&range.key[..]), end_of(range));
+        let entries =
+            || if self.is_current(revision) { self.keys.living_range(from, end) } else { self.keys.range(from, end) };
+        (!range.is_empty()).then(entries).into_iter().flatten()
+    }
+
+    /// Returns the newest version of each key in `range`, including tombstones. A scan of `range` visits at most these keys.
     pub(crate) fn newest<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = &'a KeyValue> {
         self.keys.range(Bound::Included(&range.key), end_of(range)).map(|entry| entry.newest)
     }
@@ -161,8 +169,7 @@ impl Store for TreeStore {
     }
 
     fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a KeyValue> {
-        let entries = (!range.is_empty()).then(|| self.keys.range(Bound::Included(&range.key), end_of(range)));
-        let versions = entries.into_iter().flatten().filter_map(move |entry| entry.at(revision));
+        let versions = self.visited(range, revision).filter_map(move |entry| entry.at(revision));
         versions.filter(|version| !version.is_tombstone())
     }
 
@@ -289,5 +296,26 @@ fn end_of(range: &KeyRange) -> Bound<&[u8]> {
         Bound::Unbounded
     } else {
         Bound::Excluded(&range.range_end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::version::KeyValueFields;
+
+    #[test]
+    fn a_scan_of_the_current_revision_passes_over_deleted_keys() {
+        let mut store = TreeStore::default();
+        for (mod_revision, version) in [(2, 1), (3, 0)] {
+            for number in (0..10_000_u32).filter(|number| version == 1 || *number != 7_000) {
+                let key = &number.to_be_bytes();
+                let fields = KeyValueFields { key, mod_revision, sub_revision: number, version, ..Default::default() };
+                store.append(KeyValue::new(fields));
+            }
+        }
+        let all = KeyRange::all();
+        assert_eq!((store.scan(&all, 2).count(), store.scan(&all, 3).count()), (10_000, 1));
+        assert!(store.visited(&all, 3).count() <= 64);
     }
 }

@@ -755,6 +755,15 @@ impl KeyTree {
 
     /// The entries between two bounds, ascending.
     pub fn range<'a>(&'a self, from: Bound<&[u8]>, end: Bound<&[u8]>) -> Entries<'a> {
+        self.entries(from, end, false)
+    }
+
+    /// Like [`KeyTree::range`], but skips the subtrees in which every key is deleted.
+    pub fn living_range<'a>(&'a self, from: Bound<&[u8]>, end: Bound<&[u8]>) -> Entries<'a> {
+        self.entries(from, end, true)
+    }
+
+    fn entries<'a>(&'a self, from: Bound<&[u8]>, end: Bound<&[u8]>, skips_deleted: bool) -> Entries<'a> {
         let mut branches = Vec::new();
         let mut node = &self.root;
         loop {
@@ -765,7 +774,8 @@ impl KeyTree {
                         Bound::Included(key) => leaf.search(key).unwrap_or_else(|at| at),
                         Bound::Excluded(key) => leaf.search(key).map_or_else(|at| at, |at| at + 1),
                     };
-                    let mut entries = Entries { branches, leaf, positions: 0..0, end: end.map(Bytes::copy_from_slice) };
+                    let end = end.map(Bytes::copy_from_slice);
+                    let mut entries = Entries { branches, leaf, positions: 0..0, end, skips_deleted };
                     entries.enter(leaf, start);
                     return entries;
                 }
@@ -774,7 +784,7 @@ impl KeyTree {
                         Bound::Unbounded => 0,
                         Bound::Included(key) | Bound::Excluded(key) => branch.child_of(key),
                     };
-                    branches.push(branch.children[at + 1..].iter());
+                    branches.push((branch, at + 1..branch.children.len()));
                     node = &branch.children[at];
                 }
             }
@@ -785,10 +795,11 @@ impl KeyTree {
 /// An ascending iterator over the tree's entries. It holds the unvisited part of the current leaf and of each ancestor.
 #[derive(Debug)]
 pub(crate) struct Entries<'a> {
-    branches: Vec<std::slice::Iter<'a, Arc<TreeNode>>>,
+    branches: Vec<(&'a Branch, std::ops::Range<usize>)>,
     leaf: &'a Leaf,
     positions: std::ops::Range<usize>,
     end: Bound<Bytes>,
+    skips_deleted: bool,
 }
 
 impl<'a> Entries<'a> {
@@ -817,19 +828,13 @@ impl<'a> Iterator for Entries<'a> {
             if let Some(at) = self.positions.next() {
                 return Some(self.leaf.entry(at));
             }
-            let mut node = loop {
-                match self.branches.last_mut()?.next() {
-                    Some(node) => break node,
-                    None => drop(self.branches.pop()),
-                }
-            };
-            while let TreeNode::Branch(branch) = &**node {
-                let mut children = branch.children.iter();
-                node = children.next().expect("a branch has children");
-                self.branches.push(children);
-            }
-            if let TreeNode::Leaf(leaf) = &**node {
-                self.enter(leaf, 0);
+            let (branch, unvisited) = self.branches.last_mut()?;
+            let branch = *branch;
+            match unvisited.find(|at| !self.skips_deleted || branch.sums[*at].keys > 0).map(|at| &*branch.children[at])
+            {
+                Some(TreeNode::Branch(child)) => self.branches.push((child, 0..child.children.len())),
+                Some(TreeNode::Leaf(leaf)) => self.enter(leaf, 0),
+                None => drop(self.branches.pop()),
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::model::kv::{KeyRange, Range, Txn};
 use crate::model::response::{Event, RangeResult, TxnResult};
 use crate::model::version::KeyValue;
 use crate::rules::auth::rights::Rights;
+use crate::rules::read::read_counted;
 use crate::storage::catalog::Catalog;
 use crate::storage::leases::Leases;
 use crate::storage::state::State;
@@ -148,7 +149,7 @@ impl<S: Store> View<S> {
     pub fn range_counted(&self, range: &Range, count: Option<usize>) -> Result<RangeResult, StateError> {
         range.validate()?;
         self.state.check_revision(range.revision)?;
-        Ok(self.state.read_counted(range, self.state.revision, count))
+        Ok(read_counted(&self.state.store, range, self.state.revision, count))
     }
 
     /// The number of keys in `range` at `revision` (0 for the current one). Logarithmic for the current revision, linear for older ones.

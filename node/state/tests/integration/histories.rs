@@ -44,6 +44,7 @@ fn answer(response: &Response) -> Answer {
         | Response::Transaction { .. }
         | Response::Nothing { .. }
         | Response::NotKept { .. }
+        | Response::Deferred(_)
         | Response::Decided(_) => panic!("unexpected response type"),
     }
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 mod access;
+mod apply_work;
 mod auth;
 mod codec;
 mod common;

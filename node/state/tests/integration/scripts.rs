@@ -217,6 +217,7 @@ fn show_response(response: &Response, depth: usize) -> String {
         Response::Compact { revision } => format!("compacted at {revision}"),
         Response::Transaction { revision, answer } => format!("{} at {revision}", show_answer(answer)),
         Response::Nothing { revision } => format!("nothing at {revision}"),
+        Response::Deferred(_) => panic!("a script has too few keys for a deferred read"),
         Response::NotKept { revision, .. } => format!("done at {revision}, answer not kept"),
     };
     text.lines().map(|line| format!("{}{line}\n", "  ".repeat(depth))).collect::<String>().trim_end().to_owned()

@@ -7,9 +7,9 @@ use super::KvApi;
 use crate::api::request::{Call, scans, status};
 use crate::api::response::kv::KvResponder;
 
-/// The maximum number of keys that one transaction may visit. The limit exists because every member applies a write transaction, and
-/// later writes wait until it finishes.
+/// The maximum number of keys that one transaction may visit. It bounds the time for which the transaction occupies a thread.
 const TXN_SCANNED_KEYS_MAX: usize = 1 << 24;
+
 impl Call<KvApi> {
     pub(super) fn read_range(
         &self,
@@ -57,6 +57,6 @@ impl Call<KvApi> {
             }
             Ok((txn, responder))
         };
-        self.scans.run(is_brief, self, admit).await
+        self.scans.run(self.caller(), is_brief, self, admit).await
     }
 }
