@@ -68,8 +68,18 @@ impl Repository {
         &self,
         manifest: &BackupManifest,
         path: &Path,
-        mut progress: impl FnMut(u64, u64),
+        progress: impl FnMut(u64, u64),
     ) -> Result<BackupFile> {
+        self.download_unchecked(manifest, path, progress).await?;
+        check_file(manifest, path).await
+    }
+
+    pub(crate) async fn download_unchecked(
+        &self,
+        manifest: &BackupManifest,
+        path: &Path,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<()> {
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path).await?;
         let (mut parts, mut done) = (self.reader(&manifest.data), 0);
         while let Some(part) = parts.try_next().await? {
@@ -80,17 +90,21 @@ impl Repository {
             done += part.len() as u64;
             progress(done, manifest.data.bytes);
         }
-        let (path, expected) = (path.to_owned(), (manifest.revision, manifest.key_hash.clone()));
-        crate::system::blocking(move || {
-            let file = BackupFile::open(&path, false)?;
-            let living = file.living()?;
-            if (living.revision(), living.key_hash()?.to_string()) != expected {
-                return Err(Corrupt.error("the data does not match its manifest; use another backup"));
-            }
-            Ok(file)
-        })
-        .await
+        Ok(())
     }
+}
+
+/// Reads a downloaded backup, and checks it against its checksum and its manifest.
+pub(crate) async fn check_file(manifest: &BackupManifest, path: &Path) -> Result<BackupFile> {
+    let (path, expected) = (path.to_owned(), (manifest.revision, manifest.key_hash.clone()));
+    let check = move |file: BackupFile| {
+        let living = file.living()?;
+        if (living.revision(), living.key_hash()?.to_string()) != expected {
+            return Err(Corrupt.error("the data does not match its manifest; use another backup"));
+        }
+        Ok(file)
+    };
+    crate::system::blocking(move || BackupFile::read_verified(&path, check)).await
 }
 
 async fn copy(path: &Path, mut writer: PartWriter, mut progress: impl FnMut(u64, u64)) -> Result<StoredParts> {

@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use quorate_backup::BackupFile;
+use quorate_backup::{BackupExtension, BackupFile, KeyHash};
 use quorate_datadir::survivor::Survivor;
 use quorate_state::RestoreRefusal;
 use quorate_state::auth::AuthImage;
 use quorate_state::transaction::describe_transactions;
 use tokio::process::Command;
 
+use crate::backups::check_file;
 use crate::error::FailureReason::{Corrupt, InvalidConfiguration, VerificationFailed};
 use crate::error::Result;
 use crate::history::HistoryId;
@@ -101,33 +102,36 @@ impl Verifier {
     ) -> Result<()> {
         let scratch = Scratch::create(&self.scratch_dir)?;
         let (file, member) = (scratch.join("backup.db"), scratch.join("member"));
-        let expected =
-            RestoredState::of(&repository.download(manifest, &file, progress).await?, manifest.key_hash.clone());
+        repository.download_unchecked(manifest, &file, progress).await?;
         if manifest.empty {
             // Skip the restore of an empty backup, because a member refuses to restore it.
-            return Ok(());
+            return check_file(manifest, &file).await.map(drop);
         }
+        // A restore verifies the file's checksum, and its result is compared with the manifest. The file is therefore checked
+        // separately only after a failure, to find out whether the backup caused it.
+        let restored = self.restore_and_compare(manifest, &file, member).await;
+        if restored.is_err() {
+            check_file(manifest, &file).await?;
+        }
+        restored
+    }
+
+    async fn restore_and_compare(&self, manifest: &BackupManifest, file: &Path, member: PathBuf) -> Result<()> {
         let limit = STEP_TIMEOUT + Duration::from_secs(manifest.data.bytes >> 20);
         let mut restore = Command::new(&self.node);
-        restore.args(["--restore-only", "--log-level=error", "--restore-from"]).arg(&file);
+        restore.args(["--restore-only", "--log-level=error", "--restore-from"]).arg(file);
         run(&mut restore, &member, limit).await?;
-        tokio::fs::remove_file(&file).await?;
+        let expected = RestoredState::of_backup(&BackupFile::open(file, true)?, manifest);
         let unreadable = |why: String| {
             VerificationFailed.error(format!(
                 "cannot read the data of the temporary member used for verification: {why}; {REQUIREMENTS}"
             ))
         };
-        let export =
-            crate::system::blocking(move || export(&member, &file).map_err(|error| unreadable(format!("{error:#}"))));
-        let restored = tokio::time::timeout(limit, export).await;
+        let read = move || Survivor::read(&member).map(RestoredState::of_member);
+        let reading = crate::system::blocking(move || read().map_err(|error| unreadable(format!("{error:#}"))));
+        let restored = tokio::time::timeout(limit, reading).await;
         restored.map_err(|_| unreadable(format!("the read did not finish in {limit:?}")))??.ensure_equal(&expected)
     }
-}
-
-/// Exports the data directory to a backup at `file`, and returns the state that is read back from that backup.
-fn export(data_dir: &Path, file: &Path) -> anyhow::Result<RestoredState> {
-    let contents = quorate_backup::write(&Survivor::read(data_dir)?.into_backup(), file)?;
-    Ok(RestoredState::of(&BackupFile::open(file, true)?, contents.key_hash.to_string()))
 }
 
 async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<()> {
@@ -150,7 +154,8 @@ async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<
 
 /// The state that a restore must preserve, which verification compares.
 struct RestoredState {
-    key_hash: String,
+    /// The revision of the backup, and the hash of its keys.
+    keys: (Option<i64>, String),
     leases: BTreeMap<i64, i64>,
     settings: BTreeMap<Bytes, Bytes>,
     registers: BTreeMap<Bytes, Bytes>,
@@ -159,22 +164,35 @@ struct RestoredState {
 }
 
 impl RestoredState {
-    fn of(file: &BackupFile, key_hash: String) -> RestoredState {
-        let mut extension = file.extension().clone();
-        extension.registers.retain(|_, value| !value.is_empty());
-        RestoredState {
-            key_hash,
-            leases: file.leases().iter().map(|(id, ttl)| (*id, (*ttl).max(1))).collect(),
-            auth: file.auth().clone(),
-            settings: extension.settings,
-            registers: extension.registers,
-            transactions: describe_transactions(&extension.transactions).unwrap_or_default(),
-        }
+    fn of_backup(file: &BackupFile, manifest: &BackupManifest) -> RestoredState {
+        let leases = file.leases().iter().map(|(id, ttl)| (*id, (*ttl).max(1))).collect();
+        let keys = (Some(manifest.revision), manifest.key_hash.clone());
+        RestoredState::new(keys, leases, file.auth().clone(), file.extension().clone())
+    }
+
+    fn of_member(member: Survivor) -> RestoredState {
+        let view = &member.salvaged.view;
+        let leases = view.leases().iter().map(|(id, lease)| (id, lease.ttl)).collect();
+        let revision = view.catalog().last_restore().map(|restore| restore.source_revision);
+        let keys = (revision, KeyHash::of(view, |_| ()).to_string());
+        RestoredState::new(keys, leases, view.catalog().auth().image(), member.extension)
+    }
+
+    fn new(
+        keys: (Option<i64>, String),
+        leases: BTreeMap<i64, i64>,
+        auth: AuthImage,
+        extension: BackupExtension,
+    ) -> RestoredState {
+        let BackupExtension { settings, mut registers, transactions, .. } = extension;
+        registers.retain(|_, value| !value.is_empty());
+        let transactions = describe_transactions(&transactions).unwrap_or_default();
+        RestoredState { keys, leases, settings, registers, transactions, auth }
     }
 
     fn ensure_equal(&self, source: &RestoredState) -> Result<()> {
         let sections = [
-            ("keys", self.key_hash == source.key_hash),
+            ("keys", self.keys == source.keys),
             ("leases", self.leases == source.leases),
             ("settings", self.settings == source.settings),
             ("registers", self.registers == source.registers),

@@ -30,6 +30,10 @@ const VERSION: u32 = 2;
 /// The size of the meta fields, excluding the trailing checksum.
 const META_BYTES: usize = 56;
 
+/// A leaf takes entries up to this size, and continues in overflow pages. Only the end of its last page is padding. With one page per
+/// leaf, values of 1 KiB would leave a quarter of the file empty, and values of 4 KiB half of it.
+const LEAF_BYTES: usize = 16 * PAGE_BYTES;
+
 /// The first data page. It follows the two meta pages and the empty freelist.
 const FIRST_FREE_PAGE: u64 = 3;
 /// Maximum number of children of a branch page. This many children fit in one page if the keys are revisions. Longer keys require
@@ -108,7 +112,7 @@ impl Database {
             while end < count {
                 let (key, value) = self.buckets[bucket].entries.lengths(end);
                 let grown = bytes + ELEMENT_BYTES + key + value;
-                if end > entry && grown > PAGE_BYTES {
+                if end > entry && grown > LEAF_BYTES {
                     break;
                 }
                 (end, bytes) = (end + 1, grown);
@@ -200,42 +204,44 @@ impl Database {
     }
 }
 
+/// A leaf that is being written. The header and the elements are filled in when their contents are known.
 struct LeafPage {
     number: u64,
     count: usize,
-    elements: BytesMut,
-    data: BytesMut,
+    /// The offset of the next element.
+    element: usize,
+    out: BytesMut,
 }
 
 impl LeafPage {
     fn new(number: u64, count: usize) -> LeafPage {
-        LeafPage { number, count, elements: BytesMut::new(), data: BytesMut::new() }
+        let mut out = BytesMut::with_capacity(LEAF_BYTES);
+        out.resize(PAGE_HEADER_BYTES + count * ELEMENT_BYTES, 0);
+        LeafPage { number, count, element: PAGE_HEADER_BYTES, out }
     }
 
     fn put(&mut self, flags: u32, key: usize, value: usize, write: impl FnOnce(&mut BytesMut)) {
+        let before = self.out.len();
+        let mut element = &mut self.out[self.element..];
         // The offset is relative to the start of the element.
-        let position = self.count * ELEMENT_BYTES - self.elements.len() + self.data.len();
-        for number in [flags, to_u32(position), to_u32(key), to_u32(value)] {
-            self.elements.put_u32_le(number);
+        for number in [flags, to_u32(before - self.element), to_u32(key), to_u32(value)] {
+            element.put_u32_le(number);
         }
-        let before = self.data.len();
-        write(&mut self.data);
-        debug_assert_eq!(self.data.len() - before, key + value, "the entry's length must match `lengths`");
+        self.element += ELEMENT_BYTES;
+        self.out.reserve((before + key + value).next_multiple_of(PAGE_BYTES) - before);
+        write(&mut self.out);
+        debug_assert_eq!(self.out.len() - before, key + value, "the entry's length must match `lengths`");
     }
 
-    fn finish(self) -> Bytes {
-        let bytes = PAGE_HEADER_BYTES + self.elements.len() + self.data.len();
-        let pages = bytes.div_ceil(PAGE_BYTES);
-        let mut out = BytesMut::with_capacity(pages * PAGE_BYTES);
-        put_header(&mut out, self.number, LEAF, self.count, pages - 1);
-        out.put(self.elements);
-        out.put(self.data);
-        out.resize(pages * PAGE_BYTES, 0);
-        out.freeze()
+    fn finish(mut self) -> Bytes {
+        let pages = self.out.len().div_ceil(PAGE_BYTES);
+        put_header(&mut &mut self.out[..], self.number, LEAF, self.count, pages - 1);
+        self.out.resize(pages * PAGE_BYTES, 0);
+        self.out.freeze()
     }
 }
 
-fn put_header(out: &mut BytesMut, number: u64, kind: u16, count: usize, further_pages: usize) {
+fn put_header(out: &mut impl BufMut, number: u64, kind: u16, count: usize, further_pages: usize) {
     out.put_u64_le(number);
     out.put_u16_le(kind);
     out.put_u16_le(u16::try_from(count).expect("a page has fewer than 65536 elements"));

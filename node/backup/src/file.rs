@@ -176,6 +176,26 @@ impl BackupFile {
         BackupFile::read(Box::new(file), bytes, skip_checksum)
     }
 
+    /// Opens a backup and passes it to `read`, while another thread verifies the checksum. A wrong checksum discards the result of
+    /// `read`, which must therefore have no other effect.
+    ///
+    /// # Errors
+    /// See [`BackupFile::open`].
+    pub fn read_verified<T, E: From<BackupError>>(
+        path: &Path,
+        read: impl FnOnce(BackupFile) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let file = File::open(path).map_err(BackupError::Io)?;
+        let copy = file.try_clone().map_err(BackupError::Io)?;
+        std::thread::scope(|scope| {
+            let verify = move || BackupFile::from_file(copy, false).map(drop);
+            let verifying = std::thread::Builder::new().spawn_scoped(scope, verify).map_err(BackupError::Io)?;
+            let result = BackupFile::from_file(file, true).map_err(E::from).and_then(read);
+            verifying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            result
+        })
+    }
+
     /// Returns a label for this backup that contains `name` and, if the file records it, the time at which the backup was taken.
     pub fn label(&self, name: String) -> SourceLabel {
         SourceLabel { name, time_us: self.extension.origin.as_ref().map_or(0, |origin| origin.time_us) }

@@ -69,16 +69,10 @@ impl Backup {
         let (mut pages, mut rest) = (self.database.pieces(), Bytes::new());
         std::iter::from_fn(move || {
             if rest.is_empty() {
-                let mut gathered = BytesMut::new();
-                while gathered.len() < bytes
-                    && let Some(page) = pages.next()
-                {
-                    gathered.put(page);
+                match pages.next() {
+                    Some(page) => rest = page,
+                    None => return checksum.take().map(|whole| Bytes::copy_from_slice(whole.finish().as_ref())),
                 }
-                rest = gathered.freeze();
-            }
-            if rest.is_empty() {
-                return checksum.take().map(|whole| Bytes::copy_from_slice(whole.finish().as_ref()));
             }
             let piece = rest.split_to(rest.len().min(bytes));
             checksum.as_mut()?.update(&piece);

@@ -173,3 +173,21 @@ fn a_backup_with_many_long_user_and_register_names_round_trips() {
     let read = BackupFile::open(file.path(), false).unwrap();
     assert!(*read.auth() == view.catalog().auth().image() && *read.extension() == extension);
 }
+
+#[test]
+fn padding_takes_less_than_a_tenth_of_a_backup_and_the_checksum_is_verified_while_it_is_read() {
+    let mut machine = Machine::new();
+    for index in 1..=1_000_u64 {
+        let put = Put { key: index.to_string().into(), value: vec![7; 4_096].into(), ..Put::default() };
+        machine.apply(index, 1, Some(&put.into()));
+    }
+    let mut bytes = written(&machine.view());
+    assert!(bytes.len() < 1_100 * 4_096, "{}", bytes.len());
+    let count = |bytes: &[u8]| {
+        BackupFile::read_verified(file(bytes).path(), |file| file.living().map(|living| living.key_count()))
+    };
+    assert_eq!(count(&bytes).unwrap(), 1_000);
+    let value = bytes.windows(64).position(|window| window == [7; 64]).unwrap();
+    bytes[value] = 8;
+    assert!(matches!(count(&bytes), Err(BackupError::Changed)));
+}

@@ -54,16 +54,19 @@ impl SeedState {
             return SeedState::of_survivor(&Survivor::read_with(path, loss)?, path, options);
         }
         let resolved = directory::resolve(path)?;
-        let file = BackupFile::open(&resolved, false)?;
+        BackupFile::read_verified(&resolved, |file| SeedState::of_backup(&file, &resolved, path.is_dir(), options))
+    }
+
+    fn of_backup(file: &BackupFile, path: &Path, is_from_directory: bool, options: SeedOptions) -> Result<SeedState> {
         let living = file.living()?;
         // Accept a backup without keys only if it has past revisions and its file was named explicitly. A cluster that is used only for
         // locks may have no keys, but its revision numbers must still continue after a restore.
-        let has_history = living.revision() > 1 && !path.is_dir();
+        let has_history = living.revision() > 1 && !is_from_directory;
         ensure!(
             has_history || !living.is_empty() || !file.auth().is_empty(),
             "there is no key in the file: choose another backup"
         );
-        let image = RestoreImage { label: Some(file.label(resolved.display().to_string())), ..living.image()? };
+        let image = RestoreImage { label: Some(file.label(path.display().to_string())), ..living.image()? };
         let mut warnings = file.warnings();
         warnings.extend(users_warning(file.auth().users.keys()));
         SeedState::new(image, living.source(), file.term(), file.extension(), warnings, options)
