@@ -24,8 +24,8 @@ Benchmarks:
   large-store      Put latency, elections and memory during the maintenance of a store of many gigabytes
   request-records  The cost of load accounting, limits and the audit log
   auth             The cost of authentication and of concurrent logins
-  quota            The cost of quotas, and one user's latency while another exceeds its limits
-  backup           Put latency and member memory during a backup
+  quota            The cost of quotas, and one user's latency while another exceeds its limits or sends expensive requests
+  backup           Put latency and member memory during a backup; with --compare, snapshots compared with etcd
   archive          The cost and lag of log archiving, and the speed of replay
   replica          The lag of a replica behind a slow link, its cost to the primary, and the pause of a switchover
   clients          The put rate of the Rust and Go clients
@@ -108,6 +108,11 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
             0 => vec![("--etcd", given_or(words, "--etcd", tools::etcd)?)],
             _ => Vec::new(),
         },
+        Some("backup") if words.iter().any(|word| word == "--compare") => vec![
+            ("--etcd", given_or(words, "--etcd", tools::etcd)?),
+            ("--etcdctl", given_or(words, "--etcdctl", tools::etcdctl)?),
+            ("--etcdutl", given_or(words, "--etcdutl", tools::etcdutl)?),
+        ],
         Some("clients") => vec![("--go-load", given_or(words, "--go-load", go_load)?)],
         Some(_) => Vec::new(),
     })

@@ -68,7 +68,7 @@ fn seconds(text: &str) -> Result<Duration, &'static str> {
 enum Subject {
     /// The cost and lag of log archiving under load, and the speed of replay
     Archive,
-    /// Put latency and member memory during a backup, compared with the same load alone
+    /// Put latency and member memory during a backup, compared with the same load alone; or snapshots, compared with etcd
     Backup(backup::BackupBenchOptions),
     /// Put throughput with and without authentication, and put latency during concurrent logins
     Auth,
@@ -88,7 +88,7 @@ enum Subject {
     /// The put rate with load accounting and limits, and with every write in the audit log, each compared with the rate without that
     /// feature
     RequestRecords,
-    /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold
+    /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold or sends expensive requests
     Quota(quota::QuotaBenchOptions),
     /// The lag of a replica behind a slow link, the replica's cost to the primary, and the write pause during a switchover
     Replica,

@@ -1,5 +1,7 @@
 //! `cargo xtask bench quota`: the cost of quotas, and how well they protect one user from another.
 
+mod floods;
+
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
@@ -53,21 +55,35 @@ impl BenchUser {
         Ok(BenchUser { name, token, members })
     }
 
-    async fn put(&self, client: usize, number: usize) -> Result<(), Status> {
-        let key = format!("{}/{client}/{number}", self.name).into();
-        let mut request = Request::new(pb::PutRequest { key, value: VALUE.into(), ..Default::default() });
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
         request.metadata_mut().insert("token", self.token.clone());
-        KvClient::new(self.members[client % self.members.len()].clone()).put(request).await.map(drop)
+        request
     }
 
-    /// Puts new keys in a closed loop.
-    async fn measure(&self, clients: usize, duration: Duration) -> Result<LoadRound> {
+    fn kv(&self, client: usize) -> KvClient<Channel> {
+        KvClient::new(self.members[client % self.members.len()].clone())
+    }
+
+    async fn put(self, client: usize, number: usize) -> Result<(), Status> {
+        let key = format!("{}/{client}/{number}", self.name).into();
+        let put = pb::PutRequest { key, value: VALUE.into(), ..Default::default() };
+        self.kv(client).put(self.request(put)).await.map(drop)
+    }
+
+    /// Repeats `call` in a closed loop. It receives the number of the client and of that client's call.
+    async fn measure<F: Future<Output = Result<(), Status>> + Send + 'static>(
+        &self,
+        call: fn(BenchUser, usize, usize) -> F,
+        clients: usize,
+        duration: Duration,
+    ) -> Result<LoadRound> {
         let began = Instant::now();
         let write = |(client, user): (usize, BenchUser)| async move {
             let mut latencies = Vec::new();
             while began.elapsed() < duration {
                 let sent = Instant::now();
-                user.put(client, latencies.len()).await?;
+                call(user.clone(), client, latencies.len()).await?;
                 latencies.push(sent.elapsed());
             }
             anyhow::Ok(latencies)
@@ -115,7 +131,7 @@ pub async fn run(options: &QuotaBenchOptions, setup: &BenchSetup) -> Result<()> 
         if is_limited {
             admin.set_quota(quiet.name, &[quiet.name], &generous).await?;
         }
-        let sample = quiet.measure(EVEN_CLIENTS, setup.duration).await?;
+        let sample = quiet.measure(BenchUser::put, EVEN_CLIENTS, setup.duration).await?;
         admin.delete_quota(quiet.name).await?;
         clear(&admin).await.map(|()| sample)
     })
@@ -126,14 +142,17 @@ pub async fn run(options: &QuotaBenchOptions, setup: &BenchSetup) -> Result<()> 
     let offered = options.limit.get() * u32::from(MEMBERS) * 10;
     let rounds = PairedRounds::run(setup.rounds, &[true, false], async |&is_flooded| {
         let flood = is_flooded.then(|| tokio::spawn(noisy.clone().flood(offered, setup.duration)));
-        let sample = quiet.measure(QUIET_CLIENTS, setup.duration).await?;
+        let sample = quiet.measure(BenchUser::put, QUIET_CLIENTS, setup.duration).await?;
         let refused = if let Some(flood) = flood { flood.await?? } else { 0.0 };
         clear(&admin).await.map(|()| (sample, refused))
     })
     .await?;
     table.row(&["p99 µs with a noisy user"], &rounds.compare(|(sample, _)| sample.p99_us));
+    admin.delete_quota(noisy.name).await?;
+    floods::run(&cluster, &quiet, &noisy, &mut table, setup).await?;
     let refused = rounds.subject(|(_, refused)| refused * 100.0);
     println!("\nThe noisy user sent {offered} puts/s, of which {refused:.0}% were refused.");
     println!("Targets: a rate ratio of at least 0.97 with limits, and a p99 ratio of at most 1.50 with a noisy user.");
+    println!("Beside expensive requests, the target is a p99 ratio of at most 5.");
     Ok(())
 }

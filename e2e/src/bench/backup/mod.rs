@@ -2,6 +2,8 @@
 //!
 //! Each phase is paired with an equally long period of the same load without a backup.
 
+mod snapshots;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -15,7 +17,6 @@ use super::setup::{BenchSetup, output};
 use super::table::ResultTable;
 
 const CLIENTS: usize = 8;
-const VALUE_BYTES: usize = 1024;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait, per MiB of data, for the checkpoints that follow the initial writes.
 const SETTLING: Duration = Duration::from_millis(15);
@@ -27,6 +28,9 @@ pub struct BackupBenchOptions {
     /// Total size of the values
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
     size_mib: u32,
+    /// Size of each value
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=8192))]
+    value_bytes: u16,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     members: u8,
     /// Put the repository and scratch files here, such as on another device, instead of on the members' disk
@@ -35,17 +39,34 @@ pub struct BackupBenchOptions {
     /// Also measure the verification, which runs a scratch member on this machine
     #[arg(long)]
     verify: bool,
+    #[command(flatten)]
+    etcd: snapshots::SnapshotComparison,
+}
+
+impl BackupBenchOptions {
+    /// Fills a cluster, and waits for the checkpoints that follow.
+    async fn fill(&self, cluster: &BenchCluster) -> Result<()> {
+        let (bytes, value_bytes) = (usize::try_from(self.size_mib)? << 20, usize::from(self.value_bytes));
+        StoreFill::pods(bytes / value_bytes, value_bytes).write(cluster.url(0)).await?;
+        tokio::time::sleep(SETTLING * self.size_mib).await;
+        Ok(())
+    }
+
+    fn quota_flag(&self) -> String {
+        format!("--quota-backend-bytes={}", (u64::from(self.size_mib) << 22) + (2 << 30))
+    }
 }
 
 pub async fn run(options: &BackupBenchOptions, setup: &BenchSetup) -> Result<()> {
     let parent = options.storage_dir.as_ref().unwrap_or(&setup.dir);
     let storage = tempfile::tempdir_in(parent)
         .with_context(|| format!("--storage-dir {}: name a writable directory", parent.display()))?;
-    let bytes = usize::try_from(options.size_mib)? << 20;
-    let flags = [&format!("--quota-backend-bytes={}", 4 * bytes + (2 << 30)), "--auto-compaction-retention=10s"];
+    if let Some(etcd) = options.etcd.programs() {
+        return snapshots::run(options, &etcd, storage.path(), setup).await;
+    }
+    let flags = [&options.quota_flag(), "--auto-compaction-retention=10s"];
     let cluster = BenchCluster::start(setup, options.members, &flags).await?;
-    StoreFill::pods(bytes / VALUE_BYTES, VALUE_BYTES).write(cluster.url(0)).await?;
-    tokio::time::sleep(SETTLING * options.size_mib).await;
+    options.fill(&cluster).await?;
     let key = setup.dir.join("key");
     std::fs::write(&key, "0".repeat(32))?;
     let mut table =
