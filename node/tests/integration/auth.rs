@@ -9,6 +9,7 @@ mod permissions;
 mod quotas;
 mod restarts;
 pub mod rpc;
+mod shares;
 mod transactions;
 
 use quorate_testbed::Testbed;

@@ -89,6 +89,8 @@ pub enum Feature {
     Replicas,
     /// A cluster has a founding ID, which its session tokens and watch streams carry.
     FoundingIds,
+    /// A session does not store the response of a transaction with long reads, so that only one member must evaluate them.
+    DeferredReads,
 }
 
 impl Feature {
@@ -114,7 +116,7 @@ impl Feature {
             | Feature::SharedLocks
             | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
-            Feature::FoundingIds => ClusterVersion::V0_5,
+            Feature::FoundingIds | Feature::DeferredReads => ClusterVersion::V0_5,
         }
     }
 }
