@@ -15,14 +15,18 @@ const TERMS_KEPT: Term = 8;
 
 /// The last message of each kind, by term, sender and receiver.
 #[derive(Debug, Default)]
-pub(crate) struct OldMessages(BTreeMap<(Term, MemberId, MemberId), Vec<Msg>>);
+pub(crate) struct OldMessages {
+    /// Replays are faults, so a run without faults leaves this off.
+    pub(crate) are_replayed: bool,
+    kept: BTreeMap<(Term, MemberId, MemberId), Vec<Msg>>,
+}
 
 impl OldMessages {
     pub(crate) fn keep(&mut self, from: MemberId, to: MemberId, msg: &Msg) {
-        let kept = self.0.entry((msg.term(), from, to)).or_default();
+        let kept = self.kept.entry((msg.term(), from, to)).or_default();
         kept.retain(|old| discriminant(old) != discriminant(msg));
         kept.push(msg.clone());
-        while let Some(oldest) = self.0.first_entry().filter(|oldest| oldest.key().0 + TERMS_KEPT < msg.term()) {
+        while let Some(oldest) = self.kept.first_entry().filter(|oldest| oldest.key().0 + TERMS_KEPT < msg.term()) {
             oldest.remove();
         }
     }
@@ -74,10 +78,11 @@ impl World {
     pub(crate) fn replay_at(&mut self, id: MemberId, moment: RiskyMoment) {
         let (class, per_mille) = moment.class();
         let Some(term) = self.process(id).map(|process| process.member.node().term()) else { return };
-        if !self.rng.chance(per_mille) {
+        if !self.old_messages.are_replayed || !self.rng.chance(per_mille) {
             return;
         }
-        let kept = self.old_messages.0.iter().flat_map(|((_, from, to), all)| all.iter().map(|msg| (*from, *to, msg)));
+        let kept =
+            self.old_messages.kept.iter().flat_map(|((_, from, to), all)| all.iter().map(|msg| (*from, *to, msg)));
         let aimed = kept.filter(|message| moment.is_aimed_at(id, term, *message));
         let aimed: Vec<Remembered> = aimed.map(|(from, to, msg)| Remembered { from, to, msg: msg.clone() }).collect();
         for old in aimed {
@@ -91,7 +96,8 @@ impl World {
 
     /// Sometimes returns the delay of a second copy of a snapshot, which arrives when its receiver has moved on.
     pub(crate) fn late_snapshot_delay(&mut self) -> Option<u64> {
-        let delay = self.rng.chance(250).then(|| self.rng.between(10_000, 200_000))?;
+        let is_replayed = self.old_messages.are_replayed && self.rng.chance(250);
+        let delay = is_replayed.then(|| self.rng.between(10_000, 200_000))?;
         self.count("replay of a snapshot");
         Some(delay)
     }

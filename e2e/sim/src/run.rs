@@ -142,6 +142,7 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
     shape.clients = shape.clients.min(options.clients_max.unwrap_or(u64::MAX));
     let mut world = World::new(rng.next_u64(), shape);
     world.trace = options.trace;
+    world.old_messages.are_replayed = true;
     world.registers = registers(seed, options);
     let started = world.now;
     let until = started + rng.between(FAULTY_US.0, FAULTY_US.1);

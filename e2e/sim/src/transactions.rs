@@ -254,6 +254,7 @@ impl Federation {
             }
             let mut world = World::new(rng.next_u64(), shape);
             world.calls.has_users = workload.has_users;
+            world.old_messages.are_replayed = !workload.is_contended;
             let faults = Faults::new(rng.fork(), profile, u64::MAX, BTreeSet::new());
             Federated { world, faults, leaders: BTreeMap::new(), users: users::SimUsers::new() }
         };
