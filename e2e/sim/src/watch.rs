@@ -96,7 +96,7 @@ impl Watch {
             let config = node.status().newest_config.config;
             self.voters_before = [config.voters.clone(), config.voters_outgoing.clone()];
         }
-        self.is_tick = matches!(input, MemberInput::Tick);
+        self.is_tick = matches!(input, MemberInput::Tick) && node.deadline() <= reading;
         self.commit_before = match input {
             // These inputs come from the storage engine and not from a leader, so exempt them from the check on how far the commit
             // index advances.
