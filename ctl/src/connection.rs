@@ -74,7 +74,7 @@ fn given(value: &Option<String>) -> Option<String> {
 
 fn duration(flag: &str, value: &Option<String>) -> Result<Option<Duration>, UsageError> {
     let Some(text) = given(value) else { return Ok(None) };
-    match quorate_duration::parse(&text) {
+    match quorate_units::duration::parse(&text) {
         Ok(Duration::ZERO) => Err(UsageError::new(format!("--{flag} {text}: use a positive duration, such as 5s"))),
         Ok(duration) => Ok(Some(duration)),
         Err(error) => Err(UsageError::new(format!("--{flag}: {error}"))),

@@ -84,7 +84,7 @@ pub(crate) struct ElectArgs {
 }
 
 fn wait_limit(text: &str) -> Result<Duration> {
-    let limit = quorate_duration::parse(text)?;
+    let limit = quorate_units::duration::parse(text)?;
     ensure!(!limit.is_zero(), "use a positive duration, such as 1s, or --try to fail without waiting");
     Ok(limit)
 }

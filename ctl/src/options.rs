@@ -97,7 +97,7 @@ pub(crate) struct WritePolicy {
     #[arg(long, value_name = "POLICY")]
     ack: Option<String>,
     /// How long to wait for those replicas
-    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_units::duration::parse)]
     ack_timeout: Option<Duration>,
     /// Whether a write is kept or rolled back after --ack-timeout
     #[arg(long, value_name = "ACTION", ignore_case = true)]
@@ -129,7 +129,9 @@ fn consistency(text: &str) -> Result<Consistency> {
         "sequential" => Consistency::Sequential,
         "causal" => Consistency::Causal,
         "eventual" | "s" => Consistency::Eventual,
-        _ if let Some(age) = text.strip_prefix("bounded=") => Consistency::Bounded(quorate_duration::parse(age)?),
+        _ if let Some(age) = text.strip_prefix("bounded=") => {
+            Consistency::Bounded(quorate_units::duration::parse(age)?)
+        }
         _ => bail!("use linearizable, lease, sequential, causal, bounded=DURATION or eventual"),
     })
 }
@@ -144,7 +146,7 @@ pub(crate) fn lease_id(text: &str) -> Result<i64> {
 
 /// Parses a TTL, given either in seconds, as in etcdctl, or as a duration.
 pub(crate) fn ttl(text: &str) -> Result<Duration> {
-    let ttl = text.parse().map(Duration::from_secs).or_else(|_| quorate_duration::parse(text))?;
+    let ttl = text.parse().map(Duration::from_secs).or_else(|_| quorate_units::duration::parse(text))?;
     ensure!(ttl >= Duration::from_secs(1), "the TTL must be at least one second");
     Ok(ttl)
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use quorate_client::Client;
@@ -109,25 +109,10 @@ fn count(text: &str) -> Result<Limit> {
 }
 
 fn size(text: &str) -> Result<Limit> {
-    const REMEDY: &str = "use a whole number with an optional unit, such as 500kB or 64MiB, or none";
     if text == "none" {
         return Ok(Limit(None));
     }
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let factor: u64 = match unit.strip_suffix('B').unwrap_or(unit) {
-        "" => 1,
-        "k" | "K" => 1_000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "T" => 1_000_000_000_000,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        "Ti" => 1 << 40,
-        _ => bail!(REMEDY),
-    };
-    let bytes = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
-    Ok(Limit(Some(bytes.context(REMEDY)?)))
+    Ok(Limit(Some(quorate_units::size::parse(text).map_err(|error| anyhow!("{error}; or use none"))?)))
 }
 
 impl SetArgs {
@@ -279,20 +264,4 @@ fn status_lines(status: &pb::QuotaStatus) -> Vec<String> {
         }
     }
     lines
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_accept_decimal_and_binary_units() {
-        for (text, bytes) in [("0", 0), ("12B", 12), ("5kB", 5_000), ("2Mi", 2 << 20), ("3GiB", 3 << 30)] {
-            assert_eq!(size(text).unwrap(), Limit(Some(bytes)));
-        }
-        assert_eq!(size("none").unwrap(), Limit(None));
-        for text in ["", "MiB", "-1", "1.5GiB", "512m", "99999999999TiB"] {
-            assert!(size(text).is_err(), "{text:?}");
-        }
-    }
 }

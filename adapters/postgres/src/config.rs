@@ -123,7 +123,7 @@ fn seconds<const N: u64>() -> Duration {
 }
 
 fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-    quorate_duration::parse(&String::deserialize(input)?).map_err(D::Error::custom)
+    quorate_units::duration::parse(&String::deserialize(input)?).map_err(D::Error::custom)
 }
 
 fn connection_string<'de, D: Deserializer<'de>>(input: D) -> Result<DatabaseUrl, D::Error> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use quorate_trust::{ClientVerifier, ServerCheck, ServerVerifier, TrustStore, normalize_pem, parse_certificates};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -19,7 +18,7 @@ use crate::text::read_bytes;
 use crate::url::TlsMode;
 
 pub fn acceptor(tls: &ListenerTls) -> Result<TlsAcceptor> {
-    let mut config = ServerConfig::builder_with_provider(default_provider().into())
+    let mut config = ServerConfig::builder_with_provider(quorate_trust::provider().into())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::new(ClientVerifier::new(roots(&tls.ca)?)))
         .with_cert_resolver(identity(&tls.cert, &tls.key)?);
@@ -36,7 +35,7 @@ pub fn connector(database: &DatabaseConfig) -> Result<MakeRustlsConnect> {
         Some(TrustedRoots::System) => ServerVerifier::new(TrustStore::system(), check),
         None => ServerVerifier::new(TrustStore::default(), ServerCheck::None),
     };
-    let builder = ClientConfig::builder_with_provider(default_provider().into())
+    let builder = ClientConfig::builder_with_provider(quorate_trust::provider().into())
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
@@ -77,7 +76,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 fn identity(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>> {
     let unusable = || format!("{} is not an unencrypted PEM private key", key.display());
     let der = PrivateKeyDer::from_pem_slice(&normalize_pem(&read_bytes(key)?)).with_context(unusable)?;
-    let signer = default_provider().key_provider.load_private_key(der).with_context(unusable)?;
+    let signer = quorate_trust::provider().key_provider.load_private_key(der).with_context(unusable)?;
     let identity = CertifiedKey::new(certificates(cert)?, signer);
     // Report only a key mismatch. Other errors are ignored, because rustls cannot parse X.509 v1 certificates, which the peer may
     // accept.

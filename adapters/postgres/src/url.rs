@@ -1,10 +1,20 @@
-//! Parses libpq connection strings. tokio-postgres lacks most of libpq's TLS parameters, so they are extracted here first.
+//! Parses libpq connection strings. tokio-postgres lacks some of libpq's parameters, so they are extracted here first.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::percent_decode_str;
+use tokio_postgres::config::TargetSessionAttrs;
+
+/// Parameters of libpq, with the values that describe what the adapter does anyway.
+const WITHOUT_EFFECT: [(&str, &[&str]); 5] = [
+    ("client_encoding", &["UTF8", "UTF-8", "auto"]),
+    ("gssencmode", &["disable", "prefer"]),
+    ("ssl_min_protocol_version", &["TLSv1.2"]),
+    ("sslcompression", &["0"]),
+    ("sslsni", &["1"]),
+];
 
 /// libpq's `sslmode`, from the weakest to the strongest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -41,10 +51,13 @@ pub struct DatabaseUrl {
     pub sslrootcert: Option<PathBuf>,
     pub sslcert: Option<PathBuf>,
     pub sslkey: Option<PathBuf>,
+    requires_primary: bool,
+    keepalives_count: Option<u32>,
+    fallback_application_name: Option<String>,
 }
 
 impl DatabaseUrl {
-    /// Stores a TLS parameter. Returns false for any other key.
+    /// Handles a parameter that tokio-postgres lacks. Returns false for any other parameter.
     fn take(&mut self, key: &str, value: &str) -> Result<bool> {
         let path = || (!value.is_empty()).then(|| PathBuf::from(value));
         match key {
@@ -52,12 +65,32 @@ impl DatabaseUrl {
             "sslrootcert" => self.sslrootcert = path(),
             "sslcert" => self.sslcert = path(),
             "sslkey" => self.sslkey = path(),
-            _ => return Ok(false),
+            "target_session_attrs" if value == "primary" => self.requires_primary = true,
+            "target_session_attrs" if !["any", "read-write"].contains(&value) => {
+                bail!("target_session_attrs is {value:?}, but the adapter writes: use primary, read-write or any")
+            }
+            "keepalives_count" => {
+                let count: u32 =
+                    value.parse().with_context(|| format!("keepalives_count is {value:?}: use a number"))?;
+                self.keepalives_count = Some(count).filter(|count| *count > 0);
+            }
+            "fallback_application_name" => self.fallback_application_name = Some(value.to_owned()),
+            _ => {
+                let Some((_, accepted)) = WITHOUT_EFFECT.iter().find(|(name, _)| *name == key) else {
+                    return Ok(false);
+                };
+                let is_accepted = accepted.iter().any(|accepted| accepted.eq_ignore_ascii_case(value));
+                ensure!(
+                    is_accepted,
+                    "{key} is {value:?}, which is not supported: remove it, or use {}",
+                    accepted.join(" or ")
+                );
+            }
         }
         Ok(true)
     }
 
-    /// Takes the TLS parameters from a URL's query, and returns the rest of the URL.
+    /// Takes those parameters from a URL's query, and returns the rest of the URL.
     fn take_from_url(&mut self, text: &str) -> Result<String> {
         // A password may contain a question mark.
         let (credentials, location) = text.split_at(text.find('@').unwrap_or(0));
@@ -72,7 +105,7 @@ impl DatabaseUrl {
         Ok(format!("{credentials}{location}?{}", kept.join("&")))
     }
 
-    /// Takes the TLS parameters from a `key=value` string, and returns the other pairs.
+    /// Takes those parameters from a `key=value` string, and returns the other pairs.
     fn take_from_pairs(&mut self, mut text: &str) -> Result<String> {
         let mut kept = String::new();
         while let Some((key, rest)) = text.split_once('=') {
@@ -109,6 +142,17 @@ impl FromStr for DatabaseUrl {
         let is_url = text.starts_with("postgres://") || text.starts_with("postgresql://");
         let rest = if is_url { url.take_from_url(text)? } else { url.take_from_pairs(text)? };
         url.parameters = rest.parse()?;
+        if url.requires_primary {
+            url.parameters.target_session_attrs(TargetSessionAttrs::ReadWrite);
+        }
+        if let Some(count) = url.keepalives_count {
+            url.parameters.keepalives_retries(count);
+        }
+        if let Some(name) =
+            url.fallback_application_name.as_ref().filter(|_| url.parameters.get_application_name().is_none())
+        {
+            url.parameters.application_name(name);
+        }
         Ok(url)
     }
 }
@@ -116,6 +160,19 @@ impl FromStr for DatabaseUrl {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn libpq_parameters_are_translated_or_refused_by_name() {
+        let url: DatabaseUrl =
+            "host=h target_session_attrs=primary keepalives_count=4 gssencmode=disable".parse().unwrap();
+        assert_eq!(url.parameters.get_target_session_attrs(), TargetSessionAttrs::ReadWrite);
+        assert_eq!(url.parameters.get_keepalives_retries(), Some(4));
+        for (key, value) in [("gssencmode", "require"), ("target_session_attrs", "standby"), ("keepalives_count", "x")]
+        {
+            let error = format!("postgres://h/d?{key}={value}").parse::<DatabaseUrl>().unwrap_err().to_string();
+            assert!(error.contains(key) && error.contains(value), "{error}");
+        }
+    }
 
     #[test]
     fn url_and_key_value_forms_parse_to_the_same_parameters() {

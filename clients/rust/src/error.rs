@@ -132,9 +132,13 @@ const FALLBACK: &[(Code, &str, Reason)] = &[
     (Code::Aborted, "rolled back", Reason::RolledBack),
     (Code::Aborted, "the cluster was restored", Reason::Restored),
     (Code::AlreadyExists, "request id: ", Reason::ResponseLost),
+    (Code::AlreadyExists, "the write is committed", Reason::NotReplicated),
     (Code::Unknown, "the write is committed", Reason::NotReplicated),
+    (Code::AlreadyExists, "the write was applied", Reason::ResponseLost),
     (Code::Unknown, "the write was applied", Reason::ResponseLost),
+    (Code::AlreadyExists, "the request was executed", Reason::ResponseLost),
     (Code::Unknown, "the request was executed", Reason::ResponseLost),
+    (Code::AlreadyExists, "a participant has not applied it", Reason::Committing),
     (Code::Unknown, "a participant has not applied it", Reason::Committing),
     (Code::Unknown, "election: not leader", Reason::LockLost),
     (Code::Unknown, "session is expired", Reason::LeaseNotFound),
@@ -164,7 +168,7 @@ impl Error {
             Reason::Configuration | Reason::InvalidArgument => Code::InvalidArgument,
             Reason::Aborted | Reason::Conflict => Code::Aborted,
             Reason::AlreadyApplied => Code::AlreadyExists,
-            Reason::Committing => Code::Unknown,
+            Reason::Committing => Code::AlreadyExists,
             _ => Code::FailedPrecondition,
         };
         Error { reason, outcome: Outcome::NotApplied, status: Status::new(code, message), abort_cause: None }

@@ -8,17 +8,35 @@
 //!
 //! The validity period, the extended key usage and the peer's handshake signature are checked for both kinds.
 
+#[cfg(feature = "p521")]
+mod p521;
 mod store;
 #[cfg(test)]
 mod tests;
 mod verifiers;
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
 pub use store::TrustStore;
 pub use verifiers::{ClientVerifier, ServerCheck, ServerVerifier};
+
+/// The key types that [`provider`] accepts, for error messages.
+pub const KEY_TYPES: &str = if cfg!(feature = "p521") {
+    "RSA with 2048, 3072 or 4096 bits, ECDSA on P-256, P-384 or P-521, or Ed25519"
+} else {
+    "RSA with 2048, 3072 or 4096 bits, ECDSA on P-256 or P-384, or Ed25519; P-521 needs the Cargo feature p521"
+};
+
+/// The cryptography for all TLS connections.
+pub fn provider() -> CryptoProvider {
+    #[cfg(feature = "p521")]
+    return p521::provider();
+    #[cfg(not(feature = "p521"))]
+    rustls::crypto::ring::default_provider()
+}
 
 /// Repairs PEM text that an editor, a template or `cat` has changed: it removes byte order marks and indentation, converts
 /// UTF-16 and line endings, and separates files that were joined without a newline.

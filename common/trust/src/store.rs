@@ -2,7 +2,6 @@
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{Error, RootCertStore};
-use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{ASN1Time, X509Certificate, X509Version};
 
 use crate::parse;
@@ -95,10 +94,11 @@ fn has_signed(ca: &X509Certificate<'_>, leaf: &X509Certificate<'_>, now: ASN1Tim
         && ca.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
         // Name constraints are not evaluated here, so reject a CA that has any.
         && matches!(ca.name_constraints(), Ok(None));
-    let is_sha1 = [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm);
+    let (key, signed, signature) =
+        (&ca.public_key().subject_public_key.data, leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+    let algorithms = crate::provider().signature_verification_algorithms.all;
     may_sign
-        && !is_sha1
         && ca.validity().is_valid_at(now)
         && ca.subject().as_raw() == leaf.issuer().as_raw()
-        && leaf.verify_signature(Some(ca.public_key())).is_ok()
+        && algorithms.iter().any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok())
 }

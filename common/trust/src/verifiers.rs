@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -49,7 +48,7 @@ pub struct ClientVerifier {
 
 impl ServerVerifier {
     pub fn new(store: TrustStore, check: ServerCheck) -> ServerVerifier {
-        ServerVerifier { store, check, algorithms: default_provider().signature_verification_algorithms }
+        ServerVerifier { store, check, algorithms: crate::provider().signature_verification_algorithms }
     }
 
     fn check_chain(&self, leaf: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
@@ -98,7 +97,7 @@ fn has_common_name(leaf: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
 
 impl ClientVerifier {
     pub fn new(store: TrustStore) -> ClientVerifier {
-        let provider = Arc::new(default_provider());
+        let provider = Arc::new(crate::provider());
         let algorithms = provider.signature_verification_algorithms;
         let webpki = WebPkiClientVerifier::builder_with_provider(store.roots.clone().into(), provider).build().ok();
         ClientVerifier { store, webpki, algorithms }

@@ -14,7 +14,7 @@ pub struct ArchiveOptions {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period)]
     pub max_lag: Duration,
     /// While the cluster is idle, advance the end of the restore window this often [default: 9 times --max-lag, at most 90s]
-    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_units::duration::parse)]
     pub idle_every: Option<Duration>,
     /// Keep what is needed to restore to any point in this period
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = period)]
@@ -39,7 +39,7 @@ impl ArchiveOptions {
 }
 
 fn period(text: &str) -> Result<Duration, String> {
-    let duration = quorate_duration::parse(text).map_err(|error| error.to_string())?;
+    let duration = quorate_units::duration::parse(text).map_err(|error| error.to_string())?;
     let is_valid = (1..=36_500 * 24 * 3600).contains(&duration.as_secs());
     is_valid.then_some(duration).ok_or_else(|| "use a duration from 1s to 36500d".to_owned())
 }

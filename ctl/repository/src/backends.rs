@@ -36,7 +36,7 @@ impl RepositoryOptions {
             None => Keyring::default(),
         };
         let timeout = given(&self.storage_timeout).map_or(Ok(DEFAULT_TIMEOUT), |text| {
-            let parsed = quorate_duration::parse(text).ok().filter(|timeout| !timeout.is_zero());
+            let parsed = quorate_units::duration::parse(text).ok().filter(|timeout| !timeout.is_zero());
             parsed.ok_or_else(|| invalid("storage-timeout", text, "use a positive duration such as 60s"))
         })?;
         let (store, extras) = build(self, &location, timeout)?;

@@ -36,7 +36,7 @@ impl StorageConnector {
             return Err(InvalidConfiguration
                 .error("no CA certificates were found: set --storage-cacert, or install the system's CA bundle"));
         }
-        let tls = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        let tls = rustls::ClientConfig::builder_with_provider(quorate_trust::provider().into())
             .with_safe_default_protocol_versions()
             .map_err(|error| InvalidConfiguration.error(error.to_string()))?
             .dangerous()
@@ -51,7 +51,7 @@ impl HttpConnector for StorageConnector {
     /// timeout and whether plain HTTP is allowed. The repository enforces request timeouts itself.
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let value = |key| options.get_config_value(&key).unwrap_or_default();
-        let connect_timeout = quorate_duration::parse(&value(ClientConfigKey::ConnectTimeout));
+        let connect_timeout = quorate_units::duration::parse(&value(ClientConfigKey::ConnectTimeout));
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(self.tls.clone())
             .https_only(value(ClientConfigKey::AllowHttp) != "true")

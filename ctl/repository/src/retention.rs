@@ -21,11 +21,11 @@ pub struct RetentionPolicy {
     #[arg(long, value_name = "COUNT")]
     pub keep: Option<NonZeroUsize>,
     /// Keep the backups that are at most this old, such as 30d. The last verified backup is always kept
-    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_units::duration::parse)]
     pub keep_for: Option<Duration>,
     /// Keep the backups and log archive from before a restore for this long, then remove them. The period begins when a command with
     /// this flag first finds a verified backup that supersedes them [default: keep all histories]
-    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_units::duration::parse)]
     pub keep_histories_for: Option<Duration>,
 }
 

@@ -42,7 +42,7 @@ enum TopColumn {
 }
 
 fn window_seconds(text: &str) -> Result<u32> {
-    let seconds = quorate_duration::parse(text)?.as_secs();
+    let seconds = quorate_units::duration::parse(text)?.as_secs();
     ensure!((1..=300).contains(&seconds), "use a duration from 1s to 5m");
     Ok(u32::try_from(seconds)?)
 }

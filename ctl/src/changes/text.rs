@@ -40,7 +40,7 @@ pub(crate) fn parse_point(text: &str) -> Result<Point> {
 
 /// Like [`parse_point`], but also accepts a duration such as `10m`, which means that long before now.
 pub(crate) fn parse_point_or_age(text: &str) -> Result<Point> {
-    let before_now = || Timestamp::now().checked_sub(quorate_duration::parse(text).ok()?).ok().map(Point::Time);
+    let before_now = || Timestamp::now().checked_sub(quorate_units::duration::parse(text).ok()?).ok().map(Point::Time);
     let point = parse_point(text).ok().or_else(before_now);
     point.with_context(|| format!("use a positive revision, a duration such as 10m, or {TIME_FORM}"))
 }

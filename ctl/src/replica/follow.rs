@@ -29,7 +29,7 @@ enum SourceKind {
 #[derive(Args, Debug)]
 pub struct FollowArgs {
     /// Apply each write this long after the source has committed it
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_units::duration::parse)]
     delay: Duration,
     /// Wait while the target cluster is a primary, even an empty one, instead of making it a replica. Use this on the primary's site,
     /// to be ready for a switchover

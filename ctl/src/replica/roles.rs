@@ -32,7 +32,7 @@ pub struct PromoteArgs {
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     token: Option<String>,
     /// How long to wait for the rest of the source's log
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_units::duration::parse)]
     timeout: Duration,
 }
 

@@ -36,7 +36,7 @@ pub enum TxCommand {
         #[arg(long)]
         three_phase: bool,
         /// How long to wait for keys that other transactions have locked. Must be less than 10s
-        #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_duration::parse)]
+        #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_units::duration::parse)]
         lock_wait: Duration,
         /// A version 7 UUID that identifies the transaction, so that this command can be repeated safely
         #[arg(long, value_name = "UUID")]

@@ -130,10 +130,7 @@ impl GoClientBench<'_> {
 
     fn start_api_server(&self, endpoints: &str, port: u16) -> Result<OwnedProcess> {
         let mut command = kube_apiserver::command(&self.options.kube_apiserver, endpoints, port, &self.client);
-        command.arg("--etcd-certfile").arg(&self.client.cert).arg("--etcd-keyfile").arg(&self.client.key);
-        command.arg("--etcd-cafile").arg(self.ca.ca()).arg("--client-ca-file").arg(self.ca.ca());
-        // Disable API Priority and Fairness, which would limit the concurrency of the single user.
-        command.arg("--enable-priority-and-fairness=false");
+        kube_apiserver::use_mutual_tls(&mut command, &self.ca, &self.client);
         let log = File::create(self.setup.dir.join(format!("kube-apiserver-{port}.log")))?;
         OwnedProcess::spawn(command.stdin(Stdio::null()).stderr(log))
     }

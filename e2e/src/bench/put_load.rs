@@ -20,7 +20,7 @@ pub struct PutLoadArgs {
     #[arg(long)]
     clients: usize,
     /// Duration of the measurement. A warm-up of one tenth of this duration precedes it
-    #[arg(long, value_parser = quorate_duration::parse)]
+    #[arg(long, value_parser = quorate_units::duration::parse)]
     duration: Duration,
 }
 

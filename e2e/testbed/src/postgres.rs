@@ -38,7 +38,17 @@ pub fn output(command: &mut Command) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-fn give_to_server(path: &Path) {
+/// Returns a command that runs in `dir` as a user that PostgreSQL accepts, with PostgreSQL's programs in `PATH`.
+pub fn as_server(program: &Path, dir: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(dir).env_clear().env("PATH", format!("{}:/usr/bin:/bin", PROGRAMS.display()));
+    if geteuid().is_root() {
+        command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
+    }
+    command
+}
+
+pub fn give_to_server(path: &Path) {
     if geteuid().is_root() {
         chown(path, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
@@ -66,11 +76,8 @@ impl Postgres {
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(PROGRAMS.join(program));
-        command.current_dir(&self.dir).env_clear().env("PGPORT", self.port.to_string());
-        if geteuid().is_root() {
-            command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
-        }
+        let mut command = as_server(&PROGRAMS.join(program), self.dir.path());
+        command.env("PGPORT", self.port.to_string());
         command
     }
 

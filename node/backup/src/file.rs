@@ -24,6 +24,8 @@ pub enum BackupError {
     Io(#[from] std::io::Error),
     #[error("the file is neither an etcd snapshot nor a Quorate backup: {0}")]
     OtherFile(&'static str),
+    #[error("cannot unpack the file: {0}")]
+    Compressed(String),
     #[error("the file is truncated or corrupt: copy it again, or use another backup")]
     Changed,
     #[error("the file has no checksum: if it was copied from an etcd data directory, pass --skip-hash-check")]
@@ -159,15 +161,15 @@ impl Living<'_> {
 }
 
 impl BackupFile {
-    /// Opens a backup. Unless `skip_checksum` is set, this reads the whole file to verify its checksum.
+    /// Opens a backup, which may be compressed with gzip or in a ZIP archive. Unless `skip_checksum` is set, this reads the whole file to verify its checksum.
     ///
     /// # Errors
     /// Fails if the file cannot be read, is not a backup, is damaged, or was written by a newer release.
     pub fn open(path: &Path, skip_checksum: bool) -> Result<BackupFile, BackupError> {
-        BackupFile::from_file(File::open(path)?, skip_checksum)
+        BackupFile::from_file(crate::compressed::open(path)?, skip_checksum)
     }
 
-    /// Like [`BackupFile::open`], for a file that is already open.
+    /// Like [`BackupFile::open`], for an uncompressed file that is already open.
     ///
     /// # Errors
     /// See [`BackupFile::open`].

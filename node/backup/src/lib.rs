@@ -6,6 +6,7 @@
 //! untrusted input.
 
 mod bolt;
+mod compressed;
 mod contents;
 pub mod directory;
 mod extension;

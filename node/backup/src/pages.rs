@@ -17,8 +17,6 @@ const SECTOR_BYTES: u64 = 512;
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 1024..=16 << 20;
 /// Maximum tree height. A valid tree this tall would not fit on any disk.
 const HEIGHT_MAX: usize = 24;
-/// The magic number of a gzip file.
-const GZIP: [u8; 2] = [0x1f, 0x8b];
 const CHECKSUM_READ_BYTES: usize = 1 << 20;
 
 /// The source from which pages are read: a file, or bytes in memory.
@@ -139,10 +137,6 @@ fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
         Some(meta) => at(u64::from(meta.page_bytes)),
         None => (10..=24).find_map(|power| at(1 << power)),
     };
-    let mut begin = [0; 2];
-    if file.fill(&mut begin, 0).is_ok() && begin == GZIP {
-        return Err(BackupError::OtherFile("the file is compressed: decompress it with gunzip first"));
-    }
     let meta = MetaPage::newer(first, second);
     meta.filter(|meta| PAGE_BYTES.contains(&meta.page_bytes))
         .ok_or(BackupError::OtherFile("the file has no valid bbolt header"))

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// The names of all files and directories that a member creates in its data directory.
-const OWN_NAMES: [&str; 14] = [
+const OWN_NAMES: [&str; 15] = [
     "log",
     "snap",
     "peers",
@@ -21,6 +21,7 @@ const OWN_NAMES: [&str; 14] = [
     "restore",
     "before-recovery",
     RESERVE_FILE,
+    crate::layout::ETCD_GUARD,
 ];
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// A file that reserves space, so that small files can be written on a full volume.

@@ -22,7 +22,6 @@ use std::time::Duration;
 use anyhow::Result;
 use futures::future::{select_all, try_join_all};
 use quorate_state::{Caller, Limits};
-use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
 use crate::Args;
@@ -128,10 +127,6 @@ pub struct Services {
 pub(crate) enum ForLearner {
     Allowed,
     Refused,
-}
-
-fn requires_leader(metadata: &MetadataMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value.as_encoded_bytes() == b"true")
 }
 
 fn is_learner(status: &NodeStatus) -> bool {

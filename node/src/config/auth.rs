@@ -60,7 +60,7 @@ pub enum TokenType {
 
 /// 0 selects the default, as in etcd.
 fn ttl(text: &str) -> Result<Duration, String> {
-    let seconds: u64 = text.parse().map_err(|_| "use a number of seconds, such as 300")?;
+    let seconds = super::args::units::seconds(text)?;
     Ok(if seconds == 0 { TTL_DEFAULT } else { Duration::from_secs(seconds) })
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::system::clock;
 
 /// The current leader and its term, if there is a leader, and the time of the last change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct KnownLeader {
     pub leader: Option<(MemberId, Term)>,
     pub since: Time,
@@ -21,10 +21,14 @@ impl KnownLeader {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LeaderWatch(watch::Sender<KnownLeader>);
 
 impl LeaderWatch {
+    pub(crate) fn without_leader(since: Time) -> LeaderWatch {
+        LeaderWatch(watch::Sender::new(KnownLeader { leader: None, since }))
+    }
+
     pub(crate) fn update(&self, now: Time, leader: Option<(MemberId, Term)>) {
         self.0.send_if_modified(|known| {
             let is_changed = known.leader != leader;

@@ -113,7 +113,7 @@ impl Shared {
             activated: volume.join("activated"),
             state,
             status: ArcSwap::from_pointee(status),
-            leader: LeaderWatch::default(),
+            leader: LeaderWatch::without_leader(crate::system::clock::now()),
             events: broadcast::channel(1).0,
             published_revision: AtomicI64::new(0),
             transactions: broadcast::channel(1).0,

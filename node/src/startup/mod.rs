@@ -139,13 +139,16 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
 fn take_directory(args: &Args) -> Result<Interrupts> {
     // Handle SIGXFSZ, so that exceeding a file size limit fails the write instead of killing the process.
     let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
-    // Ignore SIGUSR1 and SIGUSR2. Log rotation tools send these signals, and their default action would end the process.
-    let _ = (signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
+    // Ignore SIGHUP, SIGUSR1 and SIGUSR2. Log rotation tools send these signals, and their default action would end the process.
+    let _ = (signal(SignalKind::hangup())?, signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
     let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
     tasks::spawn(exit_after_deadline(Interrupts::new()?, stops_within));
     durable_file::keep_private(&args.data_dir)
         .with_context(|| format!("--data-dir {}: cannot use it", args.data_dir.display()))?;
     durable_file::reserve_space(&args.data_dir);
+    if args.is_named_etcd {
+        layout::exclude_etcd(&args.data_dir);
+    }
     Interrupts::new()
 }
 
@@ -324,7 +327,7 @@ impl Origin<'_> {
             activated,
             state,
             status: ArcSwap::from_pointee(NodeStatus::at_start(node.status(), clock::now().0, is_activated)),
-            leader: LeaderWatch::default(),
+            leader: LeaderWatch::without_leader(clock::now()),
             events: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             published_revision: AtomicI64::new(0),
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,

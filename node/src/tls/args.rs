@@ -19,6 +19,9 @@ pub struct TlsArgs {
     /// Certificate authorities of clients. If set, clients must present a certificate signed by one of them
     #[arg(long)]
     pub trusted_ca_file: Option<PathBuf>,
+    /// Further certificate authorities of clients. Their certificates need no role URI, even with --tls-cluster
+    #[arg(long, requires = "trusted_ca_file")]
+    pub additional_client_ca_file: Option<PathBuf>,
     /// Require certificates from clients. --trusted-ca-file already implies this
     #[arg(long)]
     pub client_cert_auth: bool,

@@ -23,7 +23,7 @@ const RENEW_BEFORE: Duration = Duration::days(30);
 /// Returns the certificate in `dir`. Issues a new certificate if the existing certificate is missing, expires soon, or does not cover
 /// every host in `urls`.
 pub(super) fn provide(dir: &Path, prefix: &'static str, urls: &[&String], years: u16) -> Result<Paths> {
-    let paths = Paths { prefix, cert: dir.join("cert.pem"), key: dir.join("key.pem"), trusted: None };
+    let paths = Paths { prefix, cert: dir.join("cert.pem"), key: dir.join("key.pem"), trusted: None, additional: None };
     let host = |url: &&String| match url.parse::<http::Uri>() {
         _ if url.starts_with("unixs:///") => Some("localhost".to_owned()),
         uri => Some(uri.ok()?.host()?.trim_matches(['[', ']']).to_owned()),

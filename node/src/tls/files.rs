@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_trust::{ClientVerifier, TrustStore, is_version_1, normalize_pem};
+use quorate_trust::{KEY_TYPES, TrustStore, is_version_1, normalize_pem};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
@@ -19,6 +19,8 @@ use super::automatic::UnverifiedPeers;
 use super::protocols::TlsProtocols;
 use super::roles::{Called, Callers, Facts, Role, Rule};
 
+const ADDITIONAL: &str = "additional-client-ca-file";
+
 /// The paths of the certificate, key and CA files for the client, peer or admin listeners.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Paths {
@@ -28,6 +30,8 @@ pub struct Paths {
     pub key: PathBuf,
     /// The trusted CA file. Without it, callers are not asked for certificates and servers cannot be verified.
     pub trusted: Option<PathBuf>,
+    /// The file with the CAs whose client certificates need no role.
+    pub additional: Option<PathBuf>,
 }
 
 impl Paths {
@@ -44,6 +48,7 @@ pub(super) struct Content {
     cert: Vec<u8>,
     key: Vec<u8>,
     trusted: Option<Vec<u8>>,
+    additional: Option<Vec<u8>>,
 }
 
 impl Content {
@@ -55,13 +60,16 @@ impl Content {
             cert: read("cert-file", &paths.cert)?,
             key: read("key-file", &paths.key)?,
             trusted: paths.trusted.as_deref().map(|path| read("trusted-ca-file", path)).transpose()?,
+            additional: paths.additional.as_deref().map(|path| read(ADDITIONAL, path)).transpose()?,
         })
     }
 
     /// Returns a hash that detects changed files without keeping their contents.
     pub(super) fn digest(&self) -> [u8; 32] {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
-        for part in [Some(&self.cert), Some(&self.key), self.trusted.as_ref()].into_iter().flatten() {
+        for part in
+            [Some(&self.cert), Some(&self.key), self.trusted.as_ref(), self.additional.as_ref()].into_iter().flatten()
+        {
             context.update(&(part.len() as u64).to_le_bytes());
             context.update(part);
         }
@@ -104,6 +112,8 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
     let Ok(key) = PrivateKeyDer::from_pem_slice(&normalize_pem(&content.key)) else {
         bail!("{key_file} holds no private key: use an unencrypted PKCS#8, PKCS#1 or SEC1 key in PEM format");
     };
+    let is_supported = provider.key_provider.load_private_key(key.clone_key()).is_ok();
+    ensure!(is_supported, "{key_file} holds a key of an unsupported type or size: use {KEY_TYPES}");
     ensure!(
         !is_version_1(&chain[0]),
         "{cert_file} is an X.509 version 1 certificate: reissue it with subjectAltName (openssl x509 -req -extfile …)"
@@ -118,7 +128,13 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
         roots = TrustStore::new(trusted.clone()).with_context(|| format!("{file}: invalid CA certificate"))?;
     }
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(protocols.versions)?;
-    let callers = || Arc::new(Callers { chain: ClientVerifier::new(roots.clone()), rule: rule.clone() });
+    let mut additional = TrustStore::default();
+    if let (Some(pem), Some(path)) = (&content.additional, &paths.additional) {
+        let file = paths.named(ADDITIONAL, path);
+        additional =
+            TrustStore::new(certificates(pem, &file)?).with_context(|| format!("{file}: invalid CA certificate"))?;
+    }
+    let callers = || Arc::new(Callers::new(roots.clone(), additional, rule.clone()));
     let callers = (!roots.is_empty()).then(callers);
     let mut server = match callers.clone() {
         None => builder.with_no_client_auth(),

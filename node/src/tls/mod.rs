@@ -337,6 +337,7 @@ struct Flags<'a> {
     cert: &'a Option<PathBuf>,
     key: &'a Option<PathBuf>,
     trusted: &'a Option<PathBuf>,
+    additional: Option<&'a PathBuf>,
     asks_for_certificates: bool,
     common_names: &'a [String],
     mode: Option<Mode>,
@@ -413,7 +414,13 @@ impl Flags<'_> {
             tracing::warn!("--{prefix}cert-file has no effect: no {} URL begins with https://", self.role.name());
             return Ok(ListenerGroup::plain(self.role));
         }
-        let paths = Paths { prefix, cert: cert.clone(), key: key.clone(), trusted: self.trusted.clone() };
+        let paths = Paths {
+            prefix,
+            cert: cert.clone(),
+            key: key.clone(),
+            trusted: self.trusted.clone(),
+            additional: self.additional.cloned(),
+        };
         ListenerGroup::open(rule, first, paths, self.protocols.clone())
     }
 }
@@ -442,6 +449,7 @@ impl Tls {
             cert: &tls.cert_file,
             key: &tls.key_file,
             trusted: &tls.trusted_ca_file,
+            additional: tls.additional_client_ca_file.as_ref(),
             asks_for_certificates: tls.client_cert_auth,
             common_names: &tls.client_cert_allowed_cn,
             mode: tls.client_tls_mode,
@@ -455,6 +463,7 @@ impl Tls {
             cert: &tls.peer_cert_file,
             key: &tls.peer_key_file,
             trusted: &tls.peer_trusted_ca_file,
+            additional: None,
             asks_for_certificates: tls.peer_client_cert_auth,
             common_names: &tls.peer_cert_allowed_cn,
             mode: tls.peer_tls_mode,
@@ -468,6 +477,7 @@ impl Tls {
             cert: &tls.admin_cert_file,
             key: &tls.admin_key_file,
             trusted: &tls.admin_trusted_ca_file,
+            additional: None,
             asks_for_certificates: true,
             common_names: &tls.admin_cert_allowed_cn,
             mode: tls.admin_tls_mode,

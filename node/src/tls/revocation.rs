@@ -14,7 +14,11 @@ use arc_swap::ArcSwap;
 use quorate_trust::normalize_pem;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
+use x509_parser::asn1_rs::Any;
+use x509_parser::prelude::{CertificateRevocationList, FromDer, GeneralName, X509Certificate, X509Name};
+
+/// The encoded identifier 2.5.29.29 of the entry extension `certificateIssuer`.
+const CERTIFICATE_ISSUER: &[u8] = &[0x55, 29, 29];
 
 /// An issuer's name and a serial number in hexadecimal. Serial numbers are unique only within one issuer.
 type CertificateId = (String, String);
@@ -61,6 +65,24 @@ impl RevocationList {
     }
 }
 
+/// Returns a name in a form that ignores case and repeated spaces (RFC 5280, 7.1).
+fn normalized(name: &X509Name<'_>) -> String {
+    name.to_string().to_lowercase().split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Parses the distinguished names in a sequence of general names.
+fn directory_names(sequence: &[u8]) -> Option<Vec<String>> {
+    let (mut rest, mut names) = (Any::from_der(sequence).ok()?.1.data, Vec::new());
+    while !rest.is_empty() {
+        let (after, name) = GeneralName::from_der(rest).ok()?;
+        if let GeneralName::DirectoryName(name) = name {
+            names.push(normalized(&name));
+        }
+        rest = after;
+    }
+    Some(names)
+}
+
 fn parse(content: &[u8]) -> Result<BTreeSet<CertificateId>> {
     const INVALID: &str = "the file is not a certificate revocation list: use DER, or PEM with BEGIN X509 CRL blocks";
     let blocks: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&normalize_pem(content)).collect();
@@ -71,8 +93,16 @@ fn parse(content: &[u8]) -> Result<BTreeSet<CertificateId>> {
     let mut revoked = BTreeSet::new();
     while !rest.is_empty() {
         let (after, list) = CertificateRevocationList::from_der(rest).ok().context(INVALID)?;
-        let issuer = list.issuer().to_string();
-        revoked.extend(list.iter_revoked_certificates().map(|entry| (issuer.clone(), entry.serial().to_str_radix(16))));
+        let mut issuers = vec![normalized(list.issuer())];
+        for entry in list.iter_revoked_certificates() {
+            // In an indirect list, an entry can name another issuer for itself and the entries after it (RFC 5280, 5.3.3).
+            if let Some(named) =
+                entry.extensions().iter().find(|extension| extension.oid.as_bytes() == CERTIFICATE_ISSUER)
+            {
+                issuers = directory_names(named.value).context(INVALID)?;
+            }
+            revoked.extend(issuers.iter().map(|issuer| (issuer.clone(), entry.serial().to_str_radix(16))));
+        }
         rest = after;
     }
     Ok(revoked)
@@ -89,7 +119,7 @@ pub(super) struct RevocationCheck {
 impl RevocationCheck {
     pub(super) fn new(list: Arc<RevocationList>, chain: &[CertificateDer<'_>]) -> RevocationCheck {
         let parsed = chain.iter().filter_map(|certificate| X509Certificate::from_der(certificate).ok());
-        let chain = parsed.map(|(_, parsed)| (parsed.issuer().to_string(), parsed.serial.to_str_radix(16))).collect();
+        let chain = parsed.map(|(_, parsed)| (normalized(parsed.issuer()), parsed.serial.to_str_radix(16))).collect();
         RevocationCheck { list, chain, passed_generation: None }
     }
 
@@ -106,5 +136,31 @@ impl RevocationCheck {
             self.passed_generation = generation;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let content = parts.concat();
+        let length = u8::try_from(content.len()).unwrap();
+        [&[tag][..], if length < 0x80 { &[] } else { &[0x81] }, &[length], &content].concat()
+    }
+
+    #[test]
+    fn an_entry_belongs_to_the_issuer_that_it_or_an_earlier_entry_names() {
+        let sequence = |parts: &[&[u8]]| der(0x30, parts);
+        let name = |text: &[u8]| sequence(&[&der(0x31, &[&sequence(&[&der(6, &[&[0x55, 4, 3]]), &der(12, &[text])])])]);
+        let (time, algorithm) = (der(0x17, &[b"250101000000Z"]), sequence(&[&der(6, &[&[0x2b, 0x65, 0x70]])]));
+        let other = der(4, &[&sequence(&[&der(0xa4, &[&name(b"Other  CA")])])]);
+        let extensions = sequence(&[&sequence(&[&der(6, &[CERTIFICATE_ISSUER]), &other])]);
+        let entry = |serial: u8, extensions: &[u8]| sequence(&[&[2, 1, serial], &time, extensions]);
+        let entries = sequence(&[&entry(1, &[]), &entry(2, &extensions), &entry(3, &[])]);
+        let signed = sequence(&[&[2, 1, 1], &algorithm, &name(b"SIGNER"), &time, &entries]);
+        let revoked = parse(&sequence(&[&signed, &algorithm, &der(3, &[&[0, 0]])])).unwrap();
+        let expected = [("cn=signer", "1"), ("cn=other ca", "2"), ("cn=other ca", "3")];
+        assert_eq!(revoked, expected.map(|(issuer, serial)| (issuer.to_owned(), serial.to_owned())).into());
     }
 }

@@ -159,11 +159,27 @@ macro_rules! signatures_by_the_chain {
 /// Verifies client certificates: first the chain, then the role.
 #[derive(Debug)]
 pub(super) struct Callers {
-    pub chain: ClientVerifier,
+    chain: ClientVerifier,
+    /// Verifies the certificates that need no role.
+    additional: ClientVerifier,
+    /// The names of all CAs. Some clients present a certificate only if its CA is among these.
+    hints: Vec<DistinguishedName>,
     pub rule: Rule,
 }
 
 impl Callers {
+    pub fn new(trusted: TrustStore, additional: TrustStore, rule: Rule) -> Callers {
+        let (chain, additional) = (ClientVerifier::new(trusted), ClientVerifier::new(additional));
+        let hints = [chain.root_hint_subjects(), additional.root_hint_subjects()].concat();
+        Callers { chain, additional, hints, rule }
+    }
+
+    /// Whether an additional CA signed the certificate. A certificate that has a role must still have the right one.
+    fn is_additional(&self, leaf: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
+        self.additional.verify_client_cert(leaf, chain, now).is_ok()
+            && Rule { cluster: None, ..self.rule.clone() }.check_certificate(leaf).is_ok()
+    }
+
     /// Verifies the certificate and returns its holder's rights.
     pub fn caller(
         &self,
@@ -173,7 +189,8 @@ impl Callers {
     ) -> Result<CallRights, rustls::Error> {
         let chain = self.chain.verify_client_cert(end_entity, intermediates, now).map(drop);
         let participants = || self.rule.participants.as_ref()?.caller(end_entity, intermediates, now);
-        match chain.and_then(|()| self.rule.check_certificate(end_entity)) {
+        let verified = chain.and_then(|()| self.rule.check_certificate(end_entity));
+        match verified.or_else(|error| self.is_additional(end_entity, intermediates, now).then_some(()).ok_or(error)) {
             Ok(()) => {
                 let name = Facts::of(end_entity).ok().map(|facts| facts.common_name).filter(|name| !name.is_empty());
                 Ok(name.map_or(CallRights::All, |name| CallRights::Named(name.into())))
@@ -185,7 +202,7 @@ impl Callers {
 
 impl ClientCertVerifier for Callers {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
+        &self.hints
     }
     fn offer_client_auth(&self) -> bool {
         self.chain.offer_client_auth()

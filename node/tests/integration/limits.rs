@@ -139,7 +139,7 @@ async fn a_write_is_reported_as_applied_even_if_its_response_cannot_be_sent() {
     let get = Op::RequestRange(pb::RangeRequest { key: "a".into(), ..Default::default() });
     let reads = vec![Op::RequestTxn(txn(vec![get; 60])); 60];
     let status = member.kv().txn(txn([put("a", MB)].into_iter().chain(reads))).await.unwrap_err();
-    assert!(status.code() == Code::Unknown && status.message().contains("applied at revision 2"), "{status}");
+    assert!(status.code() == Code::AlreadyExists && status.message().contains("applied at revision 2"), "{status}");
     assert_eq!(member.get("a").await.unwrap().unwrap().len(), MB);
 }
 

@@ -51,7 +51,7 @@ async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
 async fn signals_that_the_member_does_not_use_do_not_stop_it() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "before").await;
-    for signal in [Signal::USR1, Signal::USR2] {
+    for signal in [Signal::HUP, Signal::USR1, Signal::USR2] {
         cluster.members[0].signal(signal).expect("the member is running");
         for n in 0..20 {
             cluster.members[0].put_surely("k", &n.to_string()).await;
@@ -177,4 +177,17 @@ async fn a_follower_that_keeps_being_stopped_fails_readiness_but_still_serves() 
     assert_eq!(http(other.client_address(), "/readyz/not_slow").map(|(code, _)| code), Some(200));
     until("it is ready again", || async { http(slow.client_address(), "/readyz").filter(|(code, _)| *code == 200) })
         .await;
+}
+
+#[tokio::test]
+async fn a_member_that_runs_as_etcd_marks_its_directory() {
+    let mut cluster = Cluster::unstarted(1, &[]);
+    let name = cluster.data_dir(0).with_file_name("etcd");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate-node"), &name).expect("a link");
+    cluster.run_under(0, "new", &format!("exec {} \"$@\"", name.display()), Stdio::null());
+    cluster.members[0].put_surely("k", "v").await;
+    stops_well(&mut cluster, "as etcd").await;
+    assert!(cluster.data_dir(0).join("proxy").is_file(), "the file that etcd refuses is missing");
+    cluster.run(0, "new");
+    cluster.await_count(0, 1).await;
 }

@@ -9,6 +9,7 @@ mod common;
 mod consistency_check;
 mod corruption;
 mod disk;
+mod ecosystem;
 mod fencing;
 mod gateway;
 mod guarantees;

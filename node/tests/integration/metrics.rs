@@ -31,6 +31,7 @@ async fn every_metric_is_exported_before_its_first_event() {
         r#"etcd_server_healthchecks_total{name="serializable_read",status="success",type="livez"} 1"#,
         r#"etcd_server_healthchecks_total{name="data_corruption",status="error",type="readyz"} 0"#,
         "etcd_server_health_success 1",
+        r#"grpc_server_handled_total{grpc_code="Unavailable",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 0"#,
     ] {
         assert!(page.lines().any(|found| found == line), "{line} is missing");
     }

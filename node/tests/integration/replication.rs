@@ -64,7 +64,7 @@ async fn a_write_reports_acknowledging_and_missing_members() {
         let key = format!("k{at}");
         let refused = put(&cluster.members[at], &key, &headers).await.expect_err("one member is down");
         let why = format!("replication: 2/3 replicas acknowledged; missing: m{down}; the write is committed");
-        assert_eq!((refused.code(), refused.message()), (Code::Unknown, &why[..]));
+        assert_eq!((refused.code(), refused.message()), (Code::AlreadyExists, &why[..]));
         assert_eq!(cluster.members[at].get(&key).await.expect("reads"), Some("v".to_owned()), "the write is committed");
         let rolling_back = [headers[0], headers[1], ("quorate-on-timeout", "rollback")];
         let refused = put(&cluster.members[at], "dropped", &rolling_back).await.expect_err("one member is down");
@@ -105,8 +105,7 @@ async fn invalid_replication_headers_are_rejected_before_the_write() {
     let reads_only = member.kv().txn(with_headers(TxnRequest::default(), &[("quorate-ack", "ALL")])).await;
     assert!(reads_only.expect_err("nothing is written").message().contains("only reads"));
     let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    let refused = member.kv().range(with_headers(range, &[("quorate-ack", "ALL")])).await.expect_err("a read");
-    assert!(refused.message().contains("KV.Range does not honour it"), "{refused:?}");
+    member.kv().range(with_headers(range, &[("quorate-ack", "ALL")])).await.expect("a read ignores the policy");
 }
 
 #[tokio::test]

@@ -176,6 +176,9 @@ impl Cluster {
             }
             flags.extend(["client", "peer", "admin"].map(|listener_role| format!("--{listener_role}-tls-mode={mode}")));
             flags.push(format!("--tls-cluster={CLUSTER}"));
+            if self.file(at, "additional.crt").exists() {
+                flags.push(format!("--additional-client-ca-file={}", file("additional.crt")));
+            }
             if self.file(at, "ca.crl").exists() {
                 flags.extend(
                     ["client", "peer"].map(|listener_role| format!("--{listener_role}-crl-file={}", file("ca.crl"))),
@@ -351,6 +354,44 @@ async fn each_port_accepts_only_certificates_for_its_role() {
     assert!(!etcdctl(client_port, "http", &[], "3s"), "plain text");
     put(client_port, ca, Some(&client)).await.expect("still served");
     cluster.assert_no_key_was_logged();
+}
+
+#[tokio::test]
+async fn an_additional_ca_admits_clients_without_a_role_to_the_client_port_only() {
+    let (test_ca, tenants) = (CaIssuer::new("ours"), CaIssuer::new("tenants"));
+    let (ca, mut cluster) = (test_ca.pem(), Cluster::new(1, &test_ca));
+    std::fs::write(cluster.file(0, "additional.crt"), tenants.pem()).expect("writable");
+    cluster.run(0, "required");
+    cluster.await_ready(0, Some(&ca), &test_ca.issue("admin", VALID)).await;
+    let ports = &cluster.0.members[0].ports;
+    put(ports.client, Some(&ca), Some(&tenants.issue("", VALID))).await.expect("it needs no role");
+    put(ports.client, Some(&ca), Some(&test_ca.issue("client", VALID))).await.expect("the cluster's CA still counts");
+    for refused in [test_ca.issue("", VALID), tenants.issue("", EXPIRED), CaIssuer::new("tenants").issue("", VALID)] {
+        put(ports.client, Some(&ca), Some(&refused)).await.expect_err("the certificate is refused");
+    }
+    for role in ["", "admin"] {
+        status(ports.admin, Some(&ca), Some(&tenants.issue(role, VALID)))
+            .await
+            .expect_err("the CA is not trusted here");
+    }
+}
+
+#[tokio::test]
+async fn members_and_clients_can_use_p521_keys() {
+    let mut cluster = Cluster::new(1, &CaIssuer::new("unused"));
+    let [cert, key] = ["p521.crt", "p521.key"].map(|name| cluster.file(0, name));
+    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -sha512 -nodes -subj /CN=a -addext subjectAltName=IP:127.0.0.1";
+    let made =
+        Command::new("openssl").args(request.split(' ')).arg("-out").arg(&cert).arg("-keyout").arg(&key).output();
+    assert!(made.expect("openssl runs").status.success());
+    let flags = [("cert-file", &cert), ("key-file", &key), ("trusted-ca-file", &cert)];
+    let initial = initial_cluster(&cluster.0.members);
+    let member = &mut cluster.0.members[0];
+    member.client_url = member.client_url.replacen("http", "https", 1);
+    member.set_flags(&initial, flags.map(|(flag, path)| format!("--{flag}={}", path.display())));
+    member.start();
+    member.wait_ready();
+    assert!(etcdctl(member.ports.client, "https", &[("cacert", &cert), ("cert", &cert), ("key", &key)], "30s"));
 }
 
 #[tokio::test]

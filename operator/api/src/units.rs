@@ -58,7 +58,7 @@ pub fn quantity_bytes(text: &str) -> Option<u64> {
 
 /// Parses a Go-style duration such as `150ms`, `10m` or `1h30m0s` into milliseconds. Returns `None` if it is invalid.
 pub fn duration_ms(text: &str) -> Option<u64> {
-    u64::try_from(quorate_duration::parse(text).ok()?.as_nanos().div_ceil(1_000_000)).ok()
+    u64::try_from(quorate_units::duration::parse(text).ok()?.as_nanos().div_ceil(1_000_000)).ok()
 }
 
 /// Rewrites a duration so that members of release 0.1 can parse it. That release accepts only whole numbers of hours, minutes, seconds

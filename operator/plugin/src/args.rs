@@ -413,7 +413,9 @@ pub struct WaitArgs {
 
 /// Parses a duration such as `90s`. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    text.parse().map(Duration::from_secs).or_else(|_| quorate_duration::parse(text).map_err(|error| error.to_string()))
+    text.parse()
+        .map(Duration::from_secs)
+        .or_else(|_| quorate_units::duration::parse(text).map_err(|error| error.to_string()))
 }
 
 #[cfg(test)]

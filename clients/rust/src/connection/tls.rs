@@ -14,7 +14,7 @@ use crate::config::{LoadedConfig, LoadedPem};
 use crate::{Error, Result};
 
 pub(super) fn connector(config: &LoadedConfig, skip_verify: bool) -> Result<TlsConnector> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(quorate_trust::provider());
     let trusted = match &config.ca {
         Some(ca) => TrustStore::default().with_bundle(certificates(ca)?),
         None => TrustStore::system(),
@@ -42,7 +42,10 @@ fn identity(cert: &LoadedPem, key: &LoadedPem, provider: &CryptoProvider) -> Res
     let invalid = |why: &str| Error::configuration(format!("{}: {why}", key.label));
     let der = PrivateKeyDer::from_pem_slice(key.text.as_bytes());
     let der = der.map_err(|_| invalid("expected an unencrypted PEM PRIVATE KEY block"))?;
-    let signer = provider.key_provider.load_private_key(der).map_err(|error| invalid(&error.to_string()))?;
+    let signer = provider
+        .key_provider
+        .load_private_key(der)
+        .map_err(|_| invalid(&format!("the key type is not supported: use {}", quorate_trust::KEY_TYPES)))?;
     let identity = CertifiedKey::new(certificates(cert)?, signer);
     // Report only a key mismatch. Other errors are ignored, because the member accepts X.509 v1 certificates, which rustls cannot
     // parse.

@@ -35,7 +35,7 @@ pub struct LoadArgs {
     login: LoginLoadArgs,
     #[arg(long, default_value_t = 1)]
     clients: usize,
-    #[arg(long, default_value = "3s", value_parser = quorate_duration::parse)]
+    #[arg(long, default_value = "3s", value_parser = quorate_units::duration::parse)]
     duration: Duration,
     /// Limit all clients together to this many requests per second
     #[arg(long)]

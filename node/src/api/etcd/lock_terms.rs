@@ -34,7 +34,7 @@ impl LockTerms {
                 invalid(format!("{LOCK_LIMIT}: {text:?}: use \"shared\" or a number of permits from 1 to {most}"))
             })?,
         };
-        let wait = headers::text(metadata, LOCK_WAIT)?.map(quorate_duration::parse).transpose();
+        let wait = headers::text(metadata, LOCK_WAIT)?.map(quorate_units::duration::parse).transpose();
         Ok(LockTerms { limit, wait: wait.map_err(|error| invalid(format!("{LOCK_WAIT}: {error}")))? })
     }
 }

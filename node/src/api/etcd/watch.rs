@@ -25,14 +25,14 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::api::ForLearner;
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::compression::MessageEncoding;
-use crate::api::middleware::leader_loss::long_grace;
+use crate::api::middleware::leader_loss::watch_grace;
 use crate::api::request::{Call, headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::chunked::ChunkedBody;
 use crate::api::response::wire::LazyMessage;
-use crate::api::{ForLearner, requires_leader};
 use crate::engine::journal::unix_us;
 use crate::features::tenants::TenantSlot;
 use crate::features::watch::Hub;
@@ -75,13 +75,13 @@ impl pb::watch_server::Watch for Call<WatchApi> {
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Responses>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let needs_leader = requires_leader(request.metadata());
-        if needs_leader {
+        let leader_grace = watch_grace(request.metadata().as_ref(), self.options().election_timeout);
+        if leader_grace.is_some() {
             self.check_updates_arrive()?;
         }
         self.check_same_history(request.metadata()).await?;
         let client = ClientContext::of(request.extensions())?;
-        let session = Box::new(Session::new(self.clone(), request.into_inner(), needs_leader, &client));
+        let session = Box::new(Session::new(self.clone(), request.into_inner(), leader_grace, &client));
         let chunks = futures::stream::try_unfold(session, |mut session| async move {
             Ok(session.next().await?.map(|chunk| (chunk, session)))
         });
@@ -164,7 +164,7 @@ struct Session {
     api: Call<WatchApi>,
     requests: Streaming<pb::WatchRequest>,
     has_requests: bool,
-    needs_leader: bool,
+    leader_grace: Option<Duration>,
     sink: Arc<Sink>,
     watchers: BTreeMap<WatcherKey, StreamWatcher>,
     keys: BTreeMap<i64, WatcherKey>,
@@ -212,7 +212,7 @@ impl Session {
     fn new(
         api: Call<WatchApi>,
         requests: Streaming<pb::WatchRequest>,
-        needs_leader: bool,
+        leader_grace: Option<Duration>,
         client: &ClientContext,
     ) -> Session {
         let every = api.options().election_timeout.min(api.options().progress_notify_every);
@@ -223,7 +223,7 @@ impl Session {
             api,
             requests,
             has_requests: true,
-            needs_leader,
+            leader_grace,
             sink: Arc::default(),
             watchers: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -275,10 +275,10 @@ impl Session {
                 Woken::ResumePoint => self.notify_outdated(),
                 Woken::Tick if self.lacks_leader() => return Err(status::no_leader()),
                 Woken::Tick => {
-                    if self.needs_leader {
+                    if self.leader_grace.is_some() {
                         self.api.check_updates_arrive()?;
                     }
-                    self.cancel_revoked();
+                    self.cancel_revoked()?;
                     self.notify_idle();
                 }
             }
@@ -310,7 +310,8 @@ impl Session {
     }
 
     async fn wait(&mut self) -> Result<Woken, Status> {
-        let needs_ticks = self.needs_leader || self.notified_watchers > 0 || self.permissions.checked_at.is_some();
+        let needs_ticks =
+            self.leader_grace.is_some() || self.notified_watchers > 0 || self.permissions.checked_at.is_some();
         Ok(tokio::select! {
             request = self.requests.message(), if self.has_requests => Woken::Request(request?),
             () = self.sink.pushed() => Woken::Pushed,
@@ -321,8 +322,7 @@ impl Session {
     }
 
     fn lacks_leader(&self) -> bool {
-        self.needs_leader
-            && self.api.handle().shared.leader.is_lost_for(long_grace(self.api.options().election_timeout))
+        self.leader_grace.is_some_and(|grace| self.api.handle().shared.leader.is_lost_for(grace))
     }
 
     // The following methods handle client requests.
@@ -538,7 +538,7 @@ impl Session {
     }
 
     fn send(&mut self, key: WatcherKey, mut events: Vec<Event>) -> Result<(), Status> {
-        self.cancel_revoked();
+        self.cancel_revoked()?;
         let Some(watcher) = self.watchers.get_mut(&key) else { return Ok(()) };
         if events.len() > 4 * EVENTS_AT_ONCE {
             // Only a single revision with many changes can produce this many events.

@@ -44,6 +44,19 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// The codes that etcd's dashboard and alerts count as failures. Their series exist from the start for etcd's methods, because `rate()`
+/// misses the failures that a series already has when it appears.
+const FAILURES: [&str; 7] =
+    ["Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable", "DataLoss", "DeadlineExceeded"];
+
+/// The methods that wait by design, by service. They have no latency histogram, because etcd's alert on slow requests would fire.
+const WAITING: [(&str, &[&str]); 4] = [
+    ("v3lockpb.Lock", &["Lock"]),
+    ("v3electionpb.Election", &["Campaign"]),
+    ("quorate.v1.Replica", &["Seed", "Demote", "Promote"]),
+    ("quorate.v1.Restore", &["Stage", "Install"]),
+];
+
 pub(crate) fn code_name(code: Code) -> &'static str {
     CODES[code as usize]
 }
@@ -102,6 +115,12 @@ impl Method {
     fn labels(&self) -> [(&str, &str); 3] {
         [("grpc_method", &self.name), ("grpc_service", &self.service), ("grpc_type", self.kind)]
     }
+
+    fn has_histogram(&self) -> bool {
+        let waits =
+            WAITING.iter().any(|(service, names)| *service == self.service && names.contains(&self.name.as_str()));
+        self.kind == UNARY && !waits
+    }
 }
 
 impl CallCounts {
@@ -121,13 +140,18 @@ impl CallCounts {
         for method in self.methods.values() {
             for (code, ended) in CODES.into_iter().zip(&method.ended) {
                 // The counter for OK is exported even while it is zero, so that an error ratio has a denominator.
-                if code == CODES[0] || of(ended) > 0 {
+                let is_watched = method.service.contains("pb.") && FAILURES.contains(&code);
+                if code == CODES[0] || is_watched || of(ended) > 0 {
                     handled.add(&[&[("grpc_code", code)], &method.labels()[..]].concat(), of(ended));
                 }
             }
         }
-        let latency = page.histograms("grpc_server_handling_seconds", "Latency of unary RPCs.", 3);
-        for method in self.methods.values().filter(|method| method.kind == UNARY && of(&method.began) > 0) {
+        let latency = page.histograms(
+            "grpc_server_handling_seconds",
+            "Latency of unary RPCs, except those that wait by design.",
+            3,
+        );
+        for method in self.methods.values().filter(|method| method.has_histogram() && of(&method.began) > 0) {
             let buckets = BUCKETS_MS.iter().zip(&method.took).map(|(ms, count)| (seconds(ms * 1_000), of(count)));
             latency.add_buckets(
                 &method.labels(),
@@ -254,5 +278,20 @@ impl http_body::Body for CountedAnswer {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_waiting_method_exists_and_has_no_histogram() {
+        let counts = CallCounts::default();
+        for (service, name) in WAITING.iter().flat_map(|(service, names)| names.iter().map(move |name| (service, name)))
+        {
+            assert!(!counts.methods[&format!("/{service}/{name}")].has_histogram());
+        }
+        assert!(counts.methods["/v3lockpb.Lock/Unlock"].has_histogram());
     }
 }

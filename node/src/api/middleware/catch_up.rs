@@ -5,6 +5,7 @@ use quorate_member::ReadLevel;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use super::leader_loss::WATCH;
 use crate::api::ForLearner;
 use crate::api::request::admit;
 use crate::api::request::details::ErrorDetails;
@@ -40,8 +41,8 @@ pub(super) async fn complete(handle: &Handle, read: ReadLevel, path: &str, heade
     }
     let Err(error) = handle.overview_at(read).await else { return Ok(()) };
     admit(handle, &metadata, ForLearner::Allowed)?;
-    // etcd's client gives up a watch after the error "no leader", which is right only if the application requires a leader.
-    if error == CallError::NoLeader && path != "/etcdserverpb.Watch/Watch" {
+    // etcd's client gives up a watch after the error "no leader". The gate sends that error only if the watch requires a leader.
+    if error == CallError::NoLeader && path != WATCH {
         return Err(status::no_leader());
     }
     let why = "etcdserver: this member has not caught up with a leader since it started, so its state may be outdated: use another \

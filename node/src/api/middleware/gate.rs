@@ -29,7 +29,7 @@ use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
 use crate::api::middleware::{catch_up, gateway, quarantine};
 use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
-use crate::api::request::{Call, headers};
+use crate::api::request::{Call, headers, status};
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::engine::handle::{Handle, Shared};
 use crate::tls::CallRights;
@@ -211,7 +211,13 @@ impl Gated {
     /// Completes `read`, and then checks the call again, because the new state can quarantine this member.
     async fn call_after(mut self, read: ReadLevel, mut request: Request<Body>) -> Result<Response<Body>, Infallible> {
         let (uri, headers) = (request.uri().clone(), request.headers().clone());
-        if let Err(refusal) = catch_up::complete(&self.handle, read, uri.path(), headers).await {
+        let shared = &self.handle.shared;
+        let leader_loss = LeaderLoss::of(uri.path(), &headers, shared.election_timeout);
+        let completed = tokio::select! {
+            completed = catch_up::complete(&self.handle, read, uri.path(), headers) => completed,
+            () = LeaderLoss::expires(leader_loss, shared) => Err(status::no_leader()),
+        };
+        if let Err(refusal) = completed {
             self.record_refusal(&mut request, &refusal);
             return Ok(refusal.into_http());
         }

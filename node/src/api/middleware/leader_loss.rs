@@ -17,6 +17,7 @@ use tonic::body::Body;
 use crate::api::request::{headers, status};
 use crate::engine::handle::{CallError, Shared};
 
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Calls that change nothing.
 const READS: [&str; 6] = [
     "/etcdserverpb.KV/Range",
@@ -44,8 +45,20 @@ fn short_grace(election_timeout: Duration) -> Duration {
 
 /// How long streams and other calls that are costly to repeat wait for a new leader. This period is longer than several failed
 /// elections.
-pub(crate) fn long_grace(election_timeout: Duration) -> Duration {
+fn long_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3).max(Duration::from_secs(1))
+}
+
+/// How long a watch waits for a new leader, or `None` if it does not require one. etcd's Go client, which sends
+/// `client-api-version`, never resumes a watch after the error "no leader". Its watches therefore last as long as they would on etcd.
+pub(crate) fn watch_grace(metadata: &HeaderMap, election_timeout: Duration) -> Option<Duration> {
+    let is_final = metadata.contains_key("client-api-version");
+    let grace = if is_final { 4 * election_timeout.max(Duration::from_secs(1)) } else { long_grace(election_timeout) };
+    requires_leader(metadata).then_some(grace)
+}
+
+fn requires_leader(metadata: &HeaderMap) -> bool {
+    metadata.get("hasleader").is_some_and(|value| value == "true")
 }
 
 /// How one call is ended if the leader is lost.
@@ -60,14 +73,18 @@ impl LeaderLoss {
     /// Returns how the call is ended if the leader is lost, or `None` if the call keeps waiting for a leader.
     pub(super) fn of(path: &str, metadata: &HeaderMap, election_timeout: Duration) -> Option<LeaderLoss> {
         let has_request_id = metadata.contains_key(headers::REQUEST_ID);
-        if !has_request_id && metadata.get("hasleader").is_none_or(|value| value != "true") {
+        if !has_request_id && !requires_leader(metadata) {
             return None;
         }
         let (is_read, is_idle_stream) = (READS.contains(&path), IDLE_STREAMS.contains(&path));
-        let grace = if has_request_id || is_read { short_grace } else { long_grace }(election_timeout);
+        let grace = match path {
+            WATCH => watch_grace(metadata, election_timeout)?,
+            _ if has_request_id || is_read => short_grace(election_timeout),
+            _ => long_grace(election_timeout),
+        };
         Some(LeaderLoss {
             grace,
-            may_have_effect: !(is_read || is_idle_stream || QUEUED.contains(&path)),
+            may_have_effect: !(is_read || is_idle_stream || path == WATCH || QUEUED.contains(&path)),
             is_idle_stream,
         })
     }
@@ -88,6 +105,14 @@ impl LeaderLoss {
         };
         let is_open = self.is_idle_stream && !response.headers().contains_key(Status::GRPC_STATUS);
         Ok(if is_open { response.map(|body| self.guard_stream(shared.clone(), body)) } else { response })
+    }
+
+    /// Completes when a call that has not begun must be refused. Never completes for a call that keeps waiting for a leader.
+    pub(super) async fn expires(loss: Option<LeaderLoss>, shared: &Shared) {
+        match loss.filter(|_| shared.status.load().can_have_leader()) {
+            Some(loss) => shared.leader.lost_for(loss.grace).await,
+            None => std::future::pending().await,
+        }
     }
 
     fn error(self) -> Status {
@@ -116,6 +141,18 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
+
+    #[test]
+    fn a_watch_of_the_go_client_survives_as_long_as_on_etcd() {
+        let mut metadata = HeaderMap::new();
+        let grace =
+            |metadata: &HeaderMap| watch_grace(metadata, Duration::from_millis(150)).map(|grace| grace.as_secs());
+        assert_eq!(grace(&metadata), None);
+        metadata.insert("hasleader", HeaderValue::from_static("true"));
+        assert_eq!(grace(&metadata), Some(1));
+        metadata.insert("client-api-version", HeaderValue::from_static("3.7"));
+        assert_eq!(grace(&metadata), Some(4));
+    }
 
     #[test]
     fn leader_loss_ends_a_call_early_only_if_it_requires_a_leader_or_has_a_request_id() {

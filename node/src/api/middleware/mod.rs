@@ -12,6 +12,7 @@ pub(crate) mod gateway;
 mod inbound;
 pub(crate) mod leader_loss;
 mod outbound;
+mod outdated_login;
 mod oversized;
 pub(crate) mod quarantine;
 pub(crate) mod schema;

@@ -8,10 +8,11 @@ use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tokio::sync::Notify;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Code, Status};
 
 use crate::api::request::details::ErrorDetails;
+use crate::api::request::status::unrepeatable;
 use crate::api::response::ResponseChunks;
 use crate::api::response::chunked::CHUNK_BYTES;
 use crate::system::memory::budget::{BudgetExhausted, BudgetKind, ClientAccount, Reservation};
@@ -117,11 +118,10 @@ impl CallMemory {
         }
         let exhausted = self.account().reserve(BudgetKind::Responses, length).err()?;
         Some(match policy {
-            OverBudget::ReportExecuted => Status::new(
-                Code::Unknown,
-                format!("{exhausted}; the request was executed, but its response was dropped"),
-            )
-            .applied("RESPONSE_LOST"),
+            OverBudget::ReportExecuted => {
+                unrepeatable(format!("{exhausted}; the request was executed, but its response was dropped"))
+                    .applied("RESPONSE_LOST")
+            }
             OverBudget::Refuse | OverBudget::Send => exhausted.into(),
         })
     }

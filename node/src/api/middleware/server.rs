@@ -22,6 +22,7 @@ use super::authority::Tolerant;
 use super::budgeted::{ClientContext, expose_rights};
 use super::gate::{Gated, is_grpc};
 use super::gateway;
+use super::outdated_login::LoginWatch;
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
 use crate::system::connection_shares::{ConnectionOwner, ConnectionShares};
@@ -63,13 +64,20 @@ pub(crate) async fn serve_on(
 ) -> anyhow::Result<()> {
     let shutdown = watch::Sender::new(());
     let connection_bytes = shares.as_ref().map_or(0, |shares| shares.connection_bytes);
+    let logins = shares.is_some().then(|| LoginWatch::start(routes.handle.shared.state.clone()));
     let mut incoming = Box::pin(incoming.take_until(leave));
     while let Some(accepted) = incoming.next().await {
         let owner = shares.as_ref().map(ConnectionShares::open);
         let account = ClientAccount::new(routes.handle.memory().budgets().clone());
         if let (Ok(stream), Ok(memory)) = (accepted, account.reserve(BudgetKind::Connections, connection_bytes)) {
             let stream = Tolerant::new(stream, routes.calls.clone(), memory);
-            tasks::spawn(serve_connection(stream, owner, routes.clone(), ShutdownGuard(shutdown.subscribe())));
+            tasks::spawn(serve_connection(
+                stream,
+                owner,
+                logins.clone(),
+                routes.clone(),
+                ShutdownGuard(shutdown.subscribe()),
+            ));
         }
     }
     drop(incoming);
@@ -78,13 +86,26 @@ pub(crate) async fn serve_on(
     Ok(())
 }
 
-async fn serve_connection(stream: Tolerant, owner: Option<Arc<ConnectionOwner>>, routes: Gated, guard: ShutdownGuard) {
+async fn serve_connection(
+    stream: Tolerant,
+    owner: Option<Arc<ConnectionOwner>>,
+    logins: Option<LoginWatch>,
+    routes: Gated,
+    guard: ShutdownGuard,
+) {
     let (client, mut shutdown) = (ClientContext { owner: owner.clone(), ..stream.connect_info() }, guard.0.clone());
     let state = routes.handle.shared.state.clone();
     let evicted = async {
         match &owner {
             Some(owner) => owner.evicted(LOGIN_WITHIN, || identifies_users(&state.overview())).await,
             None => std::future::pending().await,
+        }
+    };
+    let login = client.origin.certificate.clone();
+    let drained = async {
+        match logins.zip(login) {
+            Some((logins, login)) => tokio::select! { _ = shutdown.changed() => {}, () = logins.outdated(login) => {} },
+            None => drop(shutdown.changed().await),
         }
     };
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
@@ -113,7 +134,7 @@ async fn serve_connection(stream: Tolerant, owner: Option<Arc<ConnectionOwner>>,
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let ended = tokio::select! {
         ended = &mut connection => ended,
-        _ = shutdown.changed() => {
+        () = drained => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

@@ -13,7 +13,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::api::request::record::{RequestRecord, Requester};
 use crate::api::request::status;
-use crate::api::{ForLearner, Options, is_learner, requires_leader};
+use crate::api::{ForLearner, Options, is_learner};
 use crate::engine::handle::Handle;
 use crate::features::tenants::Tenants;
 
@@ -157,7 +157,7 @@ impl<A> Call<A> {
     }
 }
 
-/// Fails if this member cannot serve the call, for example because it was removed or the call requires a leader.
+/// Fails if this member cannot serve the call, for example because it was removed.
 pub(crate) fn admit(handle: &Handle, metadata: &MetadataMap, learner: ForLearner) -> Result<(), Status> {
     let status = handle.status();
     if !status.is_activated {
@@ -171,9 +171,6 @@ pub(crate) fn admit(handle: &Handle, metadata: &MetadataMap, learner: ForLearner
     }
     if metadata.get("client-api-version").is_some_and(|v| std::str::from_utf8(v.as_encoded_bytes()).is_err()) {
         return Err(status::invalid_client_api_version());
-    }
-    if requires_leader(metadata) && status.raft.leader.is_none() {
-        return Err(status::no_leader());
     }
     Ok(())
 }

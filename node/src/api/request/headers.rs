@@ -77,6 +77,24 @@ const HONOURED_BY: &[(&str, &[&str])] = &[
     (LOCK_WAIT, &[LOCK, CAMPAIGN]),
 ];
 
+/// Calls that change no keys, or the beginnings of their paths. They ignore the headers of a replication policy, so that a client can
+/// send those with every call. A later write with a policy also replicates the lease that it uses.
+const WITHOUT_POLICY: [&str; 13] = [
+    RANGE,
+    SNAPSHOT,
+    "/etcdserverpb.Auth/Authenticate",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Lease/LeaseLeases",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Watch/",
+    "/grpc.health.",
+    "/v3electionpb.Election/Leader",
+    "/v3electionpb.Election/Observe",
+];
+
 /// The error for a call with an unknown, unsupported or repeated header.
 pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
     headers.keys().filter(|name| is_ours(name)).find_map(|name| {
@@ -120,7 +138,9 @@ fn why_not_honoured(path: &str, name: &str) -> Option<Status> {
             "{name}: there is no such header; the supported headers are {known}"
         )));
     };
-    if calls.contains(&path) {
+    let is_ignored =
+        [ACK, ACK_TIMEOUT, ON_TIMEOUT].contains(&name) && WITHOUT_POLICY.iter().any(|call| path.starts_with(call));
+    if calls.contains(&path) || is_ignored {
         return None;
     }
     let short = |path: &str| path.rsplit_once('.').map_or(path, |(_, short)| short).replace('/', ".");
@@ -160,6 +180,8 @@ mod tests {
         let asking = |name: &'static str| HeaderMap::from_iter([(HeaderName::from_static(name), "x".parse().unwrap())]);
         assert!(refusal(RANGE, &asking(CONSISTENCY)).is_none());
         assert!(refusal("/etcdserverpb.Lease/LeaseGrant", &asking("authorization")).is_none());
+        assert!(refusal(RANGE_STREAM, &asking(ACK)).is_none());
+        assert!(refusal("/etcdserverpb.Lease/LeaseRevoke", &asking(ACK)).is_some(), "a revocation deletes keys");
         let put = refusal("/etcdserverpb.KV/Put", &asking(CONSISTENCY)).unwrap();
         assert_eq!(
             put.message(),

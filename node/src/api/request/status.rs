@@ -178,7 +178,7 @@ pub(crate) fn already_executed(effect: WriteEffect) -> Status {
         (None, Some(true)) => "read what it wrote",
         (None, _) => "read the keys to determine whether its compares succeeded",
     };
-    Status::already_exists(format!(
+    unrepeatable(format!(
         "request id: this request was already executed at revision {}, but its response was too large to keep: {result}",
         effect.revision
     ))
@@ -199,17 +199,20 @@ pub(crate) fn invalid_header(header: &str, error: &CarriedError) -> Status {
     Status::new(code, format!("{header}: {error}")).not_applied(reason)
 }
 
+/// An error for a request that was executed and must not be repeated. No common client retries `AlreadyExists` or its HTTP status 409,
+/// whereas several retry `Unknown`, `Unavailable`, `DeadlineExceeded` and every status from 500.
+pub(crate) fn unrepeatable(message: String) -> Status {
+    Status::already_exists(message)
+}
+
 /// The error for a write that is committed but has not reached all members that its policy requires.
-///
-/// The code is `Unknown` because the result is neither a success nor a failure. `Unavailable` and `DeadlineExceeded` are avoided,
-/// because some clients, including etcd's Go client, treat them as a lost connection and would repeat the write until their deadline.
 pub(crate) fn not_replicated(effect: WriteEffect, report: &ReplicationReport, hint: &str) -> Status {
     let message = format!("replication: {report}; the write is committed{}{hint}", branch_note(effect));
-    with_acked(Status::unknown(message), report).executed("NOT_REPLICATED", effect)
+    with_acked(unrepeatable(message), report).executed("NOT_REPLICATED", effect)
 }
 
 pub(crate) fn replication_unknown(effect: WriteEffect) -> Status {
-    Status::unknown(format!(
+    unrepeatable(format!(
         "replication: unknown, because no leader reported in time which replicas have the write; the write is committed by a majority{}",
         branch_note(effect)
     ))

@@ -142,7 +142,7 @@ impl KvResponder {
                 Some(false) => ("the transaction wrote nothing", "read the keys in pages"),
                 _ => ("the write was applied", "do not repeat the write; read the keys in pages"),
             };
-            return Err(Status::unknown(format!(
+            return Err(status::unrepeatable(format!(
                 "etcdserver: {what} at revision {}{}, but its response exceeds {MESSAGE_BYTES_MAX} bytes: {remedy}",
                 header.revision,
                 status::branch_note(effect)
@@ -214,7 +214,7 @@ fn until_stalled(
                 unread.body.next().map(Ok)
             }
             None => {
-                let lost = Status::unknown(format!(
+                let lost = status::unrepeatable(format!(
                     "etcdserver: the request was executed, but the client did not read its response for {timeout:?}"
                 ));
                 Some(Err(match effect {
@@ -255,7 +255,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let lost = chunks.next().await.unwrap().unwrap_err();
-        assert_eq!(lost.code(), tonic::Code::Unknown);
+        assert_eq!(lost.code(), tonic::Code::AlreadyExists);
         assert_eq!(lost.metadata().get("quorate-outcome").unwrap(), "NOT_APPLIED");
         assert_eq!(lost.metadata().get("quorate-succeeded").unwrap(), "false");
     }

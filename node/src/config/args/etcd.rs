@@ -143,7 +143,7 @@ pub(super) const FLAGS: &[Flag] = &[
     )),
     same("self-signed-cert-validity", ""),
     same("peer-crl-file", REVOCATION),
-    same("cipher-suites", "applies to TLS 1.2 only"),
+    same("cipher-suites", "applies to TLS 1.2 only; suites without ECDHE and AEAD are skipped with a warning"),
     same("cors", "by default no origin is allowed; also applies to WebSocket"),
     refused("host-whitelist", "*", "the Host header is not checked: require client certificates"),
     same("tls-min-version", "connections between members always use TLS 1.3"),

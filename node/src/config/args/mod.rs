@@ -127,11 +127,11 @@ pub struct Args {
     #[arg(long)]
     pub confirm_participants: bool,
     /// Milliseconds between two heartbeats of the leader; at most a third of --election-timeout
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 50, value_parser = units::milliseconds)]
     pub heartbeat_interval: u64,
     /// Milliseconds that a follower waits without a heartbeat before it calls an election. Each wait is random, between this value
     /// and twice this value. At least 3 heartbeats
-    #[arg(long, default_value_t = 150)]
+    #[arg(long, default_value_t = 150, value_parser = units::milliseconds)]
     pub election_timeout: u64,
     /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set this flag on every
     /// member or on none. Lease reads are safe only if all clocks run at the same speed to within 5 % and do not stop when a machine is
@@ -145,14 +145,14 @@ pub struct Args {
     /// Number of log entries kept after a checkpoint, so that slow followers can catch up without a snapshot
     #[arg(long, default_value_t = CATCHUP_ENTRIES_DEFAULT)]
     pub snapshot_catchup_entries: u64,
-    /// Largest size of the data in bytes. When it is reached, writes that add data fail. 0 means a third of the available memory (of the
+    /// Largest size of the data, in bytes or with a unit, such as 8GiB. When it is reached, writes that add data fail. 0 means a third of the available memory (of the
     /// container's limit, if there is one) or of the volume. A negative value means that only memory limits the size
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_parser = units::size::<i64>)]
     pub quota_backend_bytes: i64,
     #[command(flatten)]
     pub compaction: CompactionArgs,
     /// Largest request that is accepted, in bytes. At most 8 MiB
-    #[arg(long, default_value_t = 1_572_864)]
+    #[arg(long, default_value_t = 1_572_864, value_parser = units::size::<usize>)]
     pub max_request_bytes: usize,
     /// Largest number of operations in one transaction
     #[arg(long, default_value_t = 128)]
@@ -165,10 +165,10 @@ pub struct Args {
     #[arg(long, default_value = "10ms", value_parser = units::duration)]
     pub max_batch_delay: Duration,
     /// Size of each log file in bytes. Files are allocated in full, and up to three spare files are kept
-    #[arg(long, default_value_t = quorate_log::SEGMENT_BYTES_DEFAULT)]
+    #[arg(long, default_value_t = quorate_log::SEGMENT_BYTES_DEFAULT, value_parser = units::size::<u64>)]
     pub log_segment_bytes: u64,
     /// Seconds between two checks of the log files for damage on disk; 0 turns the checks off
-    #[arg(long, default_value_t = 3600)]
+    #[arg(long, default_value_t = 3600, value_parser = units::seconds)]
     pub scrub_interval: u64,
     /// Time between two audits: the leader sends a probe write through one member, reads it through the others, and compares the
     /// members' data. 0 turns audits off
@@ -207,6 +207,9 @@ pub struct Args {
     /// The systemd socket for the readiness notification, from `NOTIFY_SOCKET`.
     #[arg(skip)]
     pub notify_socket: Option<String>,
+    /// Whether the program was started under the name `etcd`.
+    #[arg(skip)]
+    pub is_named_etcd: bool,
 }
 
 /// The etcd release that members report as their version. Clients use this version to decide which features to enable.
@@ -253,13 +256,14 @@ impl Args {
         let mut command = Args::command();
         // If the program is run under the name `etcd`, print the version in etcd's format. Installers and test frameworks parse the
         // output of `etcd --version`.
-        if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
+        let is_named_etcd = words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd"));
+        if is_named_etcd {
             command = command.display_name("etcd").version(VERSION_AS_ETCD.as_str());
         }
         let given = given::collect(&command, words, environment)?;
         let matches = command.try_get_matches_from(&given.line).map_err(|error| given.explain(error))?;
         let mut args = Args::from_arg_matches(&matches)?;
-        args.remarks = given.remarks;
+        (args.remarks, args.is_named_etcd) = (given.remarks, is_named_etcd);
         args.adjust_unsupported();
         args.settle(&|id| matches.value_source(id) == Some(ValueSource::CommandLine));
         args.notify_socket = environment.variables.get("NOTIFY_SOCKET").cloned();
@@ -290,6 +294,7 @@ impl Args {
             self.remarks.push(remark);
         }
         self.remarks.extend(self.logging.remarks());
+        self.remarks.extend(self.tls.remarks());
     }
 
     /// Computes the defaults that depend on other flags.

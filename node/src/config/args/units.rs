@@ -1,12 +1,37 @@
 //! Parsers for flag values that have their own syntax.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use quorate_member::cluster_version::FIRST_RELEASE;
 use quorate_state::ClusterVersion;
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    quorate_duration::parse(text).map_err(|error| error.to_string())
+    quorate_units::duration::parse(text).map_err(|error| error.to_string())
+}
+
+/// Parses a duration into a whole number of `unit`. A number without a unit already counts in `unit`.
+fn whole(text: &str, unit: Duration, name: &str) -> Result<u64, String> {
+    let exact = |duration: &Duration| duration.as_nanos().is_multiple_of(unit.as_nanos());
+    let counted = || u64::try_from(duration(text).ok().filter(exact)?.as_nanos() / unit.as_nanos()).ok();
+    let number = text.parse().ok().or_else(counted);
+    number.ok_or_else(|| format!("use a whole number of {name}, or a duration such as 2s or 5m"))
+}
+
+pub(super) fn milliseconds(text: &str) -> Result<u64, String> {
+    whole(text, Duration::from_millis(1), "milliseconds")
+}
+
+pub(crate) fn seconds(text: &str) -> Result<u64, String> {
+    whole(text, Duration::from_secs(1), "seconds")
+}
+
+/// Parses a size such as `8GiB`. A plain number may have any value of `T`, including a negative one.
+pub(super) fn size<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
+    text.parse().or_else(|_| {
+        let bytes = quorate_units::size::parse(text).map_err(|error| error.to_string())?;
+        T::try_from(bytes).map_err(|_| "the size is too large".to_owned())
+    })
 }
 
 /// Parses a cluster version such as `0.1`, or a release name such as `v0.1.3`. An unknown version is rejected, because it would have no
@@ -48,6 +73,14 @@ pub(super) fn log_filter(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_accept_units() {
+        assert_eq!((size::<i64>("1G"), size::<i64>("-1")), (Ok(1_000_000_000), Ok(-1)));
+        assert_eq!((milliseconds("100"), milliseconds("1.5s"), seconds("5m")), (Ok(100), Ok(1_500), Ok(300)));
+        assert!(size::<i64>("9000000TiB").is_err() && size::<u64>("-1").is_err());
+        assert!(seconds("500ms").is_err(), "a duration must not be rounded to 0, which turns a feature off");
+    }
 
     #[test]
     fn log_level_aliases_are_accepted_and_unknown_levels_are_rejected() {

@@ -30,8 +30,9 @@ fn loaded(cert: &str, key: &KeyPair, trusted: &TestIssuer, args: &TlsArgs) -> Re
         cert: cert.as_bytes().to_vec(),
         key: key.serialize_pem().into_bytes(),
         trusted: Some(trusted.pem().into_bytes()),
+        additional: None,
     };
-    let paths = Paths { prefix: "", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
+    let paths = Paths { prefix: "", cert: "c".into(), key: "k".into(), trusted: Some("t".into()), additional: None };
     let rule = Rule { role: Role::Client, cluster: None, common_names: Vec::new(), participants: None };
     load(&content, &paths, &rule, &TlsProtocols::with_clients(args)?)
 }
@@ -165,7 +166,8 @@ fn tls_1_2_is_accepted_unless_flags_exclude_it() {
 #[test]
 fn reformatted_pem_files_load_the_same_certificates() {
     let (ours, other) = (new_ca("ours"), new_ca("other"));
-    let paths = Paths { prefix: "peer-", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
+    let paths =
+        Paths { prefix: "peer-", cert: "c".into(), key: "k".into(), trusted: Some("t".into()), additional: None };
     let rule = Rule { role: Role::Peer, cluster: None, common_names: Vec::new(), participants: None };
     let hashes = |content: &Content| {
         load(content, &paths, &rule, &TlsProtocols::newest(false))
@@ -174,6 +176,7 @@ fn reformatted_pem_files_load_the_same_certificates() {
     let edited = |edit: fn(String) -> Vec<u8>| Content {
         cert: edit(ours.pem()),
         key: edit(ours.key().serialize_pem()),
+        additional: None,
         trusted: Some([edit(other.pem()), edit(ours.pem())].concat()),
     };
     let plain = edited(String::into_bytes);

@@ -10,6 +10,7 @@ use tower::ServiceExt;
 
 use super::rpc::{RpcCaller, b64, key, next};
 use super::{DENIED, INVALID, PASSWORD, Secured, enable, secured};
+use crate::common::until;
 
 #[tokio::test]
 async fn bad_credentials_are_rejected_without_logging_secrets() {
@@ -132,6 +133,64 @@ async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
     }
     admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
     assert_eq!(app.error("KV/Put", key("app/k")).await, DENIED);
+}
+
+/// kube-apiserver reads its certificate only when it connects.
+#[tokio::test]
+async fn a_connection_is_drained_when_its_login_is_replaced_or_deleted() {
+    let test_ca = TempCa::generate();
+    let bed = Testbed::start_tls(1, &test_ca, &["--bcrypt-cost=4"]);
+    let (admin, member) = (RpcCaller::to(&bed.members[0].admin_url), &bed.members[0]);
+    enable(&admin).await;
+    let add = async |name: &str| {
+        admin.ok("Auth/UserAdd", json!({"name": name, "options": {"no_password": true}})).await;
+        admin.ok("Auth/UserGrantRole", json!({"user": name, "role": "app"})).await;
+    };
+    let watch = async |name: &str| {
+        let files = test_ca.issue(name);
+        let mut etcdctl = std::process::Command::new(quorate_testbed::tool("etcdctl"));
+        etcdctl
+            .args(["watch", "app/k", "--rev=1", "--endpoints", &member.client_url])
+            .arg("--cacert")
+            .arg(test_ca.ca());
+        let output = bed.dir().join(name);
+        etcdctl
+            .arg("--cert")
+            .arg(&files.cert)
+            .arg("--key")
+            .arg(&files.key)
+            .stdout(std::fs::File::create(&output).unwrap());
+        (tokio::process::Command::from(etcdctl).kill_on_drop(true).spawn().unwrap(), files, output)
+    };
+    let streams = || {
+        let page = member.get("/metrics").unwrap();
+        let line =
+            page.lines().find(|line| line.starts_with("grpc_server_started_total") && line.contains("\"Watch\""));
+        line.unwrap().rsplit(' ').next().unwrap().parse::<u64>().unwrap()
+    };
+    let (old, new) = ("k8s_app_0000000a", "k8s_app_0000000b");
+    add(old).await;
+    let (_watcher, mounted, output) = watch(old).await;
+    let sees = async |value: &str| {
+        admin.ok("KV/Put", json!({"key": b64("app/k"), "value": b64(value)})).await;
+        until(value, || async { std::fs::read_to_string(&output).unwrap().contains(value).then_some(()) }).await;
+    };
+    sees("first").await;
+    let mount = |name: &str| {
+        let files = test_ca.issue(name);
+        std::fs::copy(files.cert, &mounted.cert).and_then(|_| std::fs::copy(files.key, &mounted.key)).unwrap();
+    };
+
+    let before = streams();
+    mount(new);
+    add(new).await;
+    until("the client reconnects", || async { (streams() > before).then_some(()) }).await;
+    admin.ok("Auth/UserDelete", json!({"name": old})).await;
+    sees("replaced").await;
+
+    mount("app");
+    admin.ok("Auth/UserDelete", json!({"name": new})).await;
+    sees("deleted").await;
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Checks the permissions of watchers when a watcher is created, and again whenever users or roles change.
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_state::{AuthError, KeyAccess, KeyRange, Overview};
+use quorate_state::{AuthError, Caller, KeyAccess, KeyRange, Overview};
 use tonic::Status;
 
 use super::batching::Part;
@@ -28,10 +28,12 @@ impl Session {
     }
 
     pub(super) fn create_if_permitted(&mut self, request: pb::WatchCreateRequest) {
-        self.cancel_revoked();
-        match self.may_read(&self.api.handle().overview(), &watched_range(&request)) {
-            Ok(()) => self.create(request),
-            Err(_) => self.permissions.unconfirmed = Some(Box::new(request)),
+        if self.cancel_revoked().is_ok()
+            && self.may_read(&self.api.handle().overview(), &watched_range(&request)).is_ok()
+        {
+            self.create(request);
+        } else {
+            self.permissions.unconfirmed = Some(Box::new(request));
         }
     }
 
@@ -39,6 +41,7 @@ impl Session {
     pub(super) async fn confirm_denial(&mut self) -> Result<(), Status> {
         let Some(request) = self.permissions.unconfirmed.take() else { return Ok(()) };
         let overview = self.api.latest_overview().await?;
+        self.cancel_revoked()?;
         match self.may_read(&overview, &watched_range(&request)) {
             Ok(()) => self.create(*request),
             Err(denied) => {
@@ -51,13 +54,23 @@ impl Session {
 
     /// Cancels the watchers whose permission was revoked. This must run before events are sent. Each new state becomes visible before
     /// its events do, so this check sees a revocation before any later event is delivered.
-    pub(super) fn cancel_revoked(&mut self) {
+    ///
+    /// Fails if the user of the connection's certificate was deleted. The client then resumes its watchers on a new connection, with the
+    /// certificate that it has by then.
+    pub(super) fn cancel_revoked(&mut self) -> Result<(), Status> {
         let overview = self.api.handle().overview();
         let store = overview.catalog().auth();
         let revision = store.is_enabled().then(|| store.revision());
-        if std::mem::replace(&mut self.permissions.checked_at, revision) == revision {
-            return;
+        if self.permissions.checked_at == revision {
+            return Ok(());
         }
+        let is_deleted = matches!(self.api.caller(), Caller::Certificate { user } if store.user(user).is_none());
+        if is_deleted && store.is_enabled() && !self.watchers.is_empty() {
+            let why =
+                "etcdserver: the user of this connection's certificate was deleted: connect with a current certificate";
+            return Err(Status::unavailable(why));
+        }
+        self.permissions.checked_at = revision;
         let denials = self
             .watchers
             .iter()
@@ -72,5 +85,6 @@ impl Session {
             };
             self.write(&response, Part::default());
         }
+        Ok(())
     }
 }

@@ -219,10 +219,7 @@ async fn streaming_response(
         Some((next, state))
     });
     let lines = stream::iter(first.map(Ok)).chain(rest).map(|answer| {
-        let line = match answer? {
-            Some(result) => ["{\"result\":", &result, "}\n"].concat(),
-            None => "\n".to_owned(),
-        };
+        let line = ["{\"result\":", &answer?, "}\n"].concat();
         Ok::<_, Status>(Frame::data(Bytes::from(line)))
     });
     Ok(with_type(Response::new(memory.meter(Body::new(StreamBody::new(lines)), OverBudget::Send))))

@@ -11,7 +11,6 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Se
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::api::KEEPALIVE_EVERY;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 
@@ -116,13 +115,12 @@ fn write_message(kind: &MessageDescriptor, bytes: Bytes, out: &mut Vec<u8>) -> R
     written.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Converts a gRPC response stream to JSON messages. The stream periodically yields `None` as a keepalive, because a disconnected
-/// client is detected only by writing to it. If the call fails, the last item is an error with the gRPC status.
+/// Converts a gRPC response stream to JSON messages. If the call fails, the last item is an error with the gRPC status.
 pub(super) fn answers(
     body: Body,
     kind: MessageDescriptor,
     account: Arc<ClientAccount>,
-) -> impl Stream<Item = Result<Option<String>, Status>> + Send + 'static {
+) -> impl Stream<Item = Result<String, Status>> + Send + 'static {
     stream::unfold(Some((body, BytesMut::new())), move |reading| {
         let (kind, memory) = (kind.clone(), account.open(BudgetKind::Responses));
         async move {
@@ -134,14 +132,11 @@ pub(super) fn answers(
                 }
                 if let Some(message) = take_message(&mut read) {
                     return Some(match in_json(kind, message).await {
-                        Ok(json) => (Ok(Some(json)), Some((body, read))),
+                        Ok(json) => (Ok(json), Some((body, read))),
                         Err(refused) => (Err(refused), None),
                     });
                 }
-                let Ok(frame) = tokio::time::timeout(KEEPALIVE_EVERY, body.frame()).await else {
-                    return Some((Ok(None), Some((body, read))));
-                };
-                let ended = match frame? {
+                let ended = match body.frame().await? {
                     Ok(frame) => match frame.into_data() {
                         Ok(data) => {
                             read.extend_from_slice(&data);

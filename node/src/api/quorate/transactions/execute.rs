@@ -67,14 +67,13 @@ fn naming(id: TransactionId, mut status: Status) -> Status {
 }
 
 /// The error for a commit that a participant has not applied yet. Such a commit is not reported as a success, because a later write
-/// could still be ordered before it: each participant assigns the revision only when it applies the commit. The code is `Unknown`
-/// because clients retry on `Unavailable`, and a retry would execute a transaction without a client-chosen ID twice.
+/// could still be ordered before it: each participant assigns the revision only when it applies the commit.
 fn still_committing(id: TransactionId) -> Status {
     let message = format!(
         "etcdserver: transaction {id} is committed, but a participant has not applied it yet: do not repeat it; \
          wait until Get reports COMMITTED before a write that must follow it"
     );
-    naming(id, Status::unknown(message).applied("COMMITTING"))
+    naming(id, status::unrepeatable(message).applied("COMMITTING"))
 }
 
 impl Call<TransactionsApi> {

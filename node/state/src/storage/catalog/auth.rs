@@ -7,6 +7,7 @@ use super::entry_bytes;
 use super::key_intervals::KeyIntervals;
 use crate::model::auth::{AuthHeader, AuthImage, FIRST_REVISION, KeyAccess, KeyPermission, UserRecord};
 use crate::model::layout::StoredField;
+use crate::model::quota::tenant_name;
 
 /// The first byte of a key in the `Auth` table identifies the kind of entry. These constants are its possible values.
 pub(crate) const HEADER: u8 = 0;
@@ -61,6 +62,17 @@ impl AuthStore {
 
     pub fn user(&self, name: &[u8]) -> Option<&UserRecord> {
         self.users.get(name)
+    }
+
+    /// Whether the operator has created a newer login for the same tenant, and will therefore delete this one.
+    pub fn is_replaced(&self, login: &Bytes) -> bool {
+        let Some(own) = self.users.get(login) else { return false };
+        let tenant = tenant_name(login);
+        let mut related = self.users.range(tenant.clone()..).take_while(|(name, _)| name.starts_with(&tenant));
+        tenant != login
+            && related.any(|(name, user)| {
+                *name != tenant && tenant_name(name) == tenant && user.tokens_from > own.tokens_from
+            })
     }
 
     pub fn user_names(&self) -> impl Iterator<Item = &Bytes> {

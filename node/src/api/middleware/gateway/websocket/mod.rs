@@ -117,11 +117,9 @@ async fn respond(
     while let Some(frame) = with_pings(writer, pings, body.frame()).await? {
         let mut json = frame?.into_data().unwrap_or_default();
         if is_stream {
-            // Each frame is one line, so remove the line break. An empty line is a keepalive, which only plain HTTP needs.
+            // Each frame is one line, so remove the line break.
             json.truncate(json.trim_ascii_end().len());
-            if !json.is_empty() {
-                writer.send(json, true).await?;
-            }
+            writer.send(json, true).await?;
         } else if body.is_end_stream() {
             return writer.send(json, true).await;
         } else {

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-/// The maximum number of fractional digits that are used. Further digits are ignored, because they amount to less than a nanosecond in
-/// every unit.
-const FRACTION_DIGITS_MAX: usize = 18;
+use crate::scaled;
 
 /// The error for text that is not a duration, is negative, or exceeds 584 years.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -36,16 +34,6 @@ fn nanoseconds(mut text: &str) -> Option<u64> {
         }
         text = rest;
     }
-}
-
-fn scaled(number: &str, unit: u128) -> Option<u64> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if fraction.contains('.') {
-        return None;
-    }
-    let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
-    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-    u64::try_from(digits.checked_mul(unit)? / 10_u128.pow(u32::try_from(fraction.len()).ok()?)).ok()
 }
 
 fn unit_nanoseconds(unit: &str) -> Option<u128> {

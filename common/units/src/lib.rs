@@ -1,0 +1,18 @@
+//! Parses the durations and sizes that users write.
+
+pub mod duration;
+pub mod size;
+
+/// The maximum number of fractional digits that are used. Further digits amount to less than a nanosecond or a byte.
+const FRACTION_DIGITS_MAX: usize = 18;
+
+/// Multiplies a decimal number by `unit`, and rounds down.
+fn scaled(number: &str, unit: u128) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if fraction.contains('.') {
+        return None;
+    }
+    let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    u64::try_from(digits.checked_mul(unit)? / 10_u128.pow(u32::try_from(fraction.len()).ok()?)).ok()
+}
