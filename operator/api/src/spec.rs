@@ -608,6 +608,11 @@ pub struct TlsListener {
     /// certificates and close their connections. Members are not restarted when the content of the Secret changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revocation_list_secret_ref: Option<SecretRef>,
+    /// Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients. Their certificates
+    /// need no role, and their common name is the user. Whoever has the key of such an authority can act as any user. Requires members of
+    /// release 0.5. Members are not restarted when the content of the Secret changes.
+    #[serde(default, rename = "additionalCASecretRef", skip_serializing_if = "Option::is_none")]
+    pub additional_ca_secret_ref: Option<SecretRef>,
 }
 
 /// Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the other two. Required:

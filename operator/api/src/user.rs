@@ -112,12 +112,67 @@ pub struct ConsistentUserSpec {
     /// Additional labels and annotations of the Secret.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub secret_metadata: Metadata,
+    /// Other names for the keys of the Secret, for programs that expect particular names.
+    #[serde(default, skip_serializing_if = "SecretKeys::is_default")]
+    pub secret_keys: SecretKeys,
     #[serde(default)]
     pub rotation: CredentialRotation,
     /// Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the usage. Requires
     /// cluster version 0.4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<UserQuota>,
+}
+
+/// The names of the keys in a user's Secret. They must differ from each other.
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretKeys {
+    /// The key of the members' certificate authorities. Defaults to ca.crt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
+    pub ca: Option<String>,
+    /// The key of the client certificate. Defaults to tls.crt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
+    pub certificate: Option<String>,
+    /// The key of the private key. Defaults to tls.key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
+    pub private_key: Option<String>,
+    /// The key of the URL of the cluster's Service. Defaults to endpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
+    pub endpoints: Option<String>,
+    /// The key of the user name. Defaults to username.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
+    pub username: Option<String>,
+    /// The key of the password. Defaults to password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
+    pub password: Option<String>,
+}
+
+const SECRET_KEY_PATTERN: &str = r"^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$";
+
+impl SecretKeys {
+    fn is_default(&self) -> bool {
+        *self == SecretKeys::default()
+    }
+
+    /// Returns the default name and the chosen name of each key.
+    pub fn names(&self) -> [(&'static str, &str); 6] {
+        let SecretKeys { ca, certificate, private_key, endpoints, username, password } = self;
+        [
+            ("ca.crt", ca),
+            ("tls.crt", certificate),
+            ("tls.key", private_key),
+            ("endpoints", endpoints),
+            ("username", username),
+            ("password", password),
+        ]
+        .map(|(default, chosen)| (default, chosen.as_deref().unwrap_or(default)))
+    }
 }
 
 /// Limits on the cluster resources that a user may consume. A resource without a value is unlimited. Deletes and lease renewals are

@@ -277,6 +277,8 @@ pub struct ListenerIntent {
     pub extra_names: Vec<String>,
     /// The name of the Secret that holds the certificate revocation lists.
     pub revocation_list: Option<String>,
+    /// The Secret with the CAs whose client certificates need no role.
+    pub additional_ca: Option<String>,
 }
 
 /// The issuer of a listener's certificates.

@@ -47,6 +47,7 @@ impl ValidatedCluster {
         text.field("resources.limits.ephemeral-storage", &json!(self.limits.ephemeral_storage));
         text.field("tls.client.revocationListSecretRef", &json!(self.tls.client.revocation_list));
         text.field("tls.peer.revocationListSecretRef", &json!(self.tls.peer.revocation_list));
+        text.field("tls.client.additionalCASecretRef", &json!(self.tls.client.additional_ca));
         text.fields("options", json!(self.options), &["quotaBackendBytes"]);
         text.fields("podTemplate", json!(self.pods), &["nodeSelector", "tolerations", "priorityClassName"]);
         // An empty security context differs from an absent one: it lets the platform assign the user and group IDs.

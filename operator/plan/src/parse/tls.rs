@@ -1,6 +1,6 @@
 //! Validates `spec.tls`, and changes TLS modes in steps that all running members support.
 
-use quorate_api::{IssuerRef, TlsListener, TlsMode};
+use quorate_api::{IssuerRef, SecretRef, TlsListener, TlsMode};
 
 use super::pods::is_name;
 use crate::certificates::mode_now;
@@ -34,35 +34,22 @@ impl ListenerIntent {
     }
 
     pub(crate) fn of(which: &str, listener: &TlsListener, problems: &mut Vec<String>) -> ListenerIntent {
-        let TlsListener { mode, operator_issued, cert_manager, secret_ref, extra_names, revocation_list_secret_ref } =
-            listener;
+        let TlsListener {
+            mode,
+            operator_issued,
+            cert_manager,
+            secret_ref,
+            extra_names,
+            revocation_list_secret_ref,
+            additional_ca_secret_ref,
+        } = listener;
         let given = [operator_issued.is_some(), cert_manager.is_some(), secret_ref.is_some()];
         if given.into_iter().filter(|given| *given).count() > 1 {
             problems.push(format!(
                 "spec.tls.{which} has more than one of operatorIssued, certManager and secretRef; keep only one"
             ));
         }
-        let name_is_off = |name: &str| name.is_empty() || name.len() > 253;
-        let source = match (cert_manager, secret_ref) {
-            (Some(cert_manager), _) => {
-                let IssuerRef { name, kind, group } = &cert_manager.issuer_ref;
-                if let Some(off) = [name, kind, group].into_iter().find(|text| name_is_off(text)) {
-                    problems.push(format!(
-                        "spec.tls.{which}.certManager.issuerRef has the invalid value {off:?}; specify a valid issuer name, kind and group"
-                    ));
-                }
-                CertificateSource::CertManager(cert_manager.issuer_ref.clone())
-            }
-            (None, Some(secret)) => {
-                let name = &secret.name;
-                if name_is_off(name) {
-                    problems
-                        .push(format!("spec.tls.{which}.secretRef.name is {name:?}; name a Secret of this namespace"));
-                }
-                CertificateSource::Secret(name.clone())
-            }
-            (None, None) => CertificateSource::Operator,
-        };
+        let source = certificate_source(which, listener, problems);
         for name in extra_names.iter().filter(|name| !is_host(name)) {
             problems.push(format!(
                 "spec.tls.{which}.extraNames has {name:?}; write a name such as db.example.com or *.example.com, or an address"
@@ -74,24 +61,69 @@ impl ListenerIntent {
                  in the Secret {secret}"
             ));
         }
-        let revocation_list = revocation_list_secret_ref.as_ref().map(|secret| secret.name.clone());
-        if let Some(name) = &revocation_list {
-            let field = format!("spec.tls.{which}.revocationListSecretRef");
-            if !is_name(name) {
-                problems.push(format!("{field}.name is {name:?}; name a Secret of this namespace"));
-            }
-            if *mode == Some(TlsMode::Disabled) {
-                problems
-                    .push(format!("{field} has no effect with mode Disabled; remove it, or set the mode to Required"));
-            }
+        if which != "client" && additional_ca_secret_ref.is_some() {
+            problems.push(format!(
+                "spec.tls.{which}.additionalCASecretRef is only for clients; move it to spec.tls.client"
+            ));
         }
+        let [revocation_list, additional_ca] = [
+            ("revocationListSecretRef", revocation_list_secret_ref),
+            ("additionalCASecretRef", additional_ca_secret_ref),
+        ]
+        .map(|(field, secret)| {
+            Some(mounted_secret(&format!("spec.tls.{which}.{field}"), secret.as_ref()?, *mode, problems))
+        });
         let asked = *mode;
         // This mode is provisional. `apply_defaults` sets the final mode.
         let known = asked.unwrap_or_default();
         let key_algorithm = cert_manager.as_ref().and_then(|source| source.private_key_algorithm).unwrap_or_default();
         let extra_names = extra_names.clone();
-        ListenerIntent { asked, key_algorithm, goal: known, mode: known, source, extra_names, revocation_list }
+        ListenerIntent {
+            asked,
+            key_algorithm,
+            goal: known,
+            mode: known,
+            source,
+            extra_names,
+            revocation_list,
+            additional_ca,
+        }
     }
+}
+
+fn certificate_source(which: &str, listener: &TlsListener, problems: &mut Vec<String>) -> CertificateSource {
+    let name_is_off = |name: &str| name.is_empty() || name.len() > 253;
+    match (&listener.cert_manager, &listener.secret_ref) {
+        (Some(cert_manager), _) => {
+            let IssuerRef { name, kind, group } = &cert_manager.issuer_ref;
+            if let Some(off) = [name, kind, group].into_iter().find(|text| name_is_off(text)) {
+                problems.push(format!(
+                        "spec.tls.{which}.certManager.issuerRef has the invalid value {off:?}; specify a valid issuer name, kind and group"
+                    ));
+            }
+            CertificateSource::CertManager(cert_manager.issuer_ref.clone())
+        }
+        (None, Some(secret)) => {
+            let name = &secret.name;
+            if name_is_off(name) {
+                problems.push(format!("spec.tls.{which}.secretRef.name is {name:?}; name a Secret of this namespace"));
+            }
+            CertificateSource::Secret(name.clone())
+        }
+        (None, None) => CertificateSource::Operator,
+    }
+}
+
+/// Validates a reference to a Secret that members need only for TLS.
+fn mounted_secret(field: &str, secret: &SecretRef, mode: Option<TlsMode>, problems: &mut Vec<String>) -> String {
+    let name = &secret.name;
+    if !is_name(name) {
+        problems.push(format!("{field}.name is {name:?}; name a Secret of this namespace"));
+    }
+    if mode == Some(TlsMode::Disabled) {
+        problems.push(format!("{field} has no effect with mode Disabled; remove it, or set the mode to Required"));
+    }
+    name.clone()
 }
 
 /// Whether `text` is valid in a certificate: a DNS name with an optional wildcard prefix, or an IP address.

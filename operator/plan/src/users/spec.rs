@@ -38,6 +38,7 @@ impl ValidatedUser {
             method,
             secret_name,
             secret_metadata,
+            secret_keys,
             rotation,
             quota,
         } = &user.spec;
@@ -50,6 +51,10 @@ impl ValidatedUser {
         check_permissions("spec.permissions", permissions, &mut problems);
         check_labels("spec.secretMetadata.labels", &secret_metadata.labels, &mut problems);
         check_annotations("spec.secretMetadata.annotations", &secret_metadata.annotations, &mut problems);
+        let keys = secret_keys.names().map(|(_, chosen)| chosen);
+        if let Some(key) = keys.iter().find(|key| keys.iter().filter(|other| other == key).count() > 1) {
+            problems.push(format!("spec.secretKeys gives two keys the name {key:?}; rename one of them"));
+        }
         let grace = rotation.grace_period.as_deref().unwrap_or("10m");
         let grace_ms = units::duration_ms(grace).unwrap_or_else(|| {
             problems.push(format!("spec.rotation.gracePeriod is {grace:?}; use a duration such as 10m"));

@@ -34,6 +34,34 @@ pub(super) fn key(name: &str) -> String {
     format!("{name}.key")
 }
 
+/// The entry with the certificates that link the CA `name` to its predecessors, newest first.
+pub(super) fn cross(name: &str) -> String {
+    format!("{name}-cross.crt")
+}
+
+/// Makes the next CA the issuer. Returns `None` if an entry is missing.
+pub(super) fn promote_next(ca: &mut SecretData) -> Option<()> {
+    let old = ca.remove(&crt(ISSUER))?;
+    ca.insert(crt(PREVIOUS), old);
+    for part in [crt, key] {
+        let next = ca.remove(&part(NEXT))?;
+        ca.insert(part(ISSUER), next);
+    }
+    ca.remove(&cross(ISSUER));
+    if let Some(links) = ca.remove(&cross(NEXT)) {
+        ca.insert(cross(ISSUER), links);
+    }
+    Some(())
+}
+
+/// Returns the PEM of each cross-certificate that leads from the issuer to an earlier CA, as far as those are valid at `until`.
+pub(super) fn cross_certificates(ca: &SecretData, until: i64) -> Vec<ByteString> {
+    const END: &str = "-----END CERTIFICATE-----\n";
+    let text = ca.get(&cross(ISSUER)).map(|pem| String::from_utf8_lossy(&pem.0)).unwrap_or_default();
+    let all = text.split_inclusive(END).map(|pem| ByteString(pem.into()));
+    all.take_while(|pem| certificate(pem).is_some_and(|link| link.not_after >= until)).collect()
+}
+
 /// Concatenates the PEM of all trusted CAs, in the order of the fields of `ClusterCas`.
 pub(super) fn bundle(ca: &SecretData) -> Vec<u8> {
     [ISSUER, NEXT, PREVIOUS].iter().filter_map(|name| ca.get(&crt(name))).flat_map(|pem| pem.0.clone()).collect()

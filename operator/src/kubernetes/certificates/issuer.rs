@@ -5,15 +5,21 @@ use std::collections::BTreeSet;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use quorate_plan::ValidatedCluster;
-use quorate_plan::certificates::CertificateHolder;
+use quorate_plan::certificates::{CertificateHolder, CertificateInfo};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SanType,
 };
 
-use super::contents::{CA, ISSUER, LEAF, PEER, SERVER, SecretData, bundle, canonical, certificate, crt, key, names_in};
+use super::contents::{
+    CA, ISSUER, LEAF, PEER, SERVER, SecretData, bundle, canonical, certificate, cross, cross_certificates, crt, ders,
+    key, names_in,
+};
 use super::{CertificateFault, Lifetimes, SKEW_SECONDS, now_seconds};
 use crate::kubernetes::render::objects;
+
+/// The number of CA rotations that a client survives if it has read its CA only once, as kube-apiserver does.
+const CROSS_CERTIFICATES_MAX: u8 = 3;
 
 /// Issues the certificates of one cluster.
 #[derive(Clone, Copy)]
@@ -26,12 +32,27 @@ impl CertificateIssuer<'_> {
     pub fn put_ca(&self, data: &mut SecretData, name: &str) -> Result<(), CertificateFault> {
         let mut params = CertificateParams::default();
         let now = now_seconds();
-        params.distinguished_name.push(DnType::CommonName, format!("quorate {} {now}", self.cluster.identity.name));
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
+        // Successive CAs need different names, because clients find an issuer by its name.
+        let unique = u32::from_be_bytes(pair.public_key_raw().last_chunk().copied().unwrap_or_default());
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("quorate {} {unique:08x}", self.cluster.identity.name));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(CROSS_CERTIFICATES_MAX));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         (params.not_before, params.not_after) = validity(now, self.lifetimes.ca, i64::MAX)?;
-        let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
         let made = params.self_signed(&pair).map_err(|error| format!("cannot create the CA certificate: {error}"))?;
+        data.remove(&cross(name));
+        if name != ISSUER && allows_intermediates(data) {
+            // The current CA also signs its successor. Members present that certificate, so clients that know only this CA trust them.
+            let (issuer, by) = signer(data)?;
+            (params.not_before, params.not_after) = validity(now, self.lifetimes.ca, by.not_after)?;
+            params.use_authority_key_identifier_extension = true;
+            let link = params.signed_by(&pair, &issuer).map_err(|error| format!("cannot sign the new CA: {error}"))?;
+            let earlier = cross_certificates(data, now).into_iter().take(usize::from(CROSS_CERTIFICATES_MAX) - 1);
+            let links = link.pem().into_bytes().into_iter().chain(earlier.flat_map(|pem| pem.0)).collect();
+            data.insert(cross(name), ByteString(links));
+        }
         data.insert(crt(name), ByteString(made.pem().into_bytes()));
         data.insert(key(name), ByteString(pair.serialize_pem().into_bytes()));
         Ok(())
@@ -53,15 +74,7 @@ impl CertificateIssuer<'_> {
         common_name: Option<&str>,
         ca: &SecretData,
     ) -> Result<(SecretData, String), CertificateFault> {
-        let by = certificate(ca.get(&crt(ISSUER)).ok_or("the CA certificate is missing")?)
-            .ok_or("cannot parse the CA certificate")?;
-        let text = |entry: String| {
-            let bytes = ca.get(&entry).ok_or_else(|| format!("the CA Secret has no entry {entry}"))?;
-            String::from_utf8(bytes.0.clone()).map_err(|_| format!("the CA's {entry} is not PEM"))
-        };
-        let pair = KeyPair::from_pem(&text(key(ISSUER))?).map_err(|_| "cannot parse the CA's private key")?;
-        let issuer =
-            Issuer::from_ca_cert_pem(&text(crt(ISSUER))?, pair).map_err(|_| "cannot parse the CA certificate")?;
+        let (issuer, by) = signer(ca)?;
         let mut data = SecretData::from([(CA.to_owned(), ByteString(bundle(ca)))]);
         let leaves: Vec<(&str, &str)> = match holder {
             CertificateHolder::Member(_) => vec![(PEER, "peer"), (SERVER, "server")],
@@ -74,7 +87,11 @@ impl CertificateIssuer<'_> {
             let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
             let made =
                 params.signed_by(&pair, &issuer).map_err(|error| format!("cannot sign the certificate: {error}"))?;
-            data.insert(crt(entry), ByteString(made.pem().into_bytes()));
+            let mut chain = made.pem().into_bytes();
+            if entry == SERVER {
+                chain.extend(cross_certificates(ca, now_seconds()).into_iter().flat_map(|pem| pem.0));
+            }
+            data.insert(crt(entry), ByteString(chain));
             data.insert(key(entry), ByteString(pair.serialize_pem().into_bytes()));
         }
         Ok((data, by.sha256))
@@ -130,6 +147,27 @@ impl CertificateIssuer<'_> {
     }
 }
 
+/// Loads the CA that issues certificates.
+fn signer(ca: &SecretData) -> Result<(Issuer<'static, KeyPair>, CertificateInfo), CertificateFault> {
+    let by = certificate(ca.get(&crt(ISSUER)).ok_or("the CA certificate is missing")?)
+        .ok_or("cannot parse the CA certificate")?;
+    let text = |entry: String| {
+        let bytes = ca.get(&entry).ok_or_else(|| format!("the CA Secret has no entry {entry}"))?;
+        String::from_utf8(bytes.0.clone()).map_err(|_| format!("the CA's {entry} is not PEM"))
+    };
+    let pair = KeyPair::from_pem(&text(key(ISSUER))?).map_err(|_| "cannot parse the CA's private key")?;
+    let issuer = Issuer::from_ca_cert_pem(&text(crt(ISSUER))?, pair).map_err(|_| "cannot parse the CA certificate")?;
+    Ok((issuer, by))
+}
+
+/// Whether the issuer has not expired and may sign another CA. The CAs of releases before 0.5 may not.
+fn allows_intermediates(ca: &SecretData) -> bool {
+    let der = ca.get(&crt(ISSUER)).and_then(|pem| ders(&pem.0).into_iter().next()).unwrap_or_default();
+    let Ok((_, issuer)) = x509_parser::parse_x509_certificate(&der) else { return false };
+    let has_depth = matches!(issuer.basic_constraints(), Ok(Some(basic)) if basic.value.path_len_constraint != Some(0));
+    has_depth && issuer.validity().not_after.timestamp() > now_seconds()
+}
+
 fn validity(
     now: i64,
     lifetime: i64,
@@ -145,9 +183,12 @@ fn validity(
 mod tests {
     use std::collections::BTreeMap;
 
+    use quorate_trust::{ServerCheck, ServerVerifier, TrustStore, parse_certificates};
+    use rustls::client::danger::ServerCertVerifier;
+    use rustls::pki_types::UnixTime;
     use x509_parser::extensions::GeneralName;
 
-    use super::super::contents::{ANNOTATION_ISSUER, NEXT, cas, ders, held_in, identifies_ca, is_owned_by};
+    use super::super::contents::{ANNOTATION_ISSUER, NEXT, cas, held_in, identifies_ca, is_owned_by, promote_next};
     use super::*;
     use crate::kubernetes::testing::cluster;
 
@@ -164,7 +205,7 @@ mod tests {
         let mut ca = SecretData::new();
         issuer.put_ca(&mut ca, ISSUER).expect("the CA is created");
         let mut other = SecretData::new();
-        issuer.put_ca(&mut other, ISSUER).expect("a second CA with the same name is created");
+        issuer.put_ca(&mut other, ISSUER).expect("a second CA is created");
         let root = ders(&ca[&crt(ISSUER)].0).remove(0);
         let (_, root) = x509_parser::parse_x509_certificate(&root).expect("a certificate");
         for (holder, entry, role, hosts) in [
@@ -191,6 +232,31 @@ mod tests {
             let foreign = held_in(&secret(issuer.made(&holder, &other).expect("certificates").0, &by), Some(&ca));
             assert_eq!(foreign.expect("the Secret is complete").issuer_sha256, "");
         }
+    }
+
+    #[test]
+    fn a_client_with_an_earlier_ca_trusts_the_members_after_rotations() {
+        let cluster = cluster();
+        let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf: 3_000, ca: 9_000 } };
+        let (mut ca, mut roots) = (SecretData::new(), Vec::new());
+        issuer.put_ca(&mut ca, ISSUER).unwrap();
+        for _ in 0..=CROSS_CERTIFICATES_MAX {
+            roots.push(ca[&crt(ISSUER)].clone());
+            issuer.put_ca(&mut ca, NEXT).unwrap();
+            promote_next(&mut ca).unwrap();
+        }
+        roots.push(ca[&crt(ISSUER)].clone());
+        let (data, by) = issuer.made(&CertificateHolder::Member("orders-b7xk2".to_owned()), &ca).unwrap();
+        let chain = parse_certificates(&data[&crt(SERVER)].0).unwrap();
+        let trusts = |root: &ByteString| {
+            let verifier =
+                ServerVerifier::new(TrustStore::new(parse_certificates(&root.0).unwrap()).unwrap(), ServerCheck::Full);
+            verifier
+                .verify_server_cert(&chain[0], &chain[1..], &"orders".try_into().unwrap(), &[], UnixTime::now())
+                .is_ok()
+        };
+        assert_eq!(roots.iter().map(trusts).collect::<Vec<_>>(), [false, true, true, true, true]);
+        assert!(identifies_ca(&secret(data, &by)), "the certificate would be issued again and again");
     }
 
     #[test]

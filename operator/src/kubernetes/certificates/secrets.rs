@@ -16,7 +16,7 @@ use super::CertificateFault;
 use super::clients::{ENDPOINTS, endpoints};
 use super::contents::{
     ANNOTATION_ISSUER, CA, ISSUER, LEAF, NEXT, PREVIOUS, SecretData, bundle, cas, crt, held_in, identifies_ca,
-    is_owned_by, key, merge_metadata,
+    is_owned_by, key, merge_metadata, promote_next,
 };
 use super::issuer::CertificateIssuer;
 use crate::kubernetes::act::orphans;
@@ -76,17 +76,25 @@ impl Secrets<'_> {
         }
     }
 
-    /// Returns a fault if a `secretRef` names a Secret that does not exist, because that prevents pods from starting. Only the Secret's
+    /// Returns a fault if the spec names a Secret that does not exist, because that prevents pods from starting. Only the Secret's
     /// metadata is read. No fault is returned if the read is forbidden.
     pub async fn missing(&self) -> Option<CertificateFault> {
         let tls = &self.cluster.tls;
         let is_mounted = tls.admin() != TlsMode::Disabled;
         for (which, listener) in [("client", &tls.client), ("peer", &tls.peer)].into_iter().filter(|_| is_mounted) {
-            let CertificateSource::Secret(name) = &listener.source else { continue };
-            if let Ok(None) = timed(self.api().get_metadata_opt(name)).await {
-                return Some(format!(
-                    "spec.tls.{which}.secretRef names Secret {name}, which does not exist; create it, or correct the name"
-                ));
+            let source = if let CertificateSource::Secret(name) = &listener.source { Some(name) } else { None };
+            for (field, name) in [
+                ("secretRef", source),
+                ("revocationListSecretRef", listener.revocation_list.as_ref()),
+                ("additionalCASecretRef", listener.additional_ca.as_ref()),
+            ] {
+                if let Some(name) = name
+                    && let Ok(None) = timed(self.api().get_metadata_opt(name)).await
+                {
+                    return Some(format!(
+                        "spec.tls.{which}.{field} names Secret {name}, which does not exist; create it, or correct the name"
+                    ));
+                }
             }
         }
         None
@@ -231,14 +239,7 @@ impl Secrets<'_> {
         match change {
             CertificateChange::CreateCa => self.issuer.put_ca(&mut data, ISSUER)?,
             CertificateChange::TrustNext => self.issuer.put_ca(&mut data, NEXT)?,
-            CertificateChange::IssueByNext => {
-                let old = data.remove(&crt(ISSUER)).ok_or("cannot rotate the CA: the current CA is missing")?;
-                data.insert(crt(PREVIOUS), old);
-                for part in [crt, key] {
-                    let next = data.remove(&part(NEXT)).ok_or("cannot rotate the CA: the next CA is missing")?;
-                    data.insert(part(ISSUER), next);
-                }
-            }
+            CertificateChange::IssueByNext => promote_next(&mut data).ok_or("cannot rotate the CA: a CA is missing")?,
             CertificateChange::DropPrevious => drop(data.remove(&crt(PREVIOUS))),
             CertificateChange::Issue(holder) => return self.issue(holder, &data).await,
             CertificateChange::Trust(holder) => {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    Capabilities, Container, ContainerPort, EnvVar, HTTPGetAction, Lifecycle, LifecycleHandler, LocalObjectReference,
-    PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec, PodTemplateSpec, Probe, ResourceRequirements,
-    SeccompProfile, SecretVolumeSource, SecurityContext, SleepAction, Volume, VolumeMount,
+    Capabilities, Container, ContainerPort, EnvVar, HTTPGetAction, KeyToPath, Lifecycle, LifecycleHandler,
+    LocalObjectReference, PersistentVolumeClaimVolumeSource, PodSecurityContext, PodSpec, PodTemplateSpec, Probe,
+    ResourceRequirements, SeccompProfile, SecretVolumeSource, SecurityContext, SleepAction, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -42,6 +42,7 @@ const TLS_PEER: &str = "tls-peer";
 /// Volume names for the Secrets with certificate revocation lists.
 const CRL_CLIENT: &str = "crl-client";
 const CRL_PEER: &str = "crl-peer";
+const ADDITIONAL_CA: &str = "additional-ca";
 
 pub fn template(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodTemplateSpec {
     let identity = &cluster.identity;
@@ -127,6 +128,7 @@ fn secrets(cluster: &ValidatedCluster, record: &str) -> Vec<(&'static str, Strin
         (TLS_PEER, given(&tls.peer.source, || names::peer_certificate(record))),
         (CRL_CLIENT, tls.client.revocation_list.clone()),
         (CRL_PEER, tls.peer.revocation_list.clone()),
+        (ADDITIONAL_CA, tls.client.additional_ca.clone()),
     ];
     let given = given.into_iter().filter_map(|(volume, secret)| Some((volume, secret?)));
     std::iter::once((TLS, names::member_secret(record))).chain(given).collect()
@@ -150,12 +152,15 @@ fn volumes(cluster: &ValidatedCluster, record: &str) -> Vec<Volume> {
         }),
         ..Volume::default()
     };
+    // The Secret of an additional CA may also hold its private key, which members must not get.
+    let only_ca = || vec![KeyToPath { key: "ca.crt".to_owned(), path: "ca.crt".to_owned(), mode: None }];
     let secret = |(name, secret): (&str, String)| Volume {
         name: name.to_owned(),
         secret: Some(SecretVolumeSource {
             secret_name: Some(secret),
             // Readable only by the owner and the pod's group.
             default_mode: Some(0o440),
+            items: (name == ADDITIONAL_CA).then(only_ca),
             ..SecretVolumeSource::default()
         }),
         ..Volume::default()
@@ -205,6 +210,9 @@ fn tls_arguments(cluster: &ValidatedCluster) -> Vec<String> {
         if listener.revocation_list.is_some() && listener.mode != TlsMode::Disabled {
             arguments.push(format!("--{name}-crl-file=/{volume}/ca.crl"));
         }
+    }
+    if tls.client.additional_ca.is_some() && tls.client.mode != TlsMode::Disabled {
+        arguments.push(format!("--additional-client-ca-file=/{ADDITIONAL_CA}/ca.crt"));
     }
     if tls.has_roles() {
         arguments.push(format!("--tls-cluster={}", cluster.identity.lineage));

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::names;
-use quorate_api::user::{ConsistentUser, LABEL_USER, LoginMethod};
+use quorate_api::user::{ConsistentUser, LABEL_USER, LoginMethod, SecretKeys};
 use quorate_plan::users::{CredentialRecord, UserProblem, ValidatedUser};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
@@ -26,6 +26,32 @@ const ANNOTATION_CHECKSUM: &str = "quorate.dev/password-checksum";
 /// removed later.
 const ANNOTATION_KEYS: &str = "quorate.dev/metadata-keys";
 
+/// The annotation on a user's Secret that records `spec.secretKeys` as of the last write.
+const ANNOTATION_KEY_NAMES: &str = "quorate.dev/key-names";
+
+/// Renames entries of a Secret. All are removed before any is inserted, because one entry may take the former name of another.
+fn rename<'a>(secret: &mut Secret, names: impl IntoIterator<Item = (&'a str, &'a str)>) {
+    let Some(data) = &mut secret.data else { return };
+    let moved: Vec<_> = names.into_iter().filter_map(|(from, to)| Some((to.to_owned(), data.remove(from)?))).collect();
+    data.extend(moved);
+}
+
+/// Gives the entries of a stored Secret their default names.
+fn with_default_names(mut secret: Secret) -> Secret {
+    let recorded = secret.annotations_mut().remove(ANNOTATION_KEY_NAMES);
+    let keys: SecretKeys = recorded.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+    rename(&mut secret, keys.names().map(|(default, chosen)| (chosen, default)));
+    secret
+}
+
+fn with_chosen_names(mut secret: Secret, keys: &SecretKeys) -> Secret {
+    if *keys != SecretKeys::default() {
+        rename(&mut secret, keys.names());
+        secret.annotations_mut().insert(ANNOTATION_KEY_NAMES.to_owned(), json!(keys).to_string());
+    }
+    secret
+}
+
 pub(super) fn random<const N: usize>() -> Result<[u8; N], UserProblem> {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).map_err(|_| UserProblem::Failed("cannot generate random bytes".to_owned()))?;
@@ -44,7 +70,9 @@ fn checksum(password: &str) -> String {
 pub(super) struct UserSecret {
     api: Api<Secret>,
     stored: Option<Secret>,
+    /// The new content, with the default names of the keys.
     draft: Secret,
+    keys: SecretKeys,
 }
 
 impl UserSecret {
@@ -58,7 +86,7 @@ impl UserSecret {
         let name = &user.secret_name;
         let api = Api::<Secret>::namespaced(client.clone(), &resource.namespace().unwrap_or_default());
         let stored = timed(api.get_opt(name)).await.map_err(|e| api_failure(&format!("read Secret {name}"), &e))?;
-        let mut draft = stored.clone().unwrap_or_default();
+        let mut draft = with_default_names(stored.clone().unwrap_or_default());
         draft.metadata.name = Some(name.clone());
         let record = draft.annotations().get(ANNOTATION_RECORD).and_then(|text| serde_json::from_str(text).ok());
         let record = record.filter(|record: &CredentialRecord| record.belongs_to(user));
@@ -69,7 +97,7 @@ impl UserSecret {
         if !is_ours {
             return Err(UserProblem::SecretConflict(name.clone()));
         }
-        Ok((UserSecret { api, stored, draft }, record))
+        Ok((UserSecret { api, stored, draft, keys: resource.spec.secret_keys.clone() }, record))
     }
 
     /// Returns the generated password, or `None` if it was edited or removed.
@@ -135,11 +163,29 @@ impl UserSecret {
 
     async fn send(&self, dry_run: bool) -> Result<(), UserProblem> {
         let (name, params) = (self.draft.name_any(), PostParams { dry_run, field_manager: Some(MANAGER.to_owned()) });
+        let wanted = with_chosen_names(self.draft.clone(), &self.keys);
         let result = match &self.stored {
-            Some(stored) if *stored == self.draft => return Ok(()),
-            Some(_) => timed(self.api.replace(&name, &params, &self.draft)).await,
-            None => timed(self.api.create(&params, &self.draft)).await,
+            Some(stored) if *stored == wanted => return Ok(()),
+            Some(_) => timed(self.api.replace(&name, &params, &wanted)).await,
+            None => timed(self.api.create(&params, &wanted)).await,
         };
         result.map(drop).map_err(|error| api_failure(&format!("write Secret {name}"), &error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renamed_keys_are_read_back_even_if_one_takes_the_name_of_another() {
+        let entries =
+            |pairs: [(&str, &str); 3]| pairs.map(|(key, value)| (key.to_owned(), ByteString(value.into()))).into();
+        let data = Some(entries([("ca.crt", "authority"), ("tls.crt", "leaf"), ("other", "kept")]));
+        let keys =
+            SecretKeys { ca: Some("tls.crt".into()), certificate: Some("client.crt".into()), ..SecretKeys::default() };
+        let stored = with_chosen_names(Secret { data: data.clone(), ..Secret::default() }, &keys);
+        assert_eq!(stored.data, Some(entries([("tls.crt", "authority"), ("client.crt", "leaf"), ("other", "kept")])));
+        assert_eq!(with_default_names(stored).data, data);
     }
 }
