@@ -31,6 +31,15 @@ COPY ca-certificates.crt /out/
 
 FROM ${PROGRAMS} AS programs
 
+# `docker build --target kubeadm -t REPOSITORY/etcd:VERSION .` builds the image that kubeadm runs in place of etcd. It runs as root,
+# because kubeadm's keys belong to root.
+FROM scratch AS kubeadm
+COPY --from=programs /out/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
+COPY --from=programs /out/bin/quorate-node /out/bin/quoratectl /usr/local/bin/
+COPY --from=programs /out/bin/quorate-node /usr/local/bin/etcd
+ENV PATH=/usr/local/bin
+ENTRYPOINT ["etcd"]
+
 FROM scratch
 COPY --from=programs /out/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=programs /out/bin/ /usr/local/bin/

@@ -163,13 +163,16 @@ jobs:
           REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
         run: |
           docker login --username "$REGISTRY_USERNAME" --password-stdin "${IMAGE_REPOSITORY%%/*}" <<<"$REGISTRY_PASSWORD"
-          ../.github/scripts/push-image.sh "$IMAGE_REPOSITORY:${GITHUB_REF_NAME#v}"
+          ../.github/scripts/push-image.sh "$IMAGE_REPOSITORY:${GITHUB_REF_NAME#v}" quorate-image
+          ../.github/scripts/push-image.sh "$IMAGE_REPOSITORY/etcd:${GITHUB_REF_NAME#v}" quorate-kubeadm-image
       - name: Check that the image can be pulled without credentials
         run: |
-          if ! skopeo inspect --no-creds --raw "docker://$IMAGE_REPOSITORY:${GITHUB_REF_NAME#v}" > /dev/null; then
-            echo "cannot pull $IMAGE_REPOSITORY without credentials; make the repository public, then run this job again" >&2
-            exit 1
-          fi
+          for repository in "$IMAGE_REPOSITORY" "$IMAGE_REPOSITORY/etcd"; do
+            if ! skopeo inspect --no-creds --raw "docker://$repository:${GITHUB_REF_NAME#v}" > /dev/null; then
+              echo "cannot pull $repository without credentials; make the repository public, then run this job again" >&2
+              exit 1
+            fi
+          done
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}

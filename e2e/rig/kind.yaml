@@ -44,6 +44,11 @@ kubeadmConfigPatches:
         node-monitor-period: 2s
   - |
     kind: ClusterConfiguration
+    # The cluster's own store is a Quorate member.
+    etcd:
+      local:
+        imageRepository: @STORE_REPOSITORY@
+        imageTag: @STORE_TAG@
     apiServer:
       extraVolumes:
         - name: audit-policy
@@ -75,6 +80,12 @@ nodes:
         readOnly: true
       - hostPath: @AUDIT_DIR@
         containerPath: /var/log/kubernetes
+      - hostPath: @STORE_DIR@/image
+        containerPath: /kind/store
+        readOnly: true
+      - hostPath: @STORE_DIR@/unit
+        containerPath: /etc/systemd/system/containerd.service.d
+        readOnly: true
   - role: worker
     labels:
       topology.kubernetes.io/zone: zone-b

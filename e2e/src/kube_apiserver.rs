@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate_testbed::TestIdentity;
+use quorate_testbed::{TempCa, TestIdentity};
 
 /// Builds the kube-apiserver command. `identity` provides the serving certificate, and its key also signs service account tokens.
 pub fn command(program: &Path, etcd_servers: &str, port: u16, identity: &TestIdentity) -> Command {
@@ -15,4 +15,12 @@ pub fn command(program: &Path, etcd_servers: &str, port: u16, identity: &TestIde
     command.arg("--service-account-key-file").arg(&identity.cert);
     command.arg("--service-account-signing-key-file").arg(&identity.key);
     command
+}
+
+/// Makes the server present `client` to its store, and accept that certificate from its own clients. API Priority and Fairness is
+/// turned off, because it would limit the concurrency of this single user.
+pub fn use_mutual_tls(command: &mut Command, ca: &TempCa, client: &TestIdentity) {
+    command.arg("--etcd-certfile").arg(&client.cert).arg("--etcd-keyfile").arg(&client.key);
+    command.arg("--etcd-cafile").arg(ca.ca()).arg("--client-ca-file").arg(ca.ca());
+    command.arg("--enable-priority-and-fairness=false");
 }

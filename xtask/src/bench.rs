@@ -23,6 +23,7 @@ Benchmarks:
   --levels         The cost of reads by consistency level; updates docs/costs.md
   --redraw         Draws the charts of docs/costs.md from its tables
   control-plane    Large lists, sorted scans, many watchers and memory per key, compared with etcd
+  kwok             API latency and the store's cost under a real control plane with simulated nodes, compared with etcd
   large-store      Put latency, elections and memory during the maintenance of a store of many gigabytes
   request-records  The cost of load accounting, limits and the audit log
   auth             The cost of authentication and of concurrent logins
@@ -106,6 +107,10 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
                 ("--go-load", given_or(words, "--go-load", go_load)?),
                 ("--kube-apiserver", given_or(words, "--kube-apiserver", tools::kube_apiserver)?),
             ]
+        }
+        Some("kwok") => {
+            let (kwok, stages) = tools::kwok()?;
+            vec![other_server(words)?, ("--kubernetes", tools::kubernetes()?), ("--kwok", kwok), ("--stages", stages)]
         }
         Some("failover") => match words.extract_if(.., |word| word == "--alone").count() {
             0 => vec![("--etcd", given_or(words, "--etcd", tools::etcd)?)],

@@ -15,6 +15,7 @@ use crate::tools::run::{Run, step, wait_for};
 use crate::tools::{self, content_hash, write};
 
 mod engine;
+pub mod kubeadm;
 mod node_image;
 
 use engine::Engine;
@@ -22,6 +23,12 @@ use node_image::NodeImage;
 pub use node_image::{BUSYBOX, copy, copy_libraries, fresh_dir};
 
 const NAME: &str = "quorate";
+/// kubeadm's `imageRepository` and `imageTag` for the cluster's own store.
+const STORE_REPOSITORY: &str = "quorate.dev/kubeadm";
+const STORE_TAG: &str = env!("CARGO_PKG_VERSION");
+/// An addition to containerd's unit. kubeadm needs the image before `kind load` can be used.
+const IMPORT_STORE: &str =
+    "[Service]\nExecStartPost=/bin/sh -c 'ctr --namespace k8s.io images import /kind/store/store.tar'\n";
 /// Serializes changes to the cluster among xtask processes.
 const CLUSTER_LOCK: &str = "kind-cluster";
 /// The nodes in kind's naming, in the order of their zones a, b and c.
@@ -48,8 +55,8 @@ pub struct KindCluster {
     kind: PathBuf,
 }
 
-/// Starts the kind cluster, or reuses it if it is already running.
-pub fn up() -> Result<KindCluster> {
+/// Starts the kind cluster with a member from `programs` as its store. A running cluster is reused, and keeps the store that it has.
+pub fn up(programs: &Programs) -> Result<KindCluster> {
     let started = Instant::now();
     let _lock = tools::lock(CLUSTER_LOCK)?;
     let (kind, kubectl) = (tools::kind()?, tools::kubectl()?);
@@ -63,7 +70,7 @@ pub fn up() -> Result<KindCluster> {
         return Ok(cluster);
     }
     cluster.delete()?;
-    cluster.create(&image, &config).inspect_err(|_| cluster.show_logs())?;
+    cluster.create(&image, &config, programs).inspect_err(|_| cluster.show_logs())?;
     write(&identity_file(), identity)?;
     node_image::remove_others(&cluster.engine, &image)?;
     eprintln!("[kind] up after {:.1} s; KUBECONFIG={}", started.elapsed().as_secs_f64(), cluster.kubeconfig.display());
@@ -149,6 +156,11 @@ fn audit_dir() -> PathBuf {
     state_dir().join("audit")
 }
 
+/// The directory with the image of the cluster's own store, and with the systemd settings that import it.
+fn store_dir() -> PathBuf {
+    state_dir().join("store")
+}
+
 /// The file that records the configuration and image from which the running cluster was created.
 fn identity_file() -> PathBuf {
     state_dir().join("identity")
@@ -184,6 +196,9 @@ fn configuration(image: &NodeImage) -> Result<(String, String)> {
         .replace("@IP_FAMILY@", &ip_family()?)
         .replace("@KUBELET@", &kubelet.join("\n    "))
         .replace("@AUDIT_POLICY@", &policy_path.display().to_string())
+        .replace("@STORE_DIR@", &store_dir().display().to_string())
+        .replace("@STORE_REPOSITORY@", STORE_REPOSITORY)
+        .replace("@STORE_TAG@", STORE_TAG)
         .replace("@AUDIT_DIR@", &audit_dir().display().to_string());
     let hash = content_hash([config.as_bytes(), policy.as_bytes()]);
     Ok((config, format!("{} {hash}\n", image.name)))
@@ -228,8 +243,11 @@ impl KindCluster {
         self.engine.environment(Run::new(&self.kind, purpose)).env("KUBECONFIG", &self.kubeconfig)
     }
 
-    fn create(&self, image: &NodeImage, config: &str) -> Result<()> {
+    fn create(&self, image: &NodeImage, config: &str, programs: &Programs) -> Result<()> {
         fresh_dir(&audit_dir())?;
+        fresh_dir(&store_dir().join("image"))?;
+        crate::release::kubeadm_image(programs, STORE_REPOSITORY, STORE_TAG, &store_dir().join("image/store.tar"))?;
+        write(&store_dir().join("unit/store.conf"), IMPORT_STORE)?;
         let policy = state_dir().join("audit-policy.yaml");
         // If `down` ran while the engine was stopped, the engine later restarts the old nodes and creates their missing mounts as
         // directories.
@@ -407,7 +425,7 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
     })
 }
 
-/// Returns the Dockerfile without its `compiled` stage. Docker's legacy builder runs every stage, even an unused one, and the
+/// Returns the Dockerfile without its stages `compiled` and `kubeadm`. Docker's legacy builder runs every stage, even an unused one, and the
 /// `compiled` stage needs a base image.
 fn without_compiling(dockerfile: &str) -> Result<String> {
     let mut kept = String::new();
@@ -415,7 +433,7 @@ fn without_compiling(dockerfile: &str) -> Result<String> {
     let mut dropped = false;
     for line in dockerfile.split_inclusive('\n') {
         if line.starts_with("FROM ") {
-            dropping = line.trim_end().ends_with(" AS compiled");
+            dropping = [" AS compiled", " AS kubeadm"].iter().any(|stage| line.trim_end().ends_with(stage));
             dropped |= dropping;
         }
         if !dropping {

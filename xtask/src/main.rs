@@ -13,6 +13,7 @@ mod cmd;
 mod compatibility;
 mod conformance;
 mod console;
+mod ecosystem;
 mod fuzz;
 mod guard_mutants;
 mod kind;
@@ -114,7 +115,7 @@ fn main() -> anyhow::Result<()> {
         Command::Verify => chores::verify(),
         Command::Fix => chores::fix(),
         Command::Tools(args) => tools::command::install(&args),
-        Command::Kind => kind::up().map(|cluster| println!("KUBECONFIG={}", cluster.kubeconfig.display())),
+        Command::Kind => suite::kind_cluster().map(|cluster| println!("KUBECONFIG={}", cluster.kubeconfig.display())),
         Command::Completions { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "cargo-xtask", &mut std::io::stdout());
             Ok(())

@@ -111,6 +111,11 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
     }
 }
 
+/// Starts the kind cluster without installing the operator.
+pub fn kind_cluster() -> Result<kind::KindCluster> {
+    kind::up(&cmd::build_programs(&["quorate-node", "quoratectl"])?)
+}
+
 pub fn local_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.current_dir(cmd::root()).arg("local");
@@ -145,6 +150,7 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let mut tools = vec![tools::etcdctl()?];
     if args.all {
         tools.push(tools::etcd_benchmark()?);
+        tools.push(tools::kube_apiserver()?);
     }
     if !args.current_context {
         kind::down_if_left(TEST_NAMESPACE)?;
@@ -203,7 +209,7 @@ impl TestCluster {
                 .context("--current-context needs KUBECONFIG to name the cluster's file")?;
             return Ok(TestCluster { kubeconfig, kubectl, helm, kind: None });
         }
-        let cluster = kind::up()?;
+        let cluster = kind::up(programs)?;
         kind::build_image(programs, IMAGE)?;
         cluster.load_image(IMAGE)?;
         if programs.e2e().exists() {

@@ -46,8 +46,6 @@ const PROMETHEUS_MODULE: &str = "github.com/prometheus/prometheus";
 const KUBERNETES_MODULE: &str = "k8s.io/kubernetes";
 
 const ETCD: GoProgram = program("etcd", "etcd", "go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/server/v3");
-/// The etcd of kind's control plane. Unlike [`ETCD`], it is not optimized.
-const NODE_ETCD: GoProgram = GoProgram { name: "node/etcd", ..ETCD };
 /// The older etcd releases from which a migration is tested.
 const ETCD_3_5: GoProgram = GoProgram { name: "etcd-3.5", folder: "etcd-3.5", ..ETCD };
 const ETCD_3_6: GoProgram = GoProgram { name: "etcd-3.6", folder: "etcd-3.6", ..ETCD };
@@ -90,16 +88,33 @@ const KUBERNETES: [GoProgram; 6] = [
     program("kubelet", "kubernetes", "k8s.io/kubernetes/cmd/kubelet", KUBERNETES_MODULE),
 ];
 
+/// The module that pins the newest Kubernetes release, for its conformance suite, and kwok.
+const CONTROL_PLANE: &str = "control-plane";
+const NEWEST_KUBERNETES: [GoProgram; 3] = [
+    GoProgram { name: "newest/kube-apiserver", folder: CONTROL_PLANE, ..KUBERNETES[0] },
+    GoProgram { name: "newest/kube-controller-manager", folder: CONTROL_PLANE, ..KUBERNETES[1] },
+    program("newest/e2e.test", CONTROL_PLANE, "k8s.io/kubernetes/test/e2e", KUBERNETES_MODULE),
+];
+const KWOK: GoProgram = program("kwok", CONTROL_PLANE, "sigs.k8s.io/kwok/cmd/kwok", "sigs.k8s.io/kwok");
+
+/// Installs kube-apiserver, kube-controller-manager and the end-to-end suite of the newest Kubernetes release.
+pub fn newest_kubernetes() -> Result<Vec<PathBuf>> {
+    NEWEST_KUBERNETES.iter().map(GoProgram::installed).collect()
+}
+
+/// Installs kwok, and returns its path and the directory of the stages that it ships.
+pub fn kwok() -> Result<(PathBuf, PathBuf)> {
+    let list = Run::new("go", "finding kwok's module").args(["mod", "download", "-json", KWOK.module]);
+    let module: serde_json::Value = serde_json::from_str(&list.dir(KWOK.go_dir()).env("GOWORK", "off").output()?)?;
+    Ok((KWOK.installed()?, Path::new(module["Dir"].as_str().context("go names no directory")?).join("kustomize/stage")))
+}
+
 pub fn etcd() -> Result<PathBuf> {
     ETCD.installed()
 }
 
 pub fn older_etcds() -> Result<[PathBuf; 2]> {
     Ok([ETCD_3_5.installed()?, ETCD_3_6.installed()?])
-}
-
-pub fn node_etcd() -> Result<PathBuf> {
-    NODE_ETCD.installed()
 }
 
 pub fn etcdctl() -> Result<PathBuf> {
@@ -270,8 +285,10 @@ impl GoProgram {
     fn build(&self, path: &Path) -> Result<()> {
         let part = path.with_extension("partial");
         write(&part, "")?;
+        let command: &[&str] = if self.name.ends_with(".test") { &["test", "-c", "-vet=off"] } else { &["build"] };
         Run::new("go", format!("go build {}", self.package))
-            .args(["build", "-mod=readonly", "-trimpath", "-buildvcs=false", "-ldflags", &self.linker_flags()?])
+            .args(command)
+            .args(["-mod=readonly", "-trimpath", "-buildvcs=false", "-ldflags", &self.linker_flags()?])
             .args(self.tags())
             .args(self.compiler_flags())
             .arg("-o")
@@ -412,8 +429,9 @@ mod tests {
             &KUBECTL,
             &PROMETHEUS,
             &PROMTOOL,
+            &KWOK,
         ];
-        for program in all.into_iter().chain(&KUBERNETES) {
+        for program in all.into_iter().chain(&KUBERNETES).chain(&NEWEST_KUBERNETES) {
             assert!(program.stamp().unwrap().contains(&program.version().unwrap()), "{}", program.name);
         }
     }

@@ -14,6 +14,7 @@ mod du;
 mod fill;
 mod go_client;
 mod idle;
+mod kwok;
 mod lag;
 mod large_store;
 pub mod load;
@@ -87,6 +88,8 @@ enum Subject {
     GoClient(go_client::GoClientOptions),
     /// The CPU time, memory and disk writes of a cluster without clients, compared with etcd
     Idle(OtherServerArgs),
+    /// API latency, and the CPU time and memory of the store, under a real control plane with simulated nodes, compared with etcd
+    Kwok(kwok::KwokOptions),
     /// Rate, latency and failures with slow disks, CPU quotas, pauses, packet loss and slow links, compared with etcd
     SlowMachines(slow_machines::SlowMachineOptions),
     /// Put latency, elections and memory while a store of many gigabytes is checkpointed, restarted, replaced, backed up and restored
@@ -151,6 +154,7 @@ async fn dispatch(args: &BenchmarkArgs, programs: &Path, dir: &Path) -> Result<(
         Some(Subject::Du(options)) => du::run(options, &setup(9, 0.0)).await,
         Some(Subject::GoClient(options)) => go_client::run(options, &setup(5, 5.0)).await,
         Some(Subject::Idle(other)) => idle::run(other.program()?, &setup(3, 10.0)).await,
+        Some(Subject::Kwok(options)) => kwok::run(options, &setup(3, 30.0)).await,
         Some(Subject::SlowMachines(options)) => slow_machines::run(options, &setup(1, 5.0)).await,
         Some(Subject::LargeStore(options)) => large_store::run(options, &setup(1, 0.0)).await,
         Some(Subject::RequestRecords) => request_records::run(&setup(9, 1.5)).await,

@@ -1,9 +1,11 @@
 //! Sends frequent requests directly to the API server, because starting kubectl costs more than the request itself.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::AsyncBufRead;
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use serde_json::Value;
 
@@ -25,7 +27,15 @@ pub struct KubeApi {
 impl KubeApi {
     /// Connects to the cluster that KUBECONFIG names.
     pub async fn connect() -> Result<KubeApi> {
-        let mut config = Config::infer().await.context("cannot load a kubeconfig")?;
+        KubeApi::with_config(Config::infer().await.context("cannot load a kubeconfig")?)
+    }
+
+    pub async fn from_file(kubeconfig: &Path) -> Result<KubeApi> {
+        let kubeconfig = Kubeconfig::read_from(kubeconfig)?;
+        KubeApi::with_config(Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?)
+    }
+
+    fn with_config(mut config: Config) -> Result<KubeApi> {
         // Disable automatic retries, because tests check the API server's rejections.
         config.default_retry = false;
         let client = Client::try_from(config).context("cannot create a client from KUBECONFIG")?;

@@ -25,6 +25,8 @@ enum ConformanceSuite {
     EtcdClient,
     /// kube-apiserver on three members that are killed in turn
     Kubernetes,
+    /// The conformance cases of Kubernetes that start no container, while members are killed in turn
+    KubernetesE2e,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

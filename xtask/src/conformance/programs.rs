@@ -40,6 +40,11 @@ pub(super) fn build(suite: ConformanceSuite, target: ConformanceTarget) -> Resul
         ConformanceSuite::Common | ConformanceSuite::Robustness => {}
         ConformanceSuite::EtcdClient => programs.extend(step("conformance", "building etcd-client", crate_tests)?),
         ConformanceSuite::Kubernetes => programs.push(("kube-apiserver".into(), tools::kube_apiserver()?)),
+        ConformanceSuite::KubernetesE2e => {
+            for path in tools::newest_kubernetes()? {
+                programs.push((path.file_name().unwrap_or_default().to_string_lossy().into_owned(), path));
+            }
+        }
     }
     Ok(programs)
 }

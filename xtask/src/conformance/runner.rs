@@ -85,6 +85,7 @@ impl SuiteRun {
             ConformanceSuite::Robustness => "^TestRobustness",
             ConformanceSuite::EtcdClient => "^TestCrate",
             ConformanceSuite::Kubernetes => "^TestKubernetes",
+            ConformanceSuite::KubernetesE2e => "^TestUpstreamConformance",
         };
         let listing = self.command().args(["-test.list", pattern]).output()?;
         ensure!(!listing.is_empty(), "the suite {} has no tests", name_of(self.suite));
@@ -99,7 +100,7 @@ impl SuiteRun {
             ConformanceSuite::Common => COMMON_RETRIES,
             ConformanceSuite::EtcdClient => usize::from(saved.is_some()),
             // Never retry these suites, because a retry could hide a rare loss of data.
-            ConformanceSuite::Robustness | ConformanceSuite::Kubernetes => 0,
+            ConformanceSuite::Robustness | ConformanceSuite::Kubernetes | ConformanceSuite::KubernetesE2e => 0,
         };
         let mut outcomes = saved.map_or_else(|| self.execute(test, "log"), Ok)?;
         for retry in 1..=retries {

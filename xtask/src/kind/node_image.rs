@@ -113,7 +113,7 @@ fn local_name() -> Result<String> {
     let version = tools::kubernetes_version()?;
     // This source file is itself a build input, because it defines the packages, the masked units, the image names and the file layout.
     let mut inputs: Vec<Vec<u8>> = vec![include_str!("node_image.rs").into()];
-    for folder in ["node", "go/kubernetes", "go/etcd", "go/addons"] {
+    for folder in ["node", "go/kubernetes", "go/addons"] {
         for path in files_below(&rig().join(folder))? {
             inputs.push(path.strip_prefix(rig()).unwrap_or(&path).display().to_string().into());
             inputs.push(fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?);
@@ -151,7 +151,6 @@ fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
 /// Installs the programs of the node image, and returns their directory.
 fn programs() -> Result<PathBuf> {
     tools::kubectl()?;
-    tools::node_etcd()?;
     tools::coredns()?;
     tools::local_path_provisioner()?;
     tools::kubernetes()
@@ -278,7 +277,6 @@ fn pod_images(engine: &Engine, bin: &Path, rootfs: &Path, overlay: &Path) -> Res
     for program in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
         control_plane.push(program_image(engine, named(program)?, &bin.join(program), &[], None)?);
     }
-    control_plane.push(program_image(engine, named("etcd")?, &tools::node_etcd()?, &[], None)?);
     let everywhere = [
         program_image(engine, named("coredns")?, &bin.join("coredns"), &[], None)?,
         program_image(engine, LOCAL_PATH, &bin.join("local-path-provisioner"), &[], None)?,

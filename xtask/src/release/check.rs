@@ -104,11 +104,11 @@ pub fn on_kind(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
     package(programs, dir)?;
     let (old_bin, old_image, old_tag) = (dir.join("previous"), dir.join("previous.tar"), from.name());
     programs::strip(&from.programs(&PREVIOUS_PROGRAMS)?, &PREVIOUS_PROGRAMS, &old_bin, Packaging::Test)?;
-    image::build(host, &old_bin, &PREVIOUS_PROGRAMS, REPOSITORY, old_tag, &old_image)?;
+    image::build(host, &old_bin, &image::ImageVariant::standard(&PREVIOUS_PROGRAMS), REPOSITORY, old_tag, &old_image)?;
 
     kind::down_if_left(TEST_NAMESPACE)?;
     kind::down_if_left(NAMESPACE)?;
-    let cluster = kind::up()?;
+    let cluster = kind::up(programs)?;
     cluster.load_archive(&dir.join(host.image_archive()))?;
     cluster.load_archive(&old_image)?;
     kind::build_driver_image(&programs.e2e(), &[], DRIVER_IMAGE)?;

@@ -13,9 +13,31 @@ use crate::tools::write;
 
 const BIN: &str = "usr/local/bin";
 const CA_BUNDLE: &str = "etc/ssl/certs/ca-certificates.crt";
-const USER: &str = "65532:65532";
-const ENTRYPOINT: &str = "quorate-operator";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+
+/// What distinguishes the images of the Dockerfile.
+#[derive(Debug)]
+pub struct ImageVariant<'a> {
+    pub programs: &'a [&'a str],
+    /// Further names of `quorate-node`.
+    pub node_aliases: &'a [&'a str],
+    pub user: &'a str,
+    pub entrypoint: &'a str,
+}
+
+impl<'a> ImageVariant<'a> {
+    /// The image that kubeadm runs in place of etcd. Its repository must end in `/etcd`.
+    pub const KUBEADM: ImageVariant<'static> = ImageVariant {
+        programs: &["quorate-node", super::CTL],
+        node_aliases: &["etcd"],
+        user: "0",
+        entrypoint: "etcd",
+    };
+
+    pub fn standard(programs: &'a [&'a str]) -> ImageVariant<'a> {
+        ImageVariant { programs, node_aliases: &[], user: "65532:65532", entrypoint: "quorate-operator" }
+    }
+}
 
 /// Splits a repository into its registry, if it names one, and its path.
 fn split_registry(repository: &str) -> (Option<&str>, &str) {
@@ -54,13 +76,14 @@ fn qualified(repository: &str) -> String {
 pub fn build(
     platform: ReleasePlatform,
     bin: &Path,
-    programs: &[&str],
+    variant: &ImageVariant<'_>,
     repository: &str,
     tag: &str,
     out: &Path,
 ) -> Result<()> {
     let work = tempfile::tempdir()?;
     let (rootfs, layout, blob) = (work.path().join("rootfs"), work.path().join("layout"), work.path().join("blob"));
+    let programs = variant.programs;
     for name in programs {
         if let Ok(target) = fs::read_link(bin.join(name))
             && programs.iter().any(|name| target == Path::new(name))
@@ -73,6 +96,9 @@ pub fn build(
             copy_libraries(&bin.join(name), &rootfs)?;
         }
     }
+    for alias in variant.node_aliases {
+        std::os::unix::fs::symlink("quorate-node", rootfs.join(BIN).join(alias))?;
+    }
     copy(&Path::new("/").join(CA_BUNDLE), &rootfs.join(CA_BUNDLE)).context("install the package ca-certificates")?;
     fs::create_dir_all(layout.join("blobs/sha256"))?;
 
@@ -82,9 +108,9 @@ pub fn build(
         "architecture": platform.arch,
         "os": platform.os,
         "config": {
-            "User": USER,
+            "User": variant.user,
             "Env": [format!("PATH=/{BIN}")],
-            "Entrypoint": [ENTRYPOINT],
+            "Entrypoint": [variant.entrypoint],
             "Labels": {
                 "org.opencontainers.image.title": "quorate",
                 "org.opencontainers.image.version": tag,
@@ -137,7 +163,15 @@ mod tests {
     fn the_image_includes_the_loader_and_libraries_of_a_dynamically_linked_program() {
         let dir = tempfile::tempdir().unwrap();
         let host = ReleasePlatform::host().unwrap();
-        build(host, Path::new("/bin"), &["sh"], "quorate", "test", &dir.path().join("image.tar")).unwrap();
+        build(
+            host,
+            Path::new("/bin"),
+            &ImageVariant::standard(&["sh"]),
+            "quorate",
+            "test",
+            &dir.path().join("image.tar"),
+        )
+        .unwrap();
         let tar = |args: [&str; 2]| Run::new("tar", "reading the image").args(args).dir(dir.path()).output().unwrap();
         tar(["-xf", "image.tar"]);
         let manifest: Value = serde_json::from_slice(&fs::read(dir.path().join("manifest.json")).unwrap()).unwrap();
@@ -155,10 +189,15 @@ mod tests {
                 .iter()
                 .all(|name| dockerfile.contains(&format!("ln -s quoratectl /out/bin/{name}")))
         );
+        let ImageVariant { user, entrypoint, .. } = ImageVariant::standard(&[]);
         let expected = format!(
             "/{CA_BUNDLE}\nCOPY --from=programs /out/bin/ /{BIN}/\n\
-             ENV PATH=/{BIN}\nUSER {USER}\nENTRYPOINT [\"{ENTRYPOINT}\"]\n"
+             ENV PATH=/{BIN}\nUSER {user}\nENTRYPOINT [\"{entrypoint}\"]\n"
         );
         assert!(dockerfile.ends_with(&expected), "{expected}");
+        let ImageVariant { programs, node_aliases, entrypoint, .. } = ImageVariant::KUBEADM;
+        let stage = dockerfile.split("\nFROM ").find(|stage| stage.starts_with("scratch AS kubeadm")).unwrap();
+        assert!(programs.iter().chain(node_aliases).all(|name| stage.contains(&format!("/bin/{name}"))), "{stage}");
+        assert!(stage.contains(&format!("ENTRYPOINT [\"{entrypoint}\"]")) && !stage.contains("USER"), "{stage}");
     }
 }

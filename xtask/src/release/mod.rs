@@ -18,6 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 
 use self::checksums::{CHECKSUMS, SIGNATURE};
+use self::image::ImageVariant;
 use self::platform::ReleasePlatform;
 use crate::cmd::{self, Programs};
 use crate::kind::copy;
@@ -153,7 +154,14 @@ fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()
     file_names(dist)?.iter().try_for_each(|name| copy(&dist.join(name), &args.out.join(name)))
 }
 
-/// Writes the two program archives and, for Linux, the image.
+/// Writes the image for kubeadm from programs that were built for this machine, as `REPOSITORY/etcd:TAG`.
+pub fn kubeadm_image(built: &Programs, repository: &str, tag: &str, out: &Path) -> Result<()> {
+    let (bin, variant) = (tempfile::tempdir()?, ImageVariant::KUBEADM);
+    programs::strip(built, variant.programs, bin.path(), Packaging::Test)?;
+    image::build(ReleasePlatform::host()?, bin.path(), &variant, &format!("{repository}/etcd"), tag, out)
+}
+
+/// Writes the two program archives and, for Linux, the images.
 fn package_platform(
     platform: ReleasePlatform,
     bin: &Path,
@@ -173,7 +181,10 @@ fn package_platform(
     }
     if platform.is_linux() {
         let programs = [&IMAGE_PROGRAMS[..], &CTL_LINKS].concat();
-        image::build(platform, bin, &programs, repository, VERSION, &dist.join(platform.image_archive()))?;
+        let standard = ImageVariant::standard(&programs);
+        image::build(platform, bin, &standard, repository, VERSION, &dist.join(platform.image_archive()))?;
+        let (repository, archive) = (format!("{repository}/etcd"), dist.join(platform.kubeadm_image_archive()));
+        image::build(platform, bin, &ImageVariant::KUBEADM, &repository, VERSION, &archive)?;
     }
     Ok(())
 }

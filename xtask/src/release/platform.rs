@@ -61,6 +61,10 @@ impl ReleasePlatform {
         self.file_name(PLUGIN, "tar.gz")
     }
 
+    pub fn kubeadm_image_archive(self) -> String {
+        self.file_name("quorate-kubeadm-image", "tar")
+    }
+
     pub fn image_archive(self) -> String {
         self.file_name("quorate-image", "tar")
     }

@@ -118,6 +118,8 @@ pub static PARTS: &[TestPart] = {
         }),
         part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
         full("applications", &[Build, Servers, Go, Python], |run| clients::applications(&run.programs()?)),
+        full("ecosystem", &[Build, Servers, Browser], |_| crate::ecosystem::suite()),
+        full("kubeadm", &[Build, Kind], |run| kind::kubeadm::suite(&run.programs()?)),
         full("client-releases", &[Build, History, Servers, Go, Python], |run| {
             clients::released::check_rust_and_run_tests(&run.programs()?)
         }),

@@ -5,6 +5,7 @@ mod basic;
 mod common;
 mod concurrent_edits;
 mod conformance;
+mod control_plane;
 mod disks;
 mod edits;
 mod fields;
@@ -145,6 +146,7 @@ pub const TABLE: &[Scenario] = &[
     blind(more("cert_renewed_while_paused_and_refused", |c| Box::pin(tls::renewed_while_held(c)))),
     more("cert_expired_member_recovers", |c| Box::pin(tls::expired(c))),
     blind(more("cert_rotation_no_errors", |c| Box::pin(tls::rotation(c)))),
+    blind(more("control_plane_serves_through_every_rotation", |c| Box::pin(control_plane::rotations(c)))),
     more("scale_flip_5_3_5_before_finish", |c| Box::pin(edits::scale_flip(c))),
     more("scale_flip_at_once_leaves_nothing", |c| Box::pin(edits::scale_flip_at_once(c))),
     more("scale_1_7_3", |c| Box::pin(edits::scale_1_7_3(c))),

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
-use super::common::{beside, edit, object, up};
+use super::common::{OPERATOR, beside, edit, object, up};
 use super::issuer::{self, FakeIssuer, Lifetime};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, condition, conditions, text};
 use crate::poll;
@@ -26,8 +26,18 @@ async fn members(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
     cluster.api.items(&format!("/api/v1/namespaces/{namespace}/pods?labelSelector=quorate.dev/cluster={name}")).await
 }
 
-async fn secret(cluster: &Cluster, name: &str) -> Result<Value> {
+pub(super) async fn secret(cluster: &Cluster, name: &str) -> Result<Value> {
     cluster.api.get(&format!("/api/v1/namespaces/{}/secrets/{name}", cluster.args.namespace)).await
+}
+
+/// The operator's default certificate lifetime, in seconds.
+pub(super) const DEFAULT_LIFETIME: u32 = 90 * 86_400;
+
+/// Restarts the operator with another lifetime for the certificates that it issues.
+pub(super) async fn certificate_lifetime(cluster: &Cluster, seconds: u32) -> Result<()> {
+    let (namespace, setting) = (&cluster.args.operator_namespace, format!("QUORATE_CERTIFICATE_LIFETIME={seconds}"));
+    cluster.kubectl(&["-n", namespace, "set", "env", OPERATOR, &setting], None).await?;
+    cluster.kubectl(&["-n", namespace, "rollout", "status", OPERATOR, "--timeout=120s"], None).await.map(drop)
 }
 
 /// Waits until every member's pod has these TLS modes and the cluster is healthy.
@@ -161,20 +171,13 @@ pub async fn damaged(cluster: &Cluster) -> Result<String> {
 /// Leaf certificates and the CA are rotated while a writer keeps reconnecting. No request may fail.
 pub async fn rotation(cluster: &Cluster) -> Result<String> {
     let (writer, client) = ("writer-rotation", format!("{NAME}-client-tls"));
-    let operator = cluster.args.operator_namespace.clone();
-    let lifetime = async |seconds: &str| {
-        let to = format!("QUORATE_CERTIFICATE_LIFETIME={seconds}");
-        cluster.kubectl(&["-n", &operator, "set", "env", "deployment/quorate-operator", &to], None).await?;
-        let rollout = ["-n", &operator, "rollout", "status", "deployment/quorate-operator", "--timeout=120s"];
-        cluster.kubectl(&rollout, None).await
-    };
     let pods = async || -> Result<BTreeSet<String>> {
         Ok(members(cluster, NAME).await?.iter().map(|p| text(p, "/metadata/uid")).collect())
     };
     let before = (secret(cluster, &client).await?, pods().await?);
     let issuer = |secret: &Value| secret["metadata"]["annotations"]["quorate.dev/issuer"].clone();
     let old = issuer(&before.0).as_str().context("the client's Secret does not name its issuer")?.to_owned();
-    lifetime(&LIFETIME_SECONDS.to_string()).await?;
+    certificate_lifetime(cluster, LIFETIME_SECONDS).await?;
     let pace = ["--pause-ms=20", "--reconnect-every=5", "--seconds-max=1800"];
     cluster.writer_pod(writer, "https://orders:2379", Some(&client), &pace).await?;
     let since = Instant::now();
@@ -202,22 +205,16 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
         summary.unconnected
     );
     ensure!(pods().await? == before.1, "members were restarted to load new certificates");
-    lifetime("7776000").await?;
+    certificate_lifetime(cluster, DEFAULT_LIFETIME).await?;
     cluster.mine(&["delete", "pod", writer, "--grace-period=0", "--force"]).await?;
     Ok(format!("{writes}, 0 connections refused, rotated in {took} s"))
 }
 
 /// Certificates must be renewed even while the cluster is paused or its spec is invalid, because they expire in any state.
 pub async fn renewed_while_held(cluster: &Cluster) -> Result<String> {
-    const SECONDS: u64 = 150;
-    let (name, operator) = ("held", cluster.args.operator_namespace.clone());
-    let lifetime = async |seconds: &str| {
-        let to = format!("QUORATE_CERTIFICATE_LIFETIME={seconds}");
-        cluster.kubectl(&["-n", &operator, "set", "env", "deployment/quorate-operator", &to], None).await?;
-        let rollout = ["-n", &operator, "rollout", "status", "deployment/quorate-operator", "--timeout=120s"];
-        cluster.kubectl(&rollout, None).await
-    };
-    lifetime(&SECONDS.to_string()).await?;
+    const SECONDS: u32 = 150;
+    let name = "held";
+    certificate_lifetime(cluster, SECONDS).await?;
     let outcome = async {
         cluster.apply(&beside(name, 1, json!({"size": "64Mi"}))).await?;
         up(cluster, name).await?;
@@ -238,7 +235,7 @@ pub async fn renewed_while_held(cluster: &Cluster) -> Result<String> {
         Ok(String::new())
     };
     let outcome = outcome.await;
-    lifetime("7776000").await?;
+    certificate_lifetime(cluster, DEFAULT_LIFETIME).await?;
     cluster.mine(&["delete", "consistentcluster", name, "--ignore-not-found", "--timeout=120s"]).await?;
     outcome
 }
