@@ -242,6 +242,8 @@ async fn every_write_path_honors_or_rejects_each_guarantee() {
             match (guarantee, kept.contains(&guarantee)) {
                 (POLICY, holds) => cell.under_policy(holds).await,
                 (LOCKS, holds) => cell.under_locks(holds).await,
+                // Client libraries grant the lease of a lock with the headers of the application's writes.
+                (ACK, false) if method.ends_with("/LeaseGrant") => drop(cell.send(&[(ACK, "ALL")]).await.done()),
                 (header, false) => cell.refuses(header).await,
                 (FENCE, true) => cell.obeys_fence().await,
                 (REQUEST_ID, true) => cell.executes_once().await,

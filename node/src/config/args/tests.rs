@@ -197,7 +197,7 @@ fn flag_errors_name_the_invalid_flag_and_value_and_give_a_remedy() {
         (&["--log-outputs=udp://h:1"], &["--log-outputs", "udp://h:1", "stderr"]),
         (&["--discovery=https://d/1"], &["--discovery=https://d/1", "--initial-cluster"]),
         (&["--listen-client-url=http://h:1"], &["--listen-client-url", "--listen-client-urls"]),
-        (&["--quota-backend-bytes=2Gi"], &["--quota-backend-bytes", "2Gi"]),
+        (&["--quota-backend-bytes=2Gx"], &["--quota-backend-bytes", "2Gx"]),
         (&["--watch-progress-notify-interval=5"], &["--watch-progress-notify-interval", "1.5s"]),
         (&["--name=a,b"], &["--name", "a,b"]),
         (&["--listen-peer-urls=unix:///run/etcd"], &["--listen-peer-urls", "unix:///run/etcd", "https://HOST:PORT"]),

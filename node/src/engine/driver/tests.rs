@@ -114,8 +114,11 @@ async fn queued_heartbeats_are_handled_before_the_election_timeout() {
     bench.heartbeat(3);
     bench.driver.tick().expect("goes on");
     assert_eq!(bench.driver.member.node().leader(), Some(LEADER));
-    bench.pass(10_000_000);
-    bench.driver.tick().expect("goes on");
+    // A single jump would count as a pause of this member, not as silence of the leader.
+    for _ in 0..200 {
+        bench.pass(50_000);
+        bench.driver.tick().expect("goes on");
+    }
     assert_eq!(
         bench.driver.member.node().role(),
         RoleName::PreCandidate,

@@ -162,10 +162,9 @@ async fn a_connection_is_drained_when_its_login_is_replaced_or_deleted() {
             .stdout(std::fs::File::create(&output).unwrap());
         (tokio::process::Command::from(etcdctl).kill_on_drop(true).spawn().unwrap(), files, output)
     };
-    let streams = || {
+    let connections = || {
         let page = member.get("/metrics").unwrap();
-        let line =
-            page.lines().find(|line| line.starts_with("grpc_server_started_total") && line.contains("\"Watch\""));
+        let line = page.lines().find(|line| line.starts_with("quorate_client_connections "));
         line.unwrap().rsplit(' ').next().unwrap().parse::<u64>().unwrap()
     };
     let (old, new) = ("k8s_app_0000000a", "k8s_app_0000000b");
@@ -181,10 +180,11 @@ async fn a_connection_is_drained_when_its_login_is_replaced_or_deleted() {
         std::fs::copy(files.cert, &mounted.cert).and_then(|_| std::fs::copy(files.key, &mounted.key)).unwrap();
     };
 
-    let before = streams();
+    let before = connections();
     mount(new);
     add(new).await;
-    until("the client reconnects", || async { (streams() > before).then_some(()) }).await;
+    // The open watch stays on the drained connection.
+    until("the client opens another connection", || async { (connections() > before).then_some(()) }).await;
     admin.ok("Auth/UserDelete", json!({"name": old})).await;
     sees("replaced").await;
 
