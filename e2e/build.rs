@@ -6,7 +6,7 @@ use std::path::Path;
 use prost::Message;
 
 const PROTO_DIR: &str = "../common/proto/proto";
-const FILES: [&str; 19] = [
+const FILES: [&str; 20] = [
     "etcd/mvccpb/kv.proto",
     "etcd/authpb/auth.proto",
     "etcd/etcdserverpb/kv.proto",
@@ -26,6 +26,7 @@ const FILES: [&str; 19] = [
     "quorate/v1/usage.proto",
     "quorate/v1/quota.proto",
     "quorate/v1/replica.proto",
+    "quorate/v1/diagnostics.proto",
 ];
 
 /// Messages that contain passwords, hashes or tokens. `Debug` is not derived for them, because `quorate-proto` provides its own

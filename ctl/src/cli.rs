@@ -21,11 +21,25 @@ use crate::replica::ReplicaSubcommand;
 use crate::undo::PartlyUndone;
 use crate::usage::UsageError;
 use crate::{
-    ConnectionArgs, KeyHistoryArgs, MigrateArgs, OutputFormat, UndoArgs, backup, check_history, cluster, kv, lease,
-    lock, register, settings, tx, watch,
+    ConnectionArgs, KeyHistoryArgs, MigrateArgs, OutputFormat, UndoArgs, backup, check_history, cluster, diagnosis, kv,
+    lease, lock, register, settings, tx, users, watch,
 };
 
 const HELP: &str = "\
+Commands by task:
+  Keys            get, put, del, txn, watch, lease, register, tx
+  Coordination    lock, elect, locks
+  Diagnosis       status, top, du, history, report, console, alarm
+  Access          user, role, auth, quota
+  Administration  member, move-leader, settings, compact
+  Recovery        undo, backup, replica, migrate
+
+Examples:
+  quoratectl put orders/1 paid
+  quoratectl get orders/ --prefix
+  quoratectl status --cluster
+  quoratectl lock jobs/nightly -- ./export.sh
+
 Exit status:
   0  success
   1  the request was not applied, or a condition was false
@@ -90,6 +104,8 @@ enum CtlCommand {
     Lock(lock::LockArgs),
     /// Campaign in an election, or observe it
     Elect(lock::ElectArgs),
+    /// List locks and elections with their holders and waiters
+    Locks(diagnosis::LocksArgs),
     /// Read and write quorum registers, which need no leader
     #[command(subcommand)]
     Register(register::RegisterCommand),
@@ -103,6 +119,17 @@ enum CtlCommand {
     Settings(settings::SettingsArgs),
     #[command(flatten)]
     Cluster(cluster::ClusterCommand),
+    /// Write a support bundle with diagnostics, metrics and the last hour's history, but no keys, values or secrets
+    Report(diagnosis::SupportBundleArgs),
+    /// Manage users
+    #[command(subcommand)]
+    User(users::UserCommand),
+    /// Manage roles and their permissions
+    #[command(subcommand)]
+    Role(users::RoleCommand),
+    /// Enable or disable authentication
+    #[command(subcommand)]
+    Auth(users::AuthenticationCommand),
     /// Serve a read-only web console on loopback, with the credentials of this command
     Console(Box<crate::console::ConsoleArgs>),
     /// Create, verify and restore backups
@@ -152,8 +179,11 @@ impl Quoratectl {
     /// Runs the command and reports any error on standard error.
     // An `async fn` would be compiled again in each crate that awaits it, together with every command.
     #[inline(never)]
-    pub fn run(self) -> LocalBoxFuture<'static, ExitCode> {
+    pub fn run(mut self) -> LocalBoxFuture<'static, ExitCode> {
         Box::pin(async move {
+            if let Err(error) = self.connection.ask_for_password() {
+                return report(&error, self.write_out);
+            }
             let invocation = Invocation::new(self.connection, self.write_out);
             let result = Box::pin(self.command.run(&invocation, self.remote_archive.as_deref())).await;
             invocation.close().await;
@@ -183,6 +213,11 @@ impl CtlCommand {
             CtlCommand::Quota(command) => Box::pin(command.run(invocation)).await?,
             CtlCommand::Settings(args) => args.run(invocation).await?,
             CtlCommand::Cluster(command) => command.run(invocation).await?,
+            CtlCommand::Locks(args) => args.run(invocation).await?,
+            CtlCommand::Report(args) => args.run(invocation).await?,
+            CtlCommand::User(command) => Box::pin(command.run(invocation)).await?,
+            CtlCommand::Role(command) => Box::pin(command.run(invocation)).await?,
+            CtlCommand::Auth(command) => Box::pin(command.run(invocation)).await?,
             CtlCommand::Console(args) => Box::pin(args.run(invocation)).await?,
             CtlCommand::Backup(command) => backup::run(&command, &invocation.connection, invocation.format).await?,
             CtlCommand::Replica(command) => Box::pin(command.run(invocation)).await?,
@@ -210,9 +245,10 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
         (None, None) if let Some(failed) = error.downcast_ref::<MigrationFailed>() => ("OTHER", failed.outcome),
         (None, None) => (if is_usage { "USAGE" } else { "OTHER" }, Outcome::NotApplied),
     };
+    let hint = if error.to_string().contains("user name is empty") { "; log in with --user" } else { "" };
     let is_partial = error.downcast_ref::<PartlyUndone>().is_some();
     quorate_process::note(&match format {
-        OutputFormat::Simple => format!("quoratectl: {error:#}"),
+        OutputFormat::Simple => format!("quoratectl: {error:#}{hint}"),
         OutputFormat::Json => {
             let outcome = if is_partial { "PARTLY_APPLIED" } else { outcome.as_str() };
             let mut json = json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome});

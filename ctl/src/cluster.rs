@@ -1,23 +1,38 @@
-//! `status`, `member`, `alarm` and `compact`.
+//! `status`, `member`, `move-leader`, `alarm` and `compact`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
-use quorate_client::{Client, ClientConfig};
+use quorate_client::{Client, ClientConfig, Reason};
+use quorate_process::note;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::quorate::v1::DiagnoseRequest;
+use quorate_proto::quorate::v1::diagnosis::Verdict;
 use serde_json::{Value, json};
 
+use crate::OutputFormat;
+use crate::diagnosis;
 use crate::invocation::Invocation;
 use crate::options::hex_id;
 use crate::output::hex;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
-    /// Show each endpoint's role. Fails if one is unreachable or reports an error
-    Status,
+    /// Diagnose the cluster. Fails unless it is healthy and every endpoint responds
+    #[command(after_help = "Standard output gets one line for each endpoint, and standard error gets the diagnosis.")]
+    Status {
+        /// Print only the diagnosis, on standard output
+        #[arg(long)]
+        cluster: bool,
+    },
+    /// Transfer leadership to another voter. The leader must be among the endpoints
+    MoveLeader {
+        /// The new leader's name or ID
+        member: String,
+    },
     /// List members, or add, promote and remove the members of a standalone cluster
     #[command(subcommand)]
     Member(MemberCommand),
@@ -68,7 +83,14 @@ pub(crate) enum AlarmCommand {
 impl ClusterCommand {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
         match self {
-            ClusterCommand::Status => status(invocation).await,
+            ClusterCommand::Status { cluster: false } => status(invocation).await,
+            ClusterCommand::Status { cluster: true } => {
+                let found = diagnosis::diagnose(invocation.client().await?, DiagnoseRequest::default()).await;
+                let found = found.map_err(diagnosis::explain)?;
+                invocation.print(diagnosis::lines(&found), diagnosis::to_json(&found))?;
+                require_healthy(found.verdict())
+            }
+            ClusterCommand::MoveLeader { member } => move_leader(invocation, &member).await,
             ClusterCommand::Member(command) => command.run(invocation).await,
             ClusterCommand::Alarm(command) => command.run(invocation).await,
             ClusterCommand::Compact { revision } => {
@@ -84,24 +106,72 @@ impl ClusterCommand {
     }
 }
 
-async fn status(invocation: &Invocation) -> Result<()> {
+type EndpointStatus = Result<(Client, pb::StatusResponse), quorate_client::Error>;
+
+/// Asks each endpoint for its own status.
+async fn ask_each(invocation: &Invocation) -> Result<Vec<(String, EndpointStatus)>> {
     let config = invocation.connection.config()?;
-    let ask = async |url: &String| {
+    let ask = async |url: &String| -> EndpointStatus {
         let client = Client::connect(ClientConfig { endpoints: vec![url.clone()], ..config.clone() }).await?;
         let status = |via| async { MaintenanceClient::new(via).status(pb::StatusRequest {}).await };
-        client.with_timeout(config.dial_timeout).call_read(status).await
+        let status = client.with_timeout(config.dial_timeout).call_read(status).await?;
+        Ok((client, status))
     };
-    let (urls, mut unhealthy) = (config.urls()?, 0);
-    for (url, result) in urls.iter().zip(futures::future::join_all(urls.iter().map(ask)).await) {
-        unhealthy += usize::from(!result.as_ref().is_ok_and(|status| status.leader != 0 && status.errors.is_empty()));
+    let urls = config.urls()?;
+    let results = futures::future::join_all(urls.iter().map(ask)).await;
+    Ok(urls.into_iter().zip(results).collect())
+}
+
+fn require_healthy(verdict: Verdict) -> Result<()> {
+    ensure!(verdict == Verdict::Healthy, "the cluster is not healthy");
+    Ok(())
+}
+
+async fn status(invocation: &Invocation) -> Result<()> {
+    let (endpoints, mut unhealthy, mut clients) = (ask_each(invocation).await?, 0, Vec::new());
+    let count = endpoints.len();
+    for (url, result) in endpoints {
+        unhealthy +=
+            usize::from(!result.as_ref().is_ok_and(|(_, status)| status.leader != 0 && status.errors.is_empty()));
         let (line, json) = match result {
-            Ok(status) => describe(url, status),
+            Ok((client, status)) => {
+                clients.push((status.leader != 0, client));
+                describe(&url, status)
+            }
             Err(error) => (format!("{url} unknown: {error}"), json!({"endpoint": url, "errors": [error.to_string()]})),
         };
         invocation.print([line.trim_end()], json)?;
     }
-    ensure!(unhealthy == 0, "{unhealthy} of {} endpoints are unhealthy", urls.len());
-    Ok(())
+    let mut verdict = Verdict::Healthy;
+    if let Some((_, client)) = clients.iter().max_by_key(|(has_leader, _)| *has_leader) {
+        match diagnosis::diagnose(client, DiagnoseRequest::default()).await {
+            Ok(found) => {
+                verdict = found.verdict();
+                if invocation.format == OutputFormat::Simple {
+                    note(&format!("\n{}", diagnosis::lines(&found).join("\n")));
+                }
+            }
+            Err(error) if error.reason() == Reason::Unsupported || unhealthy > 0 => {}
+            Err(error) => return Err(error).context("cannot diagnose the cluster"),
+        }
+    }
+    ensure!(unhealthy == 0, "{unhealthy} of {count} endpoints are unhealthy");
+    require_healthy(verdict)
+}
+
+async fn move_leader(invocation: &Invocation, target: &str) -> Result<()> {
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = |via| async { ClusterClient::new(via).member_list(request).await };
+    let members = invocation.client().await?.call_read(list).await?.members;
+    let named: Vec<_> = members.iter().filter(|one| one.name == target || hex(one.id) == target).collect();
+    ensure!(named.len() == 1, "{target:?} names {} members: use an ID from `quoratectl member list`", named.len());
+    let mut answered = ask_each(invocation).await?.into_iter().filter_map(|(_, result)| result.ok());
+    let leader = answered.find(|(_, status)| status.header.is_some_and(|header| header.member_id == status.leader));
+    let (client, _) =
+        leader.context("the leader is not among the endpoints: add its URL from `quoratectl member list`")?;
+    let request = pb::MoveLeaderRequest { target_id: named[0].id };
+    client.call_write(|via| async { MaintenanceClient::new(via).move_leader(request).await }).await?;
+    invocation.print(["OK"], json!({"leader": hex(request.target_id)}))
 }
 
 fn describe(url: &str, status: pb::StatusResponse) -> (String, Value) {

@@ -7,6 +7,8 @@ use anyhow::Result;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use quorate_client::{Client, ClientConfig, Connection, Pem};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::InterceptorLayer;
 
 use crate::usage::UsageError;
 
@@ -48,7 +50,7 @@ pub struct ConnectionArgs {
     /// User to log in as
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
     pub user: Option<String>,
-    /// Password of --user
+    /// Password of --user. Without one, a terminal prompts for it
     #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
     pub password: Option<String>,
     /// Time limit for connecting to a member [default: 5s]
@@ -66,6 +68,9 @@ pub struct ConnectionArgs {
     /// The CA, certificate and key to use if no flag sets them. The kubectl plugin reads these from a Secret.
     #[arg(skip)]
     pub default_tls: [Option<Pem>; 3],
+    /// The person to whom the audit log attributes calls to the admin port. The kubectl plugin sets it.
+    #[arg(skip)]
+    pub actor: Option<String>,
 }
 
 fn given(value: &Option<String>) -> Option<String> {
@@ -119,6 +124,17 @@ impl ConnectionArgs {
         })
     }
 
+    /// Prompts for the password if only a user name is given and standard input is a terminal.
+    pub(crate) fn ask_for_password(&mut self) -> Result<()> {
+        let lacks_password = given(&self.password).is_none() && given(&self.secret_dir).is_none();
+        if let Some(user) = given(&self.user).filter(|user| lacks_password && !user.contains(':'))
+            && std::io::IsTerminal::is_terminal(&std::io::stdin())
+        {
+            self.password = Some(crate::password::prompt(&format!("Password of {user}"))?);
+        }
+        Ok(())
+    }
+
     /// The environment that lets a child process reach the same cluster.
     pub(crate) fn variables(&self) -> Vec<(&'static str, String)> {
         let all = [
@@ -142,7 +158,13 @@ impl ConnectionArgs {
             let endpoints = config.endpoints.clone();
             ClientConfig { endpoints, ..ClientConfig::default() }.urls().map_err(UsageError::new)?;
         }
-        Ok(Connection::open(config).await?)
+        let connection = Connection::open(config).await?;
+        let Some(actor) = &self.actor else { return Ok(connection) };
+        let actor: AsciiMetadataValue = actor.as_bytes().escape_ascii().to_string().parse()?;
+        Ok(connection.layer(InterceptorLayer::new(move |mut request: tonic::Request<()>| {
+            request.metadata_mut().insert("quorate-actor", actor.clone());
+            Ok(request)
+        })))
     }
 
     /// Connects and returns a client whose timeout is `--command-timeout`.

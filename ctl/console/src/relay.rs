@@ -16,9 +16,10 @@ use crate::source::{ConsoleSource, MemberRequest, MemberResponse};
 pub(crate) const READ_ONLY_METHODS: &[&str] = &[
     "etcdserverpb.Cluster/MemberList",
     "etcdserverpb.KV/Range",
-    "etcdserverpb.Lease/LeaseLeases",
     "etcdserverpb.Lease/LeaseTimeToLive",
     "etcdserverpb.Maintenance/Status",
+    "quorate.v1.Diagnostics/Diagnose",
+    "quorate.v1.Diagnostics/Locks",
     "quorate.v1.History/Changes",
     "quorate.v1.Quotas/List",
     "quorate.v1.Replica/Status",

@@ -13,7 +13,18 @@ const { base64, eventually, gateway, put, quoratectl, verdict } = rig;
 const FAILOVER_MS_MAX = 2000;
 /** A busy machine can delay any one failover, so the test may kill several leaders. */
 const FAILOVER_ATTEMPTS = 5;
-const PAGES = ["Overview", "Timeline", "Keys", "Load", "Quotas", "Locks", "Transactions", "Backups", "All clusters"];
+const PAGES = [
+  "Overview",
+  "Timeline",
+  "Keys",
+  "Load",
+  "Quotas",
+  "Locks",
+  "Transactions",
+  "Backups",
+  "Members",
+  "All clusters",
+];
 const repository = join(rig.scratch, "repository");
 
 /** @type {import("playwright-core").Browser} */
@@ -133,13 +144,16 @@ describe("quoratectl console", () => {
     await visit("Keys");
     await search("evil/");
     await page.getByRole("link", { name: `${markup}\\xe2\\x80\\xae\\x0a\\xff\\x00`, exact: true }).click();
-    const versions = page.getByRole("link", { name: "Show the value at revision" });
+    const versions = page.getByRole("link", { name: "Show value at revision" });
     await versions.nth(1).waitFor();
     page.off("response", record);
     assert.doesNotMatch((await Promise.all(responses)).join(), /<\/pre>|old secret/);
     await page.getByRole("link", { name: "Show the current value" }).click();
     assert.equal(await page.locator("pre").textContent(), `</pre>${markup}\\x1b`);
     assert.equal(await page.locator("main img, main script").count(), 0);
+    await page.getByRole("link", { name: "Compare" }).click();
+    await sees("- old secret");
+    await page.getByRole("link", { name: "Value only" }).click();
     await versions.last().click();
     await sees("old secret");
     await visit("Load");
@@ -159,7 +173,7 @@ describe("quoratectl console", () => {
       await gateway(first.url, "lease/grant", { ID: lease, TTL: 600 });
       await gateway(first.url, "kv/put", { key: base64(`jobs/nightly/${lease.toString(16)}`), lease });
     }
-    await page.getByRole("row", { name: /Holder a1 Exclusive \d+ \d+ of 600 s/ }).waitFor();
+    await page.getByRole("row", { name: /Holder a1 127\S+ Exclusive .* \d+ of 600 s/ }).waitFor();
     await page.getByRole("row", { name: /Waiter 1 b2/ }).waitFor();
   });
 
@@ -211,6 +225,13 @@ describe("quoratectl console", () => {
     ({ page, errors } = await rig.open(browser, await server.link()));
     await verdict(page, "No quorum");
     await page.locator('[data-member="two"][data-state="down"]').waitFor();
+    await visit("Timeline");
+    await sees("one has no leader");
+    await visit("Members");
+    await sees("NoQuorum");
+    await page.getByRole("region", { name: "Memory" }).getByText(/MiB/).first().waitFor();
+    await visit("Slow requests");
+    await page.getByRole("region", { name: "Slow requests" }).waitFor();
     await visit("Keys");
     await sees("Not confirmed.");
     await page.getByRole("link", { name: "tenants/" }).waitFor();

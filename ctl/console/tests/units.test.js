@@ -8,12 +8,12 @@ import { test } from "node:test";
 import { fromText, parseInput, prefixRange, toInput } from "../web/data/bytes.js";
 import { liveVerdicts, reportedVerdict } from "../web/data/health.js";
 import { latestChanges } from "../web/data/history.js";
-import { lockOf } from "../web/data/locks.js";
 import { assessMembers } from "../web/data/members.js";
 import { METHODS } from "../web/data/messages.js";
 import { parseSample } from "../web/data/metrics.js";
 import { decode, encode } from "../web/data/protobuf.js";
 import { loadBetween, mean, p99Bound } from "../web/data/rates.js";
+import { changedLines, laidOut } from "../web/data/values.js";
 import { href, parseRoute } from "../web/ui/route.js";
 
 const NOW_MS = 1_000_000;
@@ -67,8 +67,8 @@ test("the schemas match the .proto files", () => {
 
 test("IDs keep all 64 bits, and a truncated message is refused", () => {
   const { request } = METHODS.timeToLive;
-  const encoded = encode(request, { id: "ffffffffffffff01", keys: true });
-  assert.deepEqual(decode(request, encoded), { id: "ffffffffffffff01", keys: true });
+  const encoded = encode(request, { id: "ffffffffffffff01" });
+  assert.deepEqual(decode(request, encoded), { id: "ffffffffffffff01" });
   assert.throws(() => decode(request, encoded.subarray(0, 5)));
 });
 
@@ -86,21 +86,13 @@ test("any bytes survive a link and the prefix field, and invisible characters ar
   );
 });
 
-test("a lock's holders are the oldest keys within the lowest limit among them", () => {
-  const holders = (/** @type {string[]} */ ...suffixes) => {
-    const kv = { modRevision: 0, version: 1, value: "" };
-    const queue = suffixes.map((suffix, at) => ({
-      ...kv,
-      key: `l/${at + 1}${suffix}`,
-      lease: `${at + 1}`,
-      createRevision: at,
-    }));
-    return suffixes.length - lockOf("l", queue.reverse(), queue.length).waiters;
-  };
-  assert.equal(holders("", ""), 1);
-  assert.equal(holders(".shared", ".shared", "", ".shared"), 2);
-  assert.equal(holders(".max3", ".max2", ".max3"), 2);
-  assert.equal(holders(".other", ".shared"), 1);
+test("a value is laid out without changing its numbers or strings, and compared by line", () => {
+  const json = laidOut('{"id":12345678901234567890,"a, b":[]}').text;
+  assert.equal(json, '{\n  "id": 12345678901234567890,\n  "a, b": []\n}');
+  assert.match(laidOut("k8s\0\xff").text, /^0000 +6b 38 73 00 ff +k8s\.\.$/);
+  assert.equal(laidOut("{not JSON").text, "{not JSON");
+  const lines = changedLines("a\nb\nc", "a\nx\nc").map(({ mark, line }) => mark + line);
+  assert.deepEqual(lines, [" a", "-b", "+x", " c"]);
 });
 
 /** @param {string} id @param {string} lines */

@@ -8,8 +8,10 @@ import { clusters } from "./pages/clusters.js";
 import { keys } from "./pages/keys.js";
 import { load } from "./pages/load.js";
 import { locks } from "./pages/locks.js";
+import { members } from "./pages/members.js";
 import { overview } from "./pages/overview.js";
 import { quotas } from "./pages/quotas.js";
+import { slow } from "./pages/slow.js";
 import { timeline } from "./pages/timeline.js";
 import { transactions } from "./pages/transactions.js";
 import { h, render } from "./ui/dom.js";
@@ -38,6 +40,8 @@ const PAGES = [
   { name: "locks", title: "Locks", show: locks, icon: "M3.5 7.5h9v6h-9zM5.5 7.5V5a2.5 2.5 0 0 1 5 0v2.5" },
   { name: "transactions", title: "Transactions", show: transactions, icon: "M2.5 5.5h11L11 3M13.5 10.5h-11L5 13" },
   { name: "backups", title: "Backups", show: backups, icon: "M2 3h12v3H2zM3 6v7h10V6M6.5 8.5h3" },
+  { name: "members", title: "Members", show: members, icon: "M2.5 2.5h11v4h-11zM2.5 9.5h11v4h-11zM5 4.5h1M5 11.5h1" },
+  { name: "slow", title: "Slow requests", show: slow, icon: "M4 2h8M4 14h8M5 2c0 6 6 6 6 12M11 2c0 6-6 6-6 12" },
 ];
 const CLUSTERS_ICON = "M2.5 2.5h4v4h-4zM9.5 2.5h4v4h-4zM2.5 9.5h4v4h-4zM9.5 9.5h4v4h-4z";
 const REDRAW_DELAY_MS = 30;

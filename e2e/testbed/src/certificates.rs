@@ -1,6 +1,7 @@
 //! A temporary certificate authority.
 
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -11,6 +12,8 @@ use tempfile::TempDir;
 pub struct TempCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
+    /// When the certificates that are issued from now on expire. By default, they do not.
+    pub not_after: Option<SystemTime>,
 }
 
 /// The PEM files of one certificate. They exist until their `TempCa` is dropped.
@@ -29,7 +32,7 @@ impl TempCa {
         let key = KeyPair::generate().expect("a key");
         let pem = params.self_signed(&key).expect("a CA certificate").pem();
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let test_ca = TempCa { dir, issuer: Issuer::new(params, key) };
+        let test_ca = TempCa { dir, issuer: Issuer::new(params, key), not_after: None };
         std::fs::write(test_ca.ca(), pem).expect("the CA certificate is written");
         test_ca
     }
@@ -45,6 +48,7 @@ impl TempCa {
             CertificateParams::new(["localhost".into(), "127.0.0.1".into(), "s3".into()]).expect("valid names");
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.not_after = self.not_after.map_or(params.not_after, Into::into);
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate().expect("a key");
         let cert = params.signed_by(&key, &self.issuer).expect("a certificate");

@@ -93,6 +93,9 @@ mod stopping;
 #[cfg(feature = "test-support")]
 pub mod trace;
 
+/// The words with which a member that is not ready reports that it cannot resolve a peer's name. The operator recognizes them.
+pub const DNS_FAILURE: &str = "DNS does not resolve";
+
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
 pub use carried::{CarriedError, SeenState, SessionToken, check_founding, fence_text, parse_fence, parse_request_id};
 pub use cluster_version::PeerVersions;

@@ -142,6 +142,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let probing = tasks::spawn(health::probe(handle.clone(), monitoring.readiness.clone()));
     let (opener, accept_gate) = AcceptGate::closed();
     tasks::spawn(open(handle.clone(), options.clone(), opener));
+    tasks::spawn(wiring.diagnostics.clone().run());
     tasks::spawn(cluster::ask_for_vote(handle.clone()));
     tasks::spawn(transactions.clone().coordinate());
     tasks::spawn(transactions.clone().settle_doubts());

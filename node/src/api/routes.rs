@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use quorate_proto::etcdserverpb::watch_server::WatchServer;
 use quorate_proto::health::v1::health_server::HealthServer;
 use quorate_proto::quorate::v1::archive_server::ArchiveServer;
+use quorate_proto::quorate::v1::diagnostics_server::DiagnosticsServer;
 use quorate_proto::quorate::v1::history_server::HistoryServer;
 use quorate_proto::quorate::v1::participant_server::ParticipantServer;
 use quorate_proto::quorate::v1::quotas_server::QuotasServer;
@@ -36,6 +37,7 @@ use super::middleware::budgeted::Budgeted;
 use super::monitoring::{MonitoringApi, http};
 use super::quorate::admin::AdminApi;
 use super::quorate::archive::ArchiveApi;
+use super::quorate::diagnostics::DiagnosticsApi;
 use super::quorate::history::HistoryApi;
 use super::quorate::quota::QuotasApi;
 use super::quorate::register::RegisterApi;
@@ -62,6 +64,7 @@ pub(super) struct Wiring {
     pub monitoring: MonitoringApi,
     pub transactions: Arc<Transactions>,
     pub load: Arc<LoadService>,
+    pub diagnostics: DiagnosticsApi,
     leases: LeaseService,
     tenants: Arc<Tenants>,
     kv: KvApi,
@@ -110,7 +113,25 @@ impl Wiring {
         let kv = KvApi { reads, writes, scans, pages: Arc::default() };
         let monitoring =
             MonitoringApi { readiness: Arc::default(), hub, registers, calls: Arc::default(), connections, tls };
-        Wiring { handle, options: Arc::new(options), monitoring, transactions, load, leases, tenants, kv }
+        let options = Arc::new(options);
+        let MonitoringApi { readiness, registers, tls, .. } = monitoring.clone();
+        let admin =
+            AdminApi { writes: kv.writes.clone(), registers, transactions: transactions.clone(), readiness, tls };
+        let diagnostics = DiagnosticsApi {
+            admin: Call::new(admin, Caller::Anonymous, handle.clone(), options.clone(), tenants.clone()),
+            monitoring: Call::new(
+                monitoring.clone(),
+                Caller::Anonymous,
+                handle.clone(),
+                options.clone(),
+                tenants.clone(),
+            ),
+            load: load.clone(),
+            leases: leases.clone(),
+            scans: kv.scans.clone(),
+            history: Arc::default(),
+        };
+        Wiring { handle, options, monitoring, transactions, load, diagnostics, leases, tenants, kv }
     }
 
     fn call<A>(&self, caller: &Caller, api: A) -> Call<A> {
@@ -122,9 +143,7 @@ impl Wiring {
     }
 
     pub(super) fn admin_service(&self) -> AdminServer<Call<AdminApi>> {
-        let MonitoringApi { readiness, registers, tls, .. } = self.monitoring.clone();
-        let (writes, transactions) = (self.kv.writes.clone(), self.transactions.clone());
-        AdminServer::new(self.call(&Caller::Anonymous, AdminApi { writes, registers, transactions, readiness, tls }))
+        AdminServer::new(self.diagnostics.admin.clone())
     }
 
     /// The routes of the client services. With [`Caller::System`], they require no login.
@@ -158,6 +177,7 @@ impl Wiring {
             .add_service(server!(RestoreServer, self.call(caller, restore)))
             .add_service(server!(ReplicaServer, self.call(caller, replica), replica::REQUEST_BYTES_MAX))
             .add_service(server!(UsageServer, self.call(caller, UsageApi { load: self.load.clone() })))
+            .add_service(server!(DiagnosticsServer, self.call(caller, self.diagnostics.clone())))
             .add_service(server!(HealthServer, self.call(caller, self.monitoring.clone())));
         self.with_http(reflection::add_to(routes, self.call(caller, ())))
     }

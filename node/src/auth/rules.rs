@@ -43,6 +43,7 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     ("quorate.v1.History", User, &["Changes"]),
     // Any user may call these methods, because the handlers limit their results to what the caller may read.
     ("quorate.v1.Usage", User, &["Sizes", "Top"]),
+    ("quorate.v1.Diagnostics", User, &["Diagnose", "Locks"]),
     ("quorate.admin.v1.Admin", AdminPort, &["Status", "Probe", "Activate", "Configure", "TransferLeader"]),
     ("quorate.admin.v1.Admin", AdminPort, &["AddLearner", "Promote", "Demote", "Remove", "Swap"]),
     ("grpc.health.v1.Health", Open, &["Check", "Watch"]),

@@ -241,7 +241,7 @@ impl Applier {
                 }
                 let author = ChangeAuthor::of(&command, turn.machine().catalog());
                 let replaced_histories = turn.machine().catalog().site().replaced_histories;
-                let charged_since = (!author.user.is_empty() && command.searches_store()).then(clock::now);
+                let timed_since = command.searches_store().then(clock::now);
                 let mut applied = turn.apply(index, term, Some(&command));
                 if command.as_on_primary().replaces_keys() && applied.outcome.is_ok() {
                     let what =
@@ -263,8 +263,8 @@ impl Applier {
                     self.changes.extend(events.iter().map(|event| event.kv.clone()));
                     pending_replies.batches.push(EventBatch::new(applied.revision, events));
                 }
-                if let Some(began) = charged_since {
-                    self.shared.apply_time.charge(&author.user, began);
+                if let Some(began) = timed_since {
+                    self.note_cost(&applied, &author.user, began);
                 }
                 let changed = turn.machine().changed_transaction(&command, &applied);
                 pending_replies.transactions.extend(changed.map(|(number, state)| TransactionNotice::Changed {
@@ -276,6 +276,13 @@ impl Applier {
                     pending_replies.answers.push((token, applied));
                 }
             }
+        }
+    }
+
+    fn note_cost(&self, applied: &Applied, user: &bytes::Bytes, began: Time) {
+        self.shared.stages.note_applied(applied.index, applied.revision, user, began, clock::now());
+        if !user.is_empty() {
+            self.shared.apply_time.charge(user, began);
         }
     }
 

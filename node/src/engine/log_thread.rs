@@ -124,6 +124,13 @@ impl<D: Disk> LogThread<'_, D> {
         }
         let took_us = clock::now().since(start);
         self.shared.flushes.record(took_us);
+        let last = batch.iter().rev().find_map(|(_, record)| match record {
+            Record::Append(entries) => entries.last(),
+            Record::HardState(_) | Record::TruncateTo(_) | Record::SnapshotMark(_) => None,
+        });
+        if let Some(last) = last {
+            self.shared.stages.note_flushed(last.index, start, start.after(took_us));
+        }
         self.quiet = Duration::from_micros(took_us * QUIET_FLUSHES).clamp(QUIET, QUIET_MAX);
         self.is_sealed = false;
         Ok(true)

@@ -13,6 +13,7 @@ pub(crate) mod leader_watch;
 pub(crate) mod log_thread;
 pub(crate) mod repair;
 mod shared;
+pub(crate) mod stages;
 pub(crate) mod status;
 #[cfg(test)]
 mod tests;

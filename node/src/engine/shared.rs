@@ -14,6 +14,7 @@ use tokio::sync::broadcast;
 use super::findings::CheckFindings;
 use super::journal::SharedJournal;
 use super::leader_watch::LeaderWatch;
+use super::stages::StageTimes;
 use super::status::{Identity, KeyChanges, NodeStatus};
 use super::transaction_notices::TransactionNotice;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
@@ -69,6 +70,7 @@ pub(crate) struct Shared {
     pub key_changes: KeyChanges,
     pub journal: SharedJournal,
     pub apply_time: SharedApplyTime,
+    pub stages: StageTimes,
 }
 
 /// Counts one waiting read for as long as this value exists.
@@ -139,6 +141,7 @@ impl Shared {
             key_changes: KeyChanges::default(),
             journal: SharedJournal::default(),
             apply_time: SharedApplyTime::default(),
+            stages: StageTimes::default(),
         }
     }
 

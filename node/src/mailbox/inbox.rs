@@ -171,20 +171,6 @@ impl Inputs {
         queues.requests_arrived.remove(Arrived::of(&next));
         Some(next)
     }
-
-    /// Waits up to `limit` for the next input of any kind. For tests that replace the driver.
-    #[cfg(test)]
-    pub(crate) fn next(&self, limit: Duration) -> Option<DriverInput> {
-        self.wait(limit, WakeCondition::AT_ONCE, 1);
-        let mut queues = self.0.lock();
-        if queues.urgent.is_empty() {
-            drop(queues);
-            return self.request();
-        }
-        let first = queues.urgent.remove(0);
-        queues.urgent_arrived.remove(Arrived::of(&first));
-        Some(first)
-    }
 }
 
 #[cfg(test)]

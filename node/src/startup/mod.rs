@@ -35,6 +35,7 @@ use crate::engine::disk;
 use crate::engine::findings::CheckFindings;
 use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared};
 use crate::engine::leader_watch::LeaderWatch;
+use crate::engine::stages::StageTimes;
 use crate::engine::status::KeyChanges;
 use crate::engine::waiters::Waiters;
 use crate::engine::{driver, repair};
@@ -355,6 +356,7 @@ impl Origin<'_> {
             key_changes: KeyChanges::default(),
             journal: Default::default(),
             apply_time: Default::default(),
+            stages: StageTimes::default(),
         })
     }
 

@@ -25,6 +25,11 @@ impl Durations {
         self.0.observe(seconds(took_us));
     }
 
+    /// The number of recorded durations, and their sum in microseconds.
+    pub(crate) fn totals(&self) -> (u64, u64) {
+        (self.0.get_sample_count(), (self.0.get_sample_sum() * 1e6) as u64)
+    }
+
     pub(crate) fn sample(&self) -> proto::Metric {
         self.0.metric()
     }

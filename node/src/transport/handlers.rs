@@ -20,6 +20,8 @@ pub(crate) struct PeerHandlers {
     pub holds: PeerHandler<HoldUpdate, ()>,
     /// Takes a window in seconds, and returns an encoded load summary.
     pub load: PeerHandler<u32, Bytes>,
+    /// Takes the bits of the optional parts, and returns the member's encoded state.
+    pub state: PeerHandler<u32, Bytes>,
 }
 
 type Callback<Q, A> = Box<dyn Fn(Q) -> BoxFuture<'static, A> + Send + Sync>;

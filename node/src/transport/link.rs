@@ -68,7 +68,7 @@ async fn connect_as(urls: &[String], peer_tls: &ListenerGroup, caller: Dialer<'_
     for url in urls {
         let connected = match addresses(url).await {
             Ok(addresses) => connect_any(url, addresses, peer_tls, caller).await,
-            Err(error) => Err(error),
+            Err(error) => Err(error.context(Unresolved)),
         };
         match connected {
             Ok(stream) => return Ok(stream),
@@ -77,6 +77,10 @@ async fn connect_as(urls: &[String], peer_tls: &ListenerGroup, caller: Dialer<'_
     }
     Err(last)
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("the name does not resolve")]
+struct Unresolved;
 
 /// Resolves the host name of a URL. The result is not cached, because a restarted pod has a new address.
 pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
@@ -198,6 +202,8 @@ pub(super) async fn keep(
                 continue;
             }
         };
+        let is_unresolved = connected.as_ref().is_err_and(anyhow::Error::is::<Unresolved>);
+        line.traffic.is_unresolved.store(is_unresolved, std::sync::atomic::Ordering::Relaxed);
         match connected {
             Ok(stream) => {
                 // Keep etcd's wording for this message, because third-party start scripts wait for it.

@@ -1,4 +1,4 @@
-//! Asks other members for their load summaries. Members before release 0.4 do not support this kind of connection.
+//! Asks other members for their load summaries and their state. Members before release 0.4 do not support this kind of connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,17 @@ use super::frame::{ConnectionPurpose, Frame};
 use super::questions::{self, Inquiry, MemberLinks};
 use crate::tls::Stream;
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LoadQuestion {
+    Summary { window_seconds: u32 },
+    State { parts: u32 },
+}
+
 #[derive(Debug)]
 struct AboutLoad;
 
 impl Inquiry for AboutLoad {
-    type Question = u32;
+    type Question = LoadQuestion;
     type Answer = Bytes;
     const PURPOSE: ConnectionPurpose = ConnectionPurpose::Load;
     const NEEDS_IDENTITY: bool = false;
@@ -24,14 +30,21 @@ impl Inquiry for AboutLoad {
     const REDIAL_PAUSE: Duration = Duration::ZERO;
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-    fn asked(number: u64, window_seconds: u32) -> Frame {
-        Frame::LoadRequest { number, window_seconds }
+    fn asked(number: u64, question: LoadQuestion) -> Frame {
+        match question {
+            LoadQuestion::Summary { window_seconds } => Frame::LoadRequest { number, window_seconds },
+            LoadQuestion::State { parts } => Frame::StateRequest { number, parts },
+        }
     }
     fn answered(number: u64, summary: Bytes) -> Frame {
         Frame::LoadResponse { number, summary }
     }
-    fn question(frame: Frame) -> Option<(u64, u32)> {
-        if let Frame::LoadRequest { number, window_seconds } = frame { Some((number, window_seconds)) } else { None }
+    fn question(frame: Frame) -> Option<(u64, LoadQuestion)> {
+        match frame {
+            Frame::LoadRequest { number, window_seconds } => Some((number, LoadQuestion::Summary { window_seconds })),
+            Frame::StateRequest { number, parts } => Some((number, LoadQuestion::State { parts })),
+            _ => None,
+        }
     }
     fn answer(frame: Frame) -> Option<(u64, Bytes)> {
         if let Frame::LoadResponse { number, summary } = frame { Some((number, summary)) } else { None }
@@ -46,14 +59,18 @@ impl LoadLinks {
         LoadLinks(MemberLinks::new(local))
     }
 
-    /// Returns the member's encoded summary, or `None` if it did not arrive in time.
-    pub(crate) async fn ask(&self, member: MemberId, window_seconds: u32) -> Option<Bytes> {
-        self.0.to(member).ask(window_seconds).await
+    /// Returns the member's encoded answer, or `None` if it did not arrive in time.
+    pub(crate) async fn ask(&self, member: MemberId, question: LoadQuestion) -> Option<Bytes> {
+        self.0.to(member).ask(question).await
     }
 }
 
 pub(super) async fn answer(stream: Stream, local: &Local) -> Result<()> {
-    let handler = local.handlers.load.get()?;
-    questions::answer::<AboutLoad, _>(stream, |window_seconds| futures::FutureExt::map(handler(window_seconds), Ok))
-        .await
+    let answer = |question| async move {
+        Ok(match question {
+            LoadQuestion::Summary { window_seconds } => local.handlers.load.get()?(window_seconds).await,
+            LoadQuestion::State { parts } => local.handlers.state.get()?(parts).await,
+        })
+    };
+    questions::answer::<AboutLoad, _>(stream, answer).await
 }

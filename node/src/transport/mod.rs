@@ -54,7 +54,7 @@ pub(crate) use leases::LeaderLink;
 pub(crate) use link::read_frame;
 pub(crate) use link::{addresses, ask_members};
 pub(crate) use listener::serve;
-pub(crate) use load::LoadLinks;
+pub(crate) use load::{LoadLinks, LoadQuestion};
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
 pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};

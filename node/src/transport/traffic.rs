@@ -1,7 +1,7 @@
 //! Per-peer metrics: bytes sent and received, dropped messages and heartbeat round-trip times.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_raft::types::{MemberId, Membership, Term, Time};
@@ -26,6 +26,11 @@ impl Traffic {
         peers.iter().map(|(member, traffic)| (*member, traffic.clone())).collect()
     }
 
+    pub(crate) fn is_unresolved(&self, member: MemberId) -> bool {
+        let peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.get(&member).is_some_and(|traffic| traffic.is_unresolved.load(Ordering::Relaxed))
+    }
+
     /// Drops the counters of removed members once their connections have closed.
     pub(super) fn forget_removed_members(&self, config: &Membership) {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -39,6 +44,8 @@ pub(crate) struct PeerTraffic {
     pub received_bytes: AtomicU64,
     /// Messages dropped because there was no connection or its queue was full.
     pub unsent: AtomicU64,
+    /// Whether the last attempt to connect failed at the DNS lookup.
+    pub is_unresolved: AtomicBool,
     pub round_trips: Durations,
     awaited: Mutex<Option<AwaitedHeartbeat>>,
 }

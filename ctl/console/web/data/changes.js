@@ -9,7 +9,8 @@ export class ChangeLog {
   events = [];
   /** The latest term in which a leader was seen. */
   #term = 0;
-  #hasQuorum = true;
+  /** Unknown at first, so that an outage that has already begun is not dated to now. @type {boolean | undefined} */
+  #hasQuorum;
   /** Whether each member was down when its state was last known. @type {Map<string, boolean>} */
   #isDown = new Map();
   /** Each member's count of failovers when it was last read. @type {Map<string, number>} */
@@ -36,8 +37,8 @@ export class ChangeLog {
     }
     for (const { id, sample } of members) if (sample) this.#failovers.set(id, sample.failovers);
     const hasQuorum = verdict.label === "No quorum" ? false : leader ? true : this.#hasQuorum;
-    if (hasQuorum && !this.#hasQuorum) add("QuorumRestored", "A quorum of voters is available again");
-    if (!hasQuorum && this.#hasQuorum) add("QuorumLost", "Too few voters are available for a quorum", true);
+    if (hasQuorum && this.#hasQuorum === false) add("QuorumRestored", "A quorum of voters is available again");
+    if (hasQuorum === false && this.#hasQuorum) add("QuorumLost", "Too few voters are available for a quorum", true);
     this.#hasQuorum = hasQuorum;
     this.events.splice(500);
   }

@@ -47,6 +47,80 @@ const RevisionChanges = schema({
   events: [6, { type: [1, "number"], kv: [2, KeyValue] }, "repeated"],
 });
 
+const Finding = schema({
+  severity: [1, "number"],
+  reason: [2, "string"],
+  member: [3, "string"],
+  message: [4, "string"],
+  remedy: [5, "string"],
+  sinceMs: [6, "number"],
+});
+
+const MemberSample = schema({
+  timeMs: [1, "number"],
+  requestsPerMinute: [2, "number"],
+  requestUs: [3, "number"],
+  flushUs: [4, "number"],
+  cpuMillicores: [5, "number"],
+  memoryBytes: [6, "number"],
+  sizeBytes: [7, "number"],
+});
+
+const MemberEvent = schema({
+  timeMs: [1, "number"],
+  reason: [2, "string"],
+  message: [3, "string"],
+  isWarning: [4, "bool"],
+});
+
+const SlowRequest = schema({
+  timeMs: [1, "number"],
+  operation: [2, "string"],
+  user: [3, "bytes"],
+  address: [4, "string"],
+  key: [5, "bytes"],
+  durationUs: [6, "number"],
+  keysVisited: [7, "number"],
+  queueUs: [8, "number"],
+  flushUs: [9, "number"],
+  replicationUs: [10, "number"],
+  applyUs: [11, "number"],
+  waitedFor: [12, "string"],
+});
+
+const MemberState = schema({
+  id: [1, "id"],
+  name: [2, "string"],
+  error: [3, "string"],
+  role: [4, "string"],
+  version: [5, "string"],
+  term: [6, "number"],
+  sizeBytes: [9, "number"],
+  quotaBytes: [10, "number"],
+  diskFreeBytes: [11, "number"],
+  flushUs: [12, "number"],
+  samples: [13, MemberSample, "repeated"],
+  events: [14, MemberEvent, "repeated"],
+  slowRequests: [15, SlowRequest, "repeated"],
+});
+
+const LockContender = schema({
+  key: [1, "bytes"],
+  holds: [2, "bool"],
+  permits: [3, "number"],
+  lease: [4, "id"],
+  user: [6, "bytes"],
+  address: [7, "string"],
+  sinceMs: [8, "number"],
+});
+
+const LockQueue = schema({
+  name: [1, "bytes"],
+  holders: [2, "number"],
+  waiters: [3, "number"],
+  contenders: [4, LockContender, "repeated"],
+});
+
 export const METHODS = {
   memberList: {
     path: "etcdserverpb.Cluster/MemberList",
@@ -71,22 +145,25 @@ export const METHODS = {
       rangeEnd: [2, "bytes"],
       limit: [3, "number"],
       revision: [4, "number"],
-      sortOrder: [5, "number"],
-      sortTarget: [6, "number"],
       serializable: [7, "bool"],
       keysOnly: [8, "bool"],
     }),
     response: schema({ header: [1, Header], kvs: [2, KeyValue, "repeated"], more: [3, "bool"], count: [4, "number"] }),
   },
-  leases: {
-    path: "etcdserverpb.Lease/LeaseLeases",
-    request: schema({}),
-    response: schema({ leases: [2, { id: [1, "id"] }, "repeated"] }),
+  diagnose: {
+    path: "quorate.v1.Diagnostics/Diagnose",
+    request: schema({ withHistory: [1, "bool"] }),
+    response: schema({ members: [2, MemberState, "repeated"], findings: [3, Finding, "repeated"] }),
+  },
+  locks: {
+    path: "quorate.v1.Diagnostics/Locks",
+    request: schema({ prefix: [1, "bytes"], limit: [2, "number"] }),
+    response: schema({ locks: [1, LockQueue, "repeated"], total: [2, "number"], isStale: [3, "bool"] }),
   },
   timeToLive: {
     path: "etcdserverpb.Lease/LeaseTimeToLive",
-    request: schema({ id: [1, "id"], keys: [2, "bool"] }),
-    response: schema({ ttl: [3, "number"], grantedTtl: [4, "number"], keys: [5, "bytes", "repeated"] }),
+    request: schema({ id: [1, "id"] }),
+    response: schema({ ttl: [3, "number"], grantedTtl: [4, "number"] }),
   },
   changes: {
     path: "quorate.v1.History/Changes",

@@ -24,12 +24,27 @@ const CALL_WAIT_MS = 2500;
 /** A member writes each denial to its audit log, so a denied call is not repeated for this long. */
 const DENIAL_MS = 60_000;
 
+/** The findings that the console also derives from the metrics, which it reads more often. */
+const LIVE_REASONS = ["MemberDown", "MemberNotReady", "NoQuorum", "StoreFull", "StoreNearlyFull", "CorruptAlarm"];
+
+/** Adds the members' warnings to the verdicts. @param {ReturnType<typeof liveVerdicts>} verdicts @param {import("./messages.js").ResponseOf<"diagnose">["findings"]} findings @returns {ReturnType<typeof liveVerdicts>} */
+function withFindings(verdicts, findings) {
+  const [first, ...others] = findings
+    .filter(({ severity, reason }) => severity > 0 && !LIVE_REASONS.includes(reason))
+    .map(({ message }) => /** @type {const} */ ({ tone: "warn", label: "Degraded", detail: message, page: "members" }));
+  if (!first) return verdicts;
+  return verdicts[0].tone === "good" ? [first, ...others] : [...verdicts, first, ...others];
+}
+
 const sleep = (/** @type {number} */ ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 export class Monitor {
   /** One point per second, oldest first. @type {Point[]} */
   points = [];
   changes = new ChangeLog();
+  openedMs = Date.now();
+  /** @type {Poll<import("./messages.js").ResponseOf<"diagnose">>} */
+  diagnosis;
   /** By endpoint. @type {Map<string, Probe>} */
   #probes = new Map();
   /** Each member's reading and load in the last point. @type {Map<string, import("./rates.js").Reading & { load?: import("./rates.js").Load }>} */
@@ -54,12 +69,13 @@ export class Monitor {
     this.events = new Poll(() => readDocument("events", id), 3000, onChange);
     this.#listed = new Poll(() => this.call("memberList", {}), 5000, onChange);
     this.#status = new Poll(() => this.call("status", {}), 2000, onChange);
+    this.diagnosis = new Poll(() => this.call("diagnose", { withHistory: true }), 3000, onChange);
     void this.#recordPoints();
   }
 
   stop() {
     this.#isStopped = true;
-    for (const poll of [this.cluster, this.events, this.#listed, this.#status]) poll.stop();
+    for (const poll of [this.cluster, this.events, this.#listed, this.#status, this.diagnosis]) poll.stop();
   }
 
   /** What is known about the cluster now. */
@@ -84,7 +100,10 @@ export class Monitor {
       leader,
       /** The leader's sample, or else any current one. */
       sample: leader?.sample ?? members.find((member) => member.sample)?.sample,
-      verdicts: liveVerdicts({ members, alarms, failures, reported }),
+      verdicts: withFindings(
+        liveVerdicts({ members, alarms, failures, reported }),
+        this.diagnosis.current?.findings ?? [],
+      ),
       /** The user's or the operator's endpoints at which no member of this cluster was found. */
       strays: probes.filter((probe) => probe.endpoint.acceptsCalls && !isAssigned(probe)),
     };

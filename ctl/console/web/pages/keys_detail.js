@@ -1,6 +1,7 @@
 // One key: its revisions and lease, its value on request, and its latest changes.
 
 import { latestChanges } from "../data/history.js";
+import { changedLines, laidOut } from "../data/values.js";
 import { h } from "../ui/dom.js";
 import { count, integer, size } from "../ui/format.js";
 import { card, code, empty, keyText, localReadNotice, muted, polled, storedText, table, time } from "../ui/widgets.js";
@@ -12,17 +13,33 @@ const DELETE_EVENT = 1;
 /** By `RevisionChanges.Cause`. */
 const CAUSES = ["", "", "the system", "lease revoked", "lease expired", "a transaction"];
 
+/** @param {string} before @param {string} after */
+const difference = (before, after) =>
+  changedLines(before, after).map(({ mark, line }) =>
+    h(
+      "span",
+      { class: mark === "-" ? "text-bad" : mark === "+" && "text-good" },
+      `${mark} `,
+      storedText(line, true),
+      "\n",
+    ),
+  );
+
 /** The value at one revision, which never changes, so it is read once. @param {PageContext} context @param {string} key @param {number} revision */
-function valueAt({ monitor, poll, link }, key, revision) {
+function valueAt({ monitor, poll, link, params }, key, revision) {
+  const isCompared = Boolean(params.compare);
   const read = async () => {
     const [kv] = (await monitor.range({ key, revision })).kvs;
     if (!kv) return empty("No value", `The key did not exist at revision ${integer(revision)}.`);
     const { length } = kv.value;
+    const { form, text } = laidOut(kv.value.slice(0, VALUE_BYTES_MAX));
+    const [earlier] = isCompared && revision > 1 ? (await monitor.range({ key, revision: revision - 1 })).kvs : [];
+    const before = laidOut(earlier?.value.slice(0, VALUE_BYTES_MAX) ?? "").text;
     return h(
       "div.stack",
       {},
       length > 0
-        ? h("pre.value", { tabindex: 0, dir: "ltr" }, storedText(kv.value.slice(0, VALUE_BYTES_MAX), true))
+        ? h("pre.value", { tabindex: 0, dir: "ltr" }, isCompared ? difference(before, text) : storedText(text, true))
         : muted("The value is empty."),
       length > VALUE_BYTES_MAX
         ? h(
@@ -32,17 +49,18 @@ function valueAt({ monitor, poll, link }, key, revision) {
             code("quoratectl get"),
             " prints the whole value.",
           )
-        : h("p.muted", {}, count(length, "byte")),
+        : h("p.muted", {}, count(length, "byte"), form && `, shown as ${form}`),
     );
   };
   /** @type {import("../data/poll.js").Poll<import("../ui/dom.js").View>} */
-  const value = poll(JSON.stringify(["value", key, revision]), 2000, async (known) => known ?? read());
+  const value = poll(JSON.stringify(["value", key, revision, isCompared]), 2000, async (known) => known ?? read());
   return [
     h(
       "header.section",
       {},
       h("h3", {}, `Value at revision ${integer(revision)}`),
-      h("a", { href: link({ value: "" }) }, "Hide"),
+      h("a", { href: link({ compare: isCompared ? "" : "1" }) }, isCompared ? "Value only" : "Compare"),
+      h("a", { href: link({ value: "", compare: "" }) }, "Hide"),
     ),
     polled(value, (view) => view),
   ];
@@ -58,7 +76,7 @@ function changeTable({ link }, { changes, hasOlder, compactRevision }) {
       ? h("span.text-bad", {}, "Deleted")
       : h(
           "a",
-          { href: link({ value: String(revision) }), "aria-label": `Show the value at revision ${revision}` },
+          { href: link({ value: String(revision) }), "aria-label": `Show value at revision ${revision}` },
           "Show value",
         ),
   ]);

@@ -1,9 +1,7 @@
 // Locks and elections, with their holders and waiters.
 
-import { Code, hasCode } from "../data/api.js";
-import { findLocks } from "../data/locks.js";
 import { h } from "../ui/dom.js";
-import { count, integer } from "../ui/format.js";
+import { count, integer, relative } from "../ui/format.js";
 import {
   badge,
   code,
@@ -19,17 +17,15 @@ import {
 
 /** @typedef {import("../app.js").PageContext} PageContext */
 
-const ROWS_MAX = 10;
+const LOCKS_MAX = 50;
 /** The remaining time is read for this many leases, beginning with those of the holders. */
 const LEASES_MAX = 40;
 
 /** @param {import("../data/monitor.js").Monitor} monitor @param {string} prefix */
 async function readLocks(monitor, prefix) {
-  const found = await findLocks(monitor, prefix);
-  const shown = found.locks
-    .flatMap((lock) => lock.contenders.slice(0, ROWS_MAX))
-    .sort((a, b) => Number(b.holds) - Number(a.holds));
-  const ids = found.isLocal ? [] : [...new Set(shown.map(({ kv }) => kv.lease))].filter((id) => id !== "0");
+  const found = await monitor.call("locks", { prefix, limit: LOCKS_MAX });
+  const shown = found.locks.flatMap((lock) => lock.contenders).sort((a, b) => Number(b.holds) - Number(a.holds));
+  const ids = found.isStale ? [] : [...new Set(shown.map(({ lease }) => lease))].filter((id) => id !== "0");
   /** @type {Map<string, import("../data/messages.js").ResponseOf<"timeToLive">>} */
   const leases = new Map();
   try {
@@ -40,17 +36,19 @@ async function readLocks(monitor, prefix) {
   return { ...found, leases };
 }
 
-/** @param {PageContext} context @param {import("../data/locks.js").Lock} lock @param {Awaited<ReturnType<typeof readLocks>>["leases"]} leases */
-function lockCard({ link }, { name, contenders, waiters }, leases) {
-  const holders = contenders.filter((contender) => contender.holds).length;
-  const rows = contenders.slice(0, ROWS_MAX).map(({ kv, limit, holds }, at) => {
-    const lease = leases.get(kv.lease);
+/** @param {PageContext} context @param {import("../data/messages.js").ResponseOf<"locks">["locks"][number]} lock @param {Awaited<ReturnType<typeof readLocks>>["leases"]} leases */
+function lockCard({ link }, { name, contenders, holders, waiters }, leases) {
+  const rows = contenders.map(({ key, permits, holds, lease: id, user, address, sinceMs }, at) => {
+    const lease = leases.get(id);
     return [
       holds ? badge("good", "Holder") : badge("idle", `Waiter ${at - holders + 1}`),
-      h("a", { href: link({ prefix: `${name}/`, key: kv.key }, "keys") }, keyText(kv.key.slice(name.length + 1))),
-      limit === 1 ? "Exclusive" : limit === Infinity ? "Shared" : count(limit, "permit"),
-      integer(kv.createRevision),
-      kv.lease === "0"
+      [
+        h("a", { href: link({ prefix: `${name}/`, key }, "keys") }, keyText(key.slice(name.length + 1))),
+        h("p.muted", {}, user && [keyText(user), " "], address),
+      ],
+      permits === 1 ? "Exclusive" : permits === 0 ? "Shared" : count(permits, "permit"),
+      sinceMs > 0 ? relative(sinceMs) : muted("–"),
+      id === "0"
         ? h("span.text-bad", {}, "Never")
         : lease && lease.ttl >= 0
           ? `${lease.ttl} of ${lease.grantedTtl} s`
@@ -67,7 +65,7 @@ function lockCard({ link }, { name, contenders, waiters }, leases) {
       h("div.aside", {}, `${count(holders, "holder")}, ${count(waiters, "waiter")}`),
     ),
     table(
-      ["State.fixed", "Key.wide", "Mode.fixed.extra", "Revision.number.fixed.extra", "Expires in.number.fixed"],
+      ["State.fixed", "Key.wide", "Mode.fixed.extra", "Queued.number.fixed.extra", "Expires in.number.fixed"],
       rows,
     ),
     holders + waiters > rows.length && h("p.muted", {}, `And ${integer(holders + waiters - rows.length)} more.`),
@@ -85,14 +83,10 @@ export function locks(context) {
       {},
       prefixField("Search under a prefix", prefix, (typed) => link({ prefix: typed })),
     ),
-    hasCode(found.error, Code.PermissionDenied) && notice("idle", "Enter a prefix that you may read."),
-    polled(found, ({ locks: all, leases, isComplete, isLocal }) => [
-      isLocal && localReadNotice(),
-      !isComplete &&
-        notice(
-          "idle",
-          "There are too many keys or locks to search them all, so locks may be missing. Enter a longer prefix.",
-        ),
+    polled(found, ({ locks: all, leases, total, isStale }) => [
+      isStale && localReadNotice(),
+      total > all.length &&
+        notice("idle", `These are the most contended of ${integer(total)} locks. Enter a longer prefix to see others.`),
       all.map((lock) => lockCard(context, lock, leases)),
       all.length === 0 &&
         h(

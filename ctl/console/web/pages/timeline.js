@@ -1,4 +1,4 @@
-// The roles of the members over time, and the events that the console and the operator have recorded.
+// The roles of the members over time, and the events that the members, the console and the operator have recorded.
 
 import { h } from "../ui/dom.js";
 import { clock } from "../ui/format.js";
@@ -21,12 +21,21 @@ const FILTERS = [
   { value: "operator", label: "Operator" },
   { value: "warnings", label: "Warnings" },
 ];
-const ELECTIONS = ["Election", "LeaderChanged", "LeaderTransferred", "QuorumLost", "QuorumRestored"];
+const ELECTIONS = ["Election", "LeaderChanged", "LeaderLost", "LeaderTransferred", "QuorumLost", "QuorumRestored"];
+
+/** The members' own events, without those that another member or the console reports too. @param {PageContext["monitor"]} monitor */
+function memberEvents({ diagnosis, openedMs }) {
+  const all = (diagnosis.value?.members ?? []).flatMap(({ events }) => events);
+  const isSeenLive = (/** @type {string} */ reason) => [...ELECTIONS, "MemberDown"].includes(reason);
+  const kept = all.filter(({ reason, timeMs }) => timeMs < openedMs || !isSeenLive(reason));
+  return [...new Map(kept.map((event) => [`${event.message} ${Math.round(event.timeMs / 30_000)}`, event])).values()];
+}
 
 /** The newest events. @param {PageContext} context @param {number} limit */
 export function eventList({ monitor, params }, limit) {
   const events = [
     ...monitor.changes.events.map((event) => ({ ...event, source: "console" })),
+    ...memberEvents(monitor).map((event) => ({ ...event, source: "member" })),
     ...(monitor.events.value ?? []).map((event) => ({ ...event, source: "operator" })),
   ].filter(({ reason, source, isWarning }) => {
     if (params.show === "elections") return ELECTIONS.includes(reason);
@@ -45,9 +54,7 @@ export function eventList({ monitor, params }, limit) {
     );
   return [
     monitor.events.error && notice("warn", `The operator's events may be missing: ${monitor.events.error.message}`),
-    items.length > 0
-      ? h("ol.events", {}, items)
-      : empty("No events", "Elections and outages appear here while this page is open."),
+    items.length > 0 ? h("ol.events", {}, items) : empty("No events", "Elections and outages appear here."),
   ];
 }
 

@@ -4,15 +4,17 @@ import { h } from "./dom.js";
 import { clock } from "./format.js";
 
 /**
- * @typedef {import("../data/rates.js").Load} Load
- * @typedef {{ timeMs: number, load: Load | undefined }} ChartPoint
+ * @template [Load=import("../data/rates.js").Load]
  * @typedef {{ label: string, style: string, value: (load: Load) => number | undefined, isBound?: boolean, isRare?: boolean }} Line
  * A rare line is drawn only if it has a value above zero.
+ */
+/**
+ * @template [Load=import("../data/rates.js").Load]
  * @typedef {object} Axis The time axis, which all charts of a page share.
  * @property {number} fromMs
  * @property {number} toMs
  * @property {number} stepMs The interval between points.
- * @property {ChartPoint[]} points
+ * @property {{ timeMs: number, load: Load | undefined }[]} points
  * @property {number[]} marks The times of elections.
  * @property {number | undefined} cursorMs
  * @property {(timeMs: number | undefined) => void} moveCursor
@@ -24,7 +26,7 @@ function roundUp(value) {
   return ([1, 2, 4, 6].find((factor) => factor * power >= value) ?? 10) * power;
 }
 
-/** Splits a line at each interval without a value, so that missing data is not drawn. @param {Axis} axis @param {Line} line */
+/** Splits a line at each interval without a value, so that missing data is not drawn. @template T @param {Axis<T>} axis @param {Line<T>} line */
 function segments({ points, stepMs }, line) {
   /** @type {{ timeMs: number, value: number }[][]} */
   const result = [];
@@ -38,7 +40,7 @@ function segments({ points, stepMs }, line) {
   return result;
 }
 
-/** The event handlers that move the cursor. @param {Axis} axis */
+/** The event handlers that move the cursor. @param {Axis<unknown>} axis */
 function cursorHandlers({ fromMs, toMs, stepMs, cursorMs, moveCursor }) {
   return {
     onpointermove: (/** @type {PointerEvent & { currentTarget: Element }} */ event) => {
@@ -56,9 +58,10 @@ function cursorHandlers({ fromMs, toMs, stepMs, cursorMs, moveCursor }) {
 }
 
 /**
+ * @template T
  * @param {string} title
- * @param {Axis} axis
- * @param {Line[]} lines
+ * @param {Axis<T>} axis
+ * @param {Line<T>[]} lines
  * @param {(value: number) => string} format
  * @param {number} lowestTop The lowest value for the top of the scale.
  */

@@ -1,6 +1,7 @@
 //! Runs `quoratectl` from a shell, as its users do.
 
 mod commands;
+mod diagnosis;
 mod locks;
 mod quota;
 mod reference;

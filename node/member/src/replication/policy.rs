@@ -47,6 +47,19 @@ impl ReplicationPolicy {
             _ => false,
         }
     }
+
+    /// Returns how many of the distinct failure `domains` count toward the policy, and how many it needs. Returns `None` if the policy
+    /// does not refer to domains.
+    pub fn domains_found_and_needed(&self, domains: &[&str]) -> Option<(usize, usize)> {
+        let (ReplicationPolicy::First(choice) | ReplicationPolicy::Any(choice)) = self else { return None };
+        let counts = |domain: &&&str| {
+            choice.domains.iter().any(|listed| match listed {
+                DomainName::Named(name) => name == **domain,
+                DomainName::Others => true,
+            })
+        };
+        Some((domains.iter().filter(counts).count(), choice.count))
+    }
 }
 
 /// The number of failure domains that must have a write, and the list of domains to choose from.

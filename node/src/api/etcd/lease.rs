@@ -30,6 +30,8 @@ const KEEP_ALIVE_BYTES: usize = 2 << 10;
 const TTL_OF_NONE: i64 = -1;
 /// A longer list of leases or keys is collected on a thread for long scans.
 const BRIEF_LIST_MAX: usize = 1_024;
+/// The audit record of a revocation counts the deleted keys up to this number.
+const COUNTED_KEYS_MAX: usize = 100_000;
 const AGREED_POLL: Duration = Duration::from_millis(20);
 
 type KeptAlive = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
@@ -106,6 +108,10 @@ impl Lease for Call<LeaseApi> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
         let Granted { id, ttl, revision } = grant(self, &self.writes, id, ttl).await?;
+        self.note(|record| {
+            record.lease = id;
+            self.leases.note_address(id, record.origin.address_text());
+        });
         let header = Some(self.header(revision));
         Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error: String::new() }))
     }
@@ -118,8 +124,15 @@ impl Lease for Call<LeaseApi> {
         if self.current_overview().await?.require(Feature::Leases).is_err() {
             return Err(status::of_state(StateError::LeaseNotFound));
         }
-        let revoked =
-            self.writes.propose(&self.requester, &Command::LeaseRevoke { id: request.into_inner().id }).await?;
+        let id = request.into_inner().id;
+        let (keys, is_foreign) = {
+            let overview = self.handle().overview();
+            let caller = overview.catalog().tenant(self.caller()).map(|tenant| tenant.name).unwrap_or_default();
+            let is_foreign = overview.catalog().lease_owner(id).is_some_and(|owner| *owner != caller[..]);
+            (overview.leases().keys(id).take(COUNTED_KEYS_MAX).count() as u64, is_foreign)
+        };
+        let revoked = self.writes.propose(&self.requester, &Command::LeaseRevoke { id }).await?;
+        self.note(|record| (record.keys_in_result, record.is_foreign_lease) = (keys, is_foreign));
         Ok(Response::new(pb::LeaseRevokeResponse { header: Some(self.header(revoked.revision())) }))
     }
 

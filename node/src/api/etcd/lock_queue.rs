@@ -117,7 +117,9 @@ impl Call<LockApi> {
 
     /// The error for a contender that is blocked in `view` and will not wait any longer.
     async fn busy_in(&self, view: &Arc<View>, name: &[u8]) -> Result<Status, Status> {
-        Ok(busy(&self.first_in_line(view, name).await?.map(|oldest| oldest.copy_key()).unwrap_or_default()))
+        let oldest = self.first_in_line(view, name).await?;
+        let owner = oldest.as_ref().and_then(|oldest| view.catalog().lease_owner(oldest.lease()));
+        Ok(busy(&oldest.map(|oldest| oldest.copy_key()).unwrap_or_default(), owner))
     }
 }
 

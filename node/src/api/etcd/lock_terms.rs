@@ -39,14 +39,17 @@ impl LockTerms {
     }
 }
 
-/// The error for a contender whose wait limit has passed. `oldest` is the first key of the queue.
-pub(crate) fn busy(oldest: &[u8]) -> Status {
+/// The error for a contender whose wait limit has passed. `oldest` is the first key of the queue, and `owner` is the user of its lease.
+pub(crate) fn busy(oldest: &[u8], owner: Option<&[u8]>) -> Status {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"%,;".contains(&byte);
     let encode = |byte: &u8| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };
     let key: String = oldest.iter().map(encode).collect();
     let shown = &key[..key.len().min(SHOWN_KEY_BYTES_MAX)];
+    let user =
+        owner.map(|user| format!(" for the user {}", user[..user.len().min(SHOWN_KEY_BYTES_MAX)].escape_ascii()));
     let mut status =
-        Status::failed_precondition(format!("the lock is busy: the key {shown} holds it")).not_applied("LOCK_BUSY");
+        Status::failed_precondition(format!("the lock is busy: the key {shown} holds it{}", user.unwrap_or_default()))
+            .not_applied("LOCK_BUSY");
     if key.len() <= BLOCKING_KEY_BYTES_MAX {
         headers::set_text(status.metadata_mut(), BLOCKING_KEY, key);
     }
@@ -80,9 +83,9 @@ mod tests {
     #[test]
     fn clients_can_decode_the_blocking_key_of_a_lock_error_whatever_bytes_it_contains() {
         let key = b"a b/%41\xff\n/1f";
-        let error = Error::from(busy(key));
+        let error = Error::from(busy(key, None));
         assert_eq!((error.reason(), error.outcome()), (Reason::LockBusy, Outcome::NotApplied));
         assert_eq!(error.blocking_key().unwrap(), key[..]);
-        assert_eq!(Error::from(busy(&[b'k'; 5_000])).blocking_key(), None);
+        assert_eq!(Error::from(busy(&[b'k'; 5_000], None)).blocking_key(), None);
     }
 }

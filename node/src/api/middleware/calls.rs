@@ -167,6 +167,16 @@ impl CallCounts {
         self.methods.get(&format!("/etcdserverpb.KV/{name}")).map_or(0, |method| method.began.load(Ordering::Relaxed))
     }
 
+    /// Returns the number of completed unary calls of the KV service, and their total duration in microseconds.
+    pub(crate) fn key_value_totals(&self) -> (u64, u64) {
+        let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        let methods =
+            self.methods.values().filter(|method| method.service == "etcdserverpb.KV" && method.kind == UNARY);
+        methods.fold((0, 0), |(count, us), method| {
+            (count + method.ended.iter().map(of).sum::<u64>(), us + of(&method.took_us))
+        })
+    }
+
     /// Returns the number of writes that failed with an unknown outcome or because there was no leader.
     pub(crate) fn failed_proposals(&self) -> u64 {
         let writes =

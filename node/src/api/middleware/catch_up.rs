@@ -13,7 +13,7 @@ use crate::api::request::status;
 use crate::engine::handle::{CallError, Handle};
 
 /// The methods that are served at once, because they diagnose or repair a cluster without a quorum, or do not use the log.
-const SERVED_AT_ONCE: [&str; 11] = [
+const SERVED_AT_ONCE: [&str; 12] = [
     "/etcdserverpb.Auth/Authenticate",
     "/etcdserverpb.Cluster/",
     "/etcdserverpb.Maintenance/Alarm",
@@ -23,6 +23,7 @@ const SERVED_AT_ONCE: [&str; 11] = [
     "/etcdserverpb.Maintenance/Status",
     "/grpc.",
     "/quorate.admin.",
+    "/quorate.v1.Diagnostics/Diagnose",
     "/quorate.v1.Register/",
     "/quorate.v1.Usage/Top",
 ];

@@ -15,7 +15,7 @@ use crate::engine::handle::Shared;
 pub(crate) const REASON: &str = "etcdserver: this member has a CORRUPT alarm, because its data differs from the majority's: use another member, and replace this one";
 
 /// The methods that a quarantined member still serves, so that an administrator can inspect and replace it.
-const STILL_SERVED: [&str; 9] = [
+const STILL_SERVED: [&str; 10] = [
     "/etcdserverpb.Cluster/",
     "/etcdserverpb.Auth/Authenticate",
     "/etcdserverpb.Maintenance/Alarm",
@@ -24,6 +24,7 @@ const STILL_SERVED: [&str; 9] = [
     "/etcdserverpb.Maintenance/Status",
     "/grpc.",
     "/quorate.admin.",
+    "/quorate.v1.Diagnostics/Diagnose",
     "/quorate.v1.Usage/Top",
 ];
 /// Streaming methods that send data indefinitely.

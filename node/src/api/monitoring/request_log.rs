@@ -7,19 +7,21 @@ mod parameters;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use quorate_process::Log;
+use quorate_process::{Log, locked};
+use quorate_proto::quorate::v1::SlowRequest;
 use tonic::Code;
 
 use super::page::Page;
 use crate::api::request::record::{RequestClass, RequestRecord};
 use crate::config::logging::{AuditLogLevel, LoggingArgs};
+use crate::features::transactions::unix_ms;
 use line::LineContext;
 
 /// Each kind of log record has its own queue, so that a flood of one kind cannot displace records of another kind.
@@ -42,6 +44,8 @@ const QUEUES: [(&str, usize); 6] = [
     ("data", 8 << 20),
     ("slow", 1 << 20),
 ];
+/// The number of slow requests that are kept in memory.
+const RECENT_SLOW_MAX: usize = 100;
 const LOGIN_RESULTS: [&str; 3] = ["success", "failure", "error"];
 
 /// An administrative method that log archivers and the followers that feed replica clusters call many times a second.
@@ -92,7 +96,7 @@ impl RequestLogPolicy {
             return Some(RecordQueue::Quota);
         }
         let is_data = matches!(record.method.class, RequestClass::Write | RequestClass::Read);
-        if is_data && self.level == AuditLogLevel::Admin && !record.is_admin_port {
+        if is_data && self.level == AuditLogLevel::Admin && !record.is_admin_port && !record.is_foreign_lease {
             return None;
         }
         let level = match record.class() {
@@ -141,6 +145,25 @@ struct RequestLogState {
     /// Each queue, with the number of records that were submitted to it.
     queues: [(Log, AtomicU64); QUEUES.len()],
     logins: [AtomicU64; LOGIN_RESULTS.len()],
+    recent_slow: Mutex<VecDeque<SlowRequest>>,
+}
+
+fn slow_request(record: &RequestRecord) -> SlowRequest {
+    let (key, stages) = (record.main_key().map_or(&[][..], |main| main.key), record.stages.clone().unwrap_or_default());
+    SlowRequest {
+        time_ms: unix_ms(),
+        operation: record.method.operation.clone(),
+        user: Bytes::copy_from_slice(&record.user[..record.user.len().min(128)]),
+        address: record.origin.address_text().to_owned(),
+        key: Bytes::copy_from_slice(&key[..key.len().min(128)]),
+        duration_us: u64::try_from(record.duration.as_micros()).unwrap_or(u64::MAX),
+        keys_visited: record.keys_visited.max(record.keys_in_result),
+        queue_us: stages.queue_us,
+        flush_us: stages.write.flush_us,
+        replication_us: stages.write.replication_us,
+        apply_us: stages.write.apply_us,
+        waited_for: stages.waited_for,
+    }
 }
 
 impl RequestLogs {
@@ -159,6 +182,7 @@ impl RequestLogs {
             polls: RecordedPolls::default(),
             queues: QUEUES.map(queue),
             logins: Default::default(),
+            recent_slow: Mutex::default(),
         }))
     }
 
@@ -175,7 +199,21 @@ impl RequestLogs {
         }
         if self.0.policy.is_slow(record) {
             self.enqueue(RecordQueue::Slow, record);
+            let (request, mut recent) = (slow_request(record), locked(&self.0.recent_slow));
+            if recent.len() == RECENT_SLOW_MAX {
+                recent.pop_front();
+            }
+            recent.push_back(request);
         }
+    }
+
+    /// Whether a request that takes this long is recorded as slow.
+    pub(crate) fn is_slow_after(&self, duration: Duration) -> bool {
+        !self.0.policy.slow_after.is_zero() && duration >= self.0.policy.slow_after
+    }
+
+    pub(crate) fn recent_slow(&self) -> Vec<SlowRequest> {
+        locked(&self.0.recent_slow).iter().cloned().collect()
     }
 
     fn enqueue(&self, queue: RecordQueue, record: &RequestRecord) {

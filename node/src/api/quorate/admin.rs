@@ -55,6 +55,17 @@ fn members(config: &Membership) -> Vec<pb::Member> {
     config.members.iter().map(member).collect()
 }
 
+/// Returns a remark if no peer's name resolves. A single name may be missing because that peer was removed.
+fn dns_failure(handle: &crate::engine::handle::Handle) -> String {
+    let (status, own) = (handle.status(), handle.identity().member_id);
+    let mut peers = status.raft.newest_config.config.members.iter().filter(|(id, _)| **id != own).peekable();
+    let url = peers.peek().and_then(|(_, info)| info.peer_urls.first());
+    match url.filter(|_| peers.all(|(id, _)| handle.traffic().is_unresolved(*id))) {
+        Some(url) => format!("; {} its peers, such as {url}", quorate_member::DNS_FAILURE),
+        None => String::new(),
+    }
+}
+
 fn role(status: &NodeStatus) -> &'static str {
     if status.raft.is_removed {
         return "Removed";
@@ -150,36 +161,14 @@ pub(crate) struct AdminApi {
 }
 
 impl Call<AdminApi> {
-    /// Returns this member's status if it is the leader, and otherwise a "not leader" error.
-    fn leading(&self) -> Result<std::sync::Arc<NodeStatus>, Status> {
-        let status = self.handle().status();
-        if status.raft.role == RoleName::Leader { Ok(status) } else { Err(status::not_leader()) }
-    }
-
-    async fn change_for_operator(
-        &self,
-        expect: Option<pb::ConfigId>,
-        member: u64,
-        change: Change,
-    ) -> Result<Response<pb::ChangeResponse>, Status> {
-        self.leading()?;
-        let expect = from_wire(expect)?;
-        tracing::info!(?change, ?expect, "the operator requested a membership change");
-        let at = change_members(self.handle(), Some(expect), change).await.map_err(status::of_call)?;
-        Ok(Response::new(pb::ChangeResponse { member_id: member, config_at: Some(to_wire(at)) }))
-    }
-}
-
-#[tonic::async_trait]
-impl Admin for Call<AdminApi> {
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+    pub(super) fn own_status(&self) -> pb::StatusResponse {
         let (status, overview, now_us) = (self.handle().status(), self.handle().overview(), clock::now().0);
         let (raft, identity) = (&status.raft, self.handle().identity());
         let is_leader = raft.role == RoleName::Leader;
         // The applied index may have been read later than the commit index, so report the higher value.
         let commit = raft.commit.max(overview.applied_index());
         let reason = self.readiness.reason();
-        Ok(Response::new(pb::StatusResponse {
+        pb::StatusResponse {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id.0,
             name: identity.name.clone(),
@@ -213,7 +202,9 @@ impl Admin for Call<AdminApi> {
             last_failover_ms: status.last_failover_ms,
             activated: status.is_activated,
             ready: reason.is_none(),
-            not_ready_reason: reason.map(|reason| reason.to_string()).unwrap_or_default(),
+            not_ready_reason: reason
+                .map(|reason| format!("{reason}{}", dns_failure(self.handle())))
+                .unwrap_or_default(),
             revision: overview.revision().cast_unsigned(),
             db_size_bytes: overview.size_bytes(),
             fault: fault(raft).to_owned(),
@@ -237,7 +228,33 @@ impl Admin for Call<AdminApi> {
             transactions: Some(self.transactions.counts()),
             audit_age_ms: Some(self.handle().check_findings().age_ms(clock::now())),
             tls: self.tls.groups().into_iter().map(|group| tls_report(group)).collect(),
-        }))
+        }
+    }
+
+    /// Returns this member's status if it is the leader, and otherwise a "not leader" error.
+    fn leading(&self) -> Result<std::sync::Arc<NodeStatus>, Status> {
+        let status = self.handle().status();
+        if status.raft.role == RoleName::Leader { Ok(status) } else { Err(status::not_leader()) }
+    }
+
+    async fn change_for_operator(
+        &self,
+        expect: Option<pb::ConfigId>,
+        member: u64,
+        change: Change,
+    ) -> Result<Response<pb::ChangeResponse>, Status> {
+        self.leading()?;
+        let expect = from_wire(expect)?;
+        tracing::info!(?change, ?expect, "the operator requested a membership change");
+        let at = change_members(self.handle(), Some(expect), change).await.map_err(status::of_call)?;
+        Ok(Response::new(pb::ChangeResponse { member_id: member, config_at: Some(to_wire(at)) }))
+    }
+}
+
+#[tonic::async_trait]
+impl Admin for Call<AdminApi> {
+    async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+        Ok(Response::new(self.own_status()))
     }
 
     async fn probe(&self, _: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {

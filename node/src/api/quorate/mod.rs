@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod archive;
+pub(super) mod diagnostics;
 pub(crate) mod fault_admin;
 pub(crate) mod history;
 pub(crate) mod quota;

@@ -79,13 +79,6 @@ impl Call<UsageApi> {
         Some((account.reports.clone().acquire_owned().await.ok()?, RESTRICTED_CALLS.acquire().await.ok()?))
     }
 
-    /// Returns whether a quorum has confirmed that the local state is current.
-    async fn catch_up_if_possible(&self) -> bool {
-        let handle = self.handle();
-        handle.status().raft.leader.is_some()
-            && matches!(tokio::time::timeout(handle.probe_every(), handle.linearizable_overview()).await, Ok(Ok(_)))
-    }
-
     fn report_sizes(&self, query: &UsageQuery) -> Result<SizesResponse, Status> {
         let view = self.handle().view();
         let rights = view.rights(self.caller()).map_err(status::of_auth)?;
@@ -132,7 +125,7 @@ fn unknown(field: &str, value: i32) -> Status {
 }
 
 /// Returns `value` if it is at most `max`, or `default` if `value` is 0.
-fn bounded(field: &str, value: u32, default: u32, max: u32) -> Result<u32, Status> {
+pub(super) fn bounded(field: &str, value: u32, default: u32, max: u32) -> Result<u32, Status> {
     match value {
         0 => Ok(default),
         _ if value <= max => Ok(value),

@@ -110,6 +110,13 @@ impl<A> Call<A> {
         self.handle().linearizable_overview().await.map_err(status::of_call)
     }
 
+    /// Returns whether a quorum has confirmed that the local state is current.
+    pub(crate) async fn catch_up_if_possible(&self) -> bool {
+        let handle = self.handle();
+        handle.status().raft.leader.is_some()
+            && matches!(tokio::time::timeout(handle.probe_every(), handle.linearizable_overview()).await, Ok(Ok(_)))
+    }
+
     /// Waits briefly for the cluster version to enable `feature`, and returns the latest state, which may still lack the feature.
     pub(crate) async fn await_feature(&self, feature: Feature) -> Result<Arc<Overview>, Status> {
         let deadline = tokio::time::Instant::now() + VERSION_WAIT;

@@ -6,6 +6,7 @@
 
 mod keys;
 mod methods;
+mod stages;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,6 +25,7 @@ use crate::features::load::{LoadSample, LoadService};
 use crate::tls::ConnectionOrigin;
 pub(crate) use keys::{KeyLayout, KeyUse};
 pub(crate) use methods::{RecordedMethod, RequestClass};
+pub(crate) use stages::RequestStages;
 
 /// What is known about one request. This type does not implement `Debug`, because the request message can contain values and passwords.
 #[derive(Clone)]
@@ -35,6 +37,8 @@ pub(crate) struct RequestRecord {
     pub is_admin_port: bool,
     /// The name of the calling user. Empty if the caller has no valid credentials.
     pub user: Bytes,
+    /// The person on whose behalf an administrator's tool made the call, as the tool states it. Only the admin port accepts this.
+    pub actor: Option<HeaderValue>,
     /// If another cluster made the call, the name under which that cluster is configured as a transaction participant.
     pub cluster: Option<String>,
     /// Whether the caller has passed a check for the root role.
@@ -60,6 +64,12 @@ pub(crate) struct RequestRecord {
     pub keys_in_result: u64,
     /// The number of keys that were scanned, if the handler knows it.
     pub keys_visited: u64,
+    /// The lease that the request created, or 0.
+    pub lease: i64,
+    /// Whether the request revoked another user's lease, which counts as administration.
+    pub is_foreign_lease: bool,
+    /// Set only for a slow write.
+    pub stages: Option<Box<RequestStages>>,
     has_message: bool,
     /// The numbers of requests and bytes that have not been reported to load accounting yet.
     unaccounted: (u64, u64),
@@ -73,6 +83,7 @@ impl RequestRecord {
             protocol: "grpc",
             is_admin_port: false,
             user: Bytes::new(),
+            actor: None,
             cluster: None,
             is_privileged: false,
             message: Bytes::new(),
@@ -88,6 +99,9 @@ impl RequestRecord {
             response_bytes: 0,
             keys_in_result: 0,
             keys_visited: 0,
+            lease: 0,
+            is_foreign_lease: false,
+            stages: None,
             has_message: false,
             unaccounted: (u64::from(method.input.is_some()), 0),
         }
@@ -97,6 +111,7 @@ impl RequestRecord {
     /// listing the alarms is classified as a status request.
     pub(crate) fn class(&self) -> RequestClass {
         match self.method.class {
+            RequestClass::Write if self.is_foreign_lease => RequestClass::Admin,
             RequestClass::Write if self.method.keys == KeyLayout::Txn => {
                 let mut writes = false;
                 self.visit_keys(&mut |used| writes |= used.action.writes());

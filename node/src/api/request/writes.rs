@@ -12,6 +12,7 @@ use crate::api::request::scans::{self, Scans};
 use crate::api::request::status;
 use crate::engine::handle::Handle;
 use crate::features::tenants::Tenants;
+use crate::system::clock;
 
 /// Commits commands for a caller. [`WritePath::write`] also applies the caller's fence, request ID and replication policy.
 #[derive(Clone, Debug)]
@@ -37,7 +38,9 @@ impl WritePath {
             let proposed = with_caller.as_ref().unwrap_or(command);
             self.admit_quotas(requester, proposed, false).await?;
             let permit = self.await_apply_time(requester, proposed).await;
+            let began = clock::now();
             let applied = self.handle.propose(proposed).await.map_err(status::of_call)?;
+            requester.note_stages(&self.handle, applied.index, began);
             drop(permit);
             self.pace_refusal(requester, &applied).await;
             if !self.lacked_caller(requester, proposed, &applied) {

@@ -317,7 +317,12 @@ impl Driver {
                 Some(_) | None => self.out.peers.send(to, msg),
             },
             MemberEffect::SendPeerMessage { to, message } => self.out.peers.post(to, message),
-            MemberEffect::Commit { entries } => self.apply(ApplyInput::Entries(entries)),
+            MemberEffect::Commit { entries } => {
+                if let Some(last) = entries.last() {
+                    self.out.shared.stages.note_committed(last.index, now);
+                }
+                self.apply(ApplyInput::Entries(entries));
+            }
             MemberEffect::SendSnapshot { to, term } => self.out.peers.send_snapshot(to, term),
             MemberEffect::Install { meta } => self.install(&meta),
             MemberEffect::ReadAt { token, index } => self.read_at(token, index),

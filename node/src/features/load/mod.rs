@@ -1,4 +1,5 @@
-//! Counts the requests that this member serves by prefix, key, user and client address, and collects the counts of all members.
+//! Counts the requests that this member serves by prefix, key, user and client address, and collects the counts and states of all
+//! members.
 
 mod report;
 mod table;
@@ -12,20 +13,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
-use quorate_proto::quorate::v1::TopResponse;
+use quorate_proto::quorate::v1::{MemberState, TopResponse};
 use quorate_raft::types::MemberId;
 use quorate_state::ClusterVersion;
 use tokio::sync::Semaphore;
 
 use crate::engine::handle::Handle;
 use crate::system::clock;
-use crate::transport::{LoadLinks, Local};
+use crate::transport::{LoadLinks, LoadQuestion, Local};
 
 use report::MemberLoad;
 pub(crate) use report::TopQuery;
 pub(crate) use tables::LoadSample;
 use window::LoadWindow;
 pub(crate) use window::WINDOW_SECONDS_MAX;
+
+/// Why the state of a running member can be missing.
+pub(crate) const OLDER_RELEASE: &str = "it runs a release before 0.5, or is limited to an older cluster version";
 
 #[derive(Debug)]
 pub struct LoadService {
@@ -77,15 +81,56 @@ impl LoadService {
         }
     }
 
-    /// Asks every member for its load. This needs no leader.
-    pub(crate) async fn collect(&self, window_seconds: u32) -> Vec<MemberLoad> {
+    /// The IDs and names of all members, sorted by name.
+    fn members(&self) -> Vec<(MemberId, String)> {
         let (status, identity) = (self.handle.status(), self.handle.identity());
         let members = status.raft.committed_config.config.members.iter().map(|(id, info)| (*id, info.name.clone()));
         let mut members: Vec<(MemberId, String)> = members.filter(|(id, _)| *id != identity.member_id).collect();
         members.push((identity.member_id, identity.name.clone()));
         members.sort_by(|a, b| a.1.cmp(&b.1));
+        members
+    }
+
+    /// Makes `report` answer the other members' requests for this member's state.
+    pub(crate) fn serve_states<S, F>(&self, source: S, report: impl Fn(S, u32) -> F + Send + Sync + 'static)
+    where
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = MemberState> + Send + 'static,
+    {
+        self.local.handlers.state.set(source, move |source, parts| {
+            futures::FutureExt::map(report(source, parts), |state| Bytes::from(state.encode_to_vec()))
+        });
+    }
+
+    /// Returns `own` and the states of the other members, sorted by name. This needs no leader.
+    pub(crate) async fn collect_states(&self, own: MemberState, parts: u32) -> Vec<MemberState> {
+        let mut asked = Vec::new();
+        for (id, name) in self.members().into_iter().filter(|(id, _)| id.0 != own.id) {
+            let name = if name.is_empty() { format!("{:x}", id.0) } else { name };
+            asked.push(async move {
+                let missing =
+                    |why: &str| MemberState { id: id.0, name, error: why.to_owned(), ..MemberState::default() };
+                self.ask_state(id, parts).await.unwrap_or_else(missing)
+            });
+        }
+        let mut states = join_all(asked).await;
+        states.push(own);
+        states.sort_by(|a, b| a.name.cmp(&b.name));
+        states
+    }
+
+    async fn ask_state(&self, member: MemberId, parts: u32) -> Result<MemberState, &'static str> {
+        if self.local.versions.of(member).ok_or("it is not connected")? < ClusterVersion::V0_5 {
+            return Err(OLDER_RELEASE);
+        }
+        let encoded = self.peers.ask(member, LoadQuestion::State { parts }).await.ok_or("it did not respond")?;
+        MemberState::decode(encoded).map_err(|_| "its response is invalid")
+    }
+
+    /// Asks every member for its load. This needs no leader.
+    pub(crate) async fn collect(&self, window_seconds: u32) -> Vec<MemberLoad> {
         let mut loads = Vec::new();
-        for (id, name) in members {
+        for (id, name) in self.members() {
             loads.push(async move { MemberLoad { id: id.0, name, summary: self.ask(id, window_seconds).await } });
         }
         join_all(loads).await
@@ -98,7 +143,8 @@ impl LoadService {
             if self.local.versions.of(member).ok_or("it is not connected")? < ClusterVersion::V0_4 {
                 return Err("it runs a release before 0.4");
             }
-            let encoded = self.peers.ask(member, window_seconds).await.ok_or("it did not respond")?;
+            let encoded =
+                self.peers.ask(member, LoadQuestion::Summary { window_seconds }).await.ok_or("it did not respond")?;
             TopResponse::decode(encoded).map_err(|_| "its response is invalid")?
         };
         if summary.window_ms == 0 { Err("it runs with --disable-load-accounting") } else { Ok(summary) }

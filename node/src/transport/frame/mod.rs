@@ -91,7 +91,12 @@ pub enum Frame {
         number: u64,
         window_seconds: u32,
     },
-    /// The response to a request for load statistics. `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows.
+    /// Asks a member of release 0.5 or later for its state. `parts` has a bit for each optional part.
+    StateRequest {
+        number: u64,
+        parts: u32,
+    },
+    /// `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows, or a `MemberState` for a `StateRequest`.
     LoadResponse {
         number: u64,
         summary: Bytes,
@@ -274,6 +279,11 @@ impl Frame {
                 out.put_u64_le(*number);
                 out.put_u32_le(*window_seconds);
             }
+            Frame::StateRequest { number, parts } => {
+                out.put_u8(66);
+                out.put_u64_le(*number);
+                out.put_u32_le(*parts);
+            }
             Frame::LoadResponse { number, summary } => {
                 out.put_u8(61);
                 out.put_u64_le(*number);
@@ -346,6 +356,10 @@ impl Frame {
             60 => Frame::LoadRequest {
                 number: u64_of(&mut body)?,
                 window_seconds: body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?,
+            },
+            66 => Frame::StateRequest {
+                number: u64_of(&mut body)?,
+                parts: body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?,
             },
             61 => Frame::LoadResponse { number: u64_of(&mut body)?, summary: std::mem::take(&mut body) },
             kind => Frame::Peer(member::message(kind, &mut body)?),

@@ -130,6 +130,7 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::HoldSent { number: 2, update: HoldUpdate { read: 7, ranges: Vec::new() } },
         Frame::HoldReceived { number: 2 },
         Frame::LoadRequest { number: 1, window_seconds: 60 },
+        Frame::StateRequest { number: 2, parts: 3 },
         Frame::LoadResponse { number: 1, summary: Bytes::from_static(b"rows") },
         Frame::SnapshotEnd,
         Frame::SnapshotTaken,

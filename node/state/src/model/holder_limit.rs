@@ -25,6 +25,11 @@ impl HolderLimit {
         (1..=HolderLimit::PERMITS_MAX).contains(&count).then_some(HolderLimit(count))
     }
 
+    /// The number of holders, or `None` if it is unlimited.
+    pub fn count(self) -> Option<usize> {
+        (self != HolderLimit::SHARED).then_some(self.0)
+    }
+
     /// Returns a contender's key in the wait queue. The key consists of `prefix`, the lease ID in hexadecimal, and the suffix `.shared`
     /// or `.maxN`. The key for an exclusive lock has no suffix.
     pub fn key(self, prefix: &[u8], lease: i64) -> Bytes {

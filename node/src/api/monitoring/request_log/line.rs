@@ -123,6 +123,7 @@ impl JsonLine {
             self.field("user").extend_from_slice(b"null");
         }
         self.bytes("user", &record.user);
+        self.bytes("actor", record.actor.as_ref().map_or(&[], |actor| actor.as_bytes()));
         self.bytes("certificate", record.origin.certificate.as_deref().unwrap_or_default());
         self.bytes("cluster", record.cluster.as_deref().unwrap_or_default().as_bytes());
         self.plain("address", record.origin.address_text());
@@ -183,7 +184,11 @@ pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u
             line.transaction_keys(record, if context.is_denial { DENIED_LISTED_BYTES_MAX } else { LISTED_BYTES_MAX });
         }
     }
-    if let Some(parameters) = parameters::of(record) {
+    let parameters = parameters::of(record);
+    if let Some(lease) = parameters::lease(record, parameters.as_ref()) {
+        line.plain("lease", &format!("{lease:x}"));
+    }
+    if let Some(parameters) = parameters {
         line.raw("parameters", &parameters);
     }
     line.result(record, class);
@@ -196,6 +201,10 @@ pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u
     }
     if context.is_slow_log {
         line.raw("keys_visited", &record.keys_visited.max(record.keys_in_result));
+    }
+    if let Some(stages) = record.stages.as_ref().filter(|_| context.is_slow_log) {
+        stages.named().into_iter().for_each(|(name, us)| line.millis(name, Duration::from_micros(us)));
+        line.text("waited_for", &stages.waited_for);
     }
     if context.dropped > 0 {
         line.raw("dropped_total", &context.dropped);

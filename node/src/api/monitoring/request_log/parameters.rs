@@ -36,6 +36,13 @@ pub(super) fn of(record: &RequestRecord) -> Option<Value> {
     Some(object(kind, &record.message, has_keys, 0)).filter(|object| !object.is_empty()).map(Value::Object)
 }
 
+/// Returns the lease that the request created or names. `parameters` is the result of [`of`].
+pub(super) fn lease(record: &RequestRecord, parameters: Option<&Value>) -> Option<i64> {
+    let field = if record.method.operation.starts_with("etcdserverpb.Lease/") { "ID" } else { "lease" };
+    let named = || parameters?.get(field).and_then(|id| id.as_i64().or_else(|| id.as_str()?.parse().ok()));
+    Some(record.lease).filter(|id| *id != 0).or_else(named).filter(|id| *id != 0)
+}
+
 fn object(kind: &MessageDescriptor, message: &[u8], has_keys: bool, depth: usize) -> Map<String, Value> {
     let mut object = Map::new();
     for (number, value) in fields(message) {

@@ -44,6 +44,7 @@ const CLASSES: &[(&str, RequestClass, &[&str])] = &[
     ("quorate.v1.Participant", Status, &["Identify", "Fate", "Inspect"]),
     ("quorate.v1.History", Read, &["Changes"]),
     ("quorate.v1.Usage", Status, &["Sizes", "Top"]),
+    ("quorate.v1.Diagnostics", Status, &["Diagnose", "Locks"]),
     ("quorate.v1.Quotas", Status, &["List", "Holders"]),
     ("quorate.v1.Replica", Status, &["Status", "Apply"]),
     ("quorate.admin.v1.Admin", Status, &["Status", "Probe"]),

@@ -243,6 +243,11 @@ impl Catalog {
         !self.tenants.held[kind as usize].is_empty()
     }
 
+    /// The user that created a lease, if authentication was enabled then.
+    pub fn lease_owner(&self, id: i64) -> Option<&[u8]> {
+        self.holder_of(HoldingKind::Lease, &id.to_be_bytes()).filter(|owner| !owner.is_empty())
+    }
+
     pub(crate) fn holder_of(&self, kind: HoldingKind, id: &[u8]) -> Option<&[u8]> {
         self.has_holders(kind).then(|| self.get(Table::Holdings, &kind.key(id))?.get(8..))?
     }

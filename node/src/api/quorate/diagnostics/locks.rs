@@ -1,0 +1,77 @@
+//! Lists locks with their holders and waiters. Locks are found through their leases, so the other keys of the store cost nothing.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+
+use bytes::Bytes;
+use quorate_proto::quorate::v1::{ListLocksRequest, ListLocksResponse, LockContender, LockQueue};
+use quorate_state::{Caller, HolderLimit, KeyAccess, Range, SortOrder, SortTarget, View};
+use tonic::Status;
+
+use super::{DiagnosticsApi, LEASE_ADDRESSES};
+use crate::api::etcd::lock_queue::line_of;
+use crate::api::quorate::usage::bounded;
+use crate::api::request::{Call, status};
+
+const CONTENDERS_MAX: usize = 10;
+
+fn queue_of(view: &View, name: Bytes) -> Result<LockQueue, Status> {
+    let (sort_target, sort_order) = (SortTarget::CreateRevision, SortOrder::Ascend);
+    let range = Range { range: line_of(&name), sort_target, sort_order, ..Range::default() };
+    let (mut queue, mut lowest) = (LockQueue { name, ..LockQueue::default() }, HolderLimit::SHARED);
+    for (older, kv) in view.range(&range).map_err(status::of_state)?.kvs.iter().enumerate() {
+        lowest = lowest.min(HolderLimit::of(kv));
+        let holds = lowest.count().is_none_or(|count| older < count);
+        *(if holds { &mut queue.holders } else { &mut queue.waiters }) += 1;
+        if older < CONTENDERS_MAX {
+            queue.contenders.push(LockContender {
+                key: kv.copy_key(),
+                holds,
+                permits: HolderLimit::of(kv).count().and_then(|count| count.try_into().ok()).unwrap_or(0),
+                lease: kv.lease(),
+                create_revision: kv.create_revision(),
+                user: Bytes::copy_from_slice(view.catalog().lease_owner(kv.lease()).unwrap_or_default()),
+                ..LockContender::default()
+            });
+        }
+    }
+    Ok(queue)
+}
+
+/// Returns the locks under `prefix` that the caller may read, those with the most waiters first.
+fn queues(view: &View, caller: &Caller, prefix: &[u8]) -> Result<Vec<LockQueue>, Status> {
+    let (rights, mut names) = (view.rights(caller).map_err(status::of_auth)?, BTreeSet::new());
+    for (id, _) in view.leases().iter() {
+        for key in view.leases().keys(id).filter(|key| HolderLimit::stated_by(key, id).is_some()) {
+            let end = key.iter().rposition(|byte| *byte == b'/').filter(|end| key[..=*end].starts_with(prefix));
+            names.extend(end.map(|end| key.slice(..end)));
+        }
+    }
+    let readable = names.into_iter().filter(|name| rights.range(KeyAccess::Read, &line_of(name)).is_ok());
+    let mut queues = readable.map(|name| queue_of(view, name)).collect::<Result<Vec<_>, _>>()?;
+    queues.sort_by_key(|queue| Reverse(queue.waiters));
+    Ok(queues)
+}
+
+impl Call<DiagnosticsApi> {
+    pub(super) async fn list_locks(&self, request: ListLocksRequest) -> Result<ListLocksResponse, Status> {
+        let (limit, handle) = (bounded("limit", request.limit, 100, 1_000)? as usize, self.handle());
+        let is_stale = !self.catch_up_if_possible().await;
+        let (view, caller) = (handle.view(), self.caller().clone());
+        let tenant = view.tenant(&caller).filter(|tenant| !tenant.is_root);
+        let mut locks = self.scans.run_long(self.caller(), move || queues(&view, &caller, &request.prefix)).await?;
+        let total = locks.len() as u64;
+        locks.truncate(limit);
+        let states = if locks.is_empty() { Vec::new() } else { self.states(LEASE_ADDRESSES).await };
+        let addresses: HashMap<i64, String> = states.into_iter().flat_map(|state| state.lease_addresses).collect();
+        for contender in locks.iter_mut().flat_map(|lock| &mut lock.contenders) {
+            let (earliest_us, latest_us) = handle.shared.journal.lock().timeline.time_bounds(contender.create_revision);
+            // Without a lower bound, the upper one is only the time at which this member replayed its log.
+            contender.since_ms = if earliest_us == 0 { 0 } else { latest_us / 1_000 };
+            if tenant.as_ref().is_none_or(|tenant| tenant.name == contender.user) {
+                contender.address = addresses.get(&contender.lease).cloned().unwrap_or_default();
+            }
+        }
+        Ok(ListLocksResponse { locks, total, is_stale })
+    }
+}
