@@ -1,4 +1,4 @@
-# Health check of a ConsistentCluster and a ConsistentUser for Argo CD:
+# Health check of the five Quorate kinds for Argo CD:
 #
 #   kubectl patch configmap argocd-cm -n argocd --patch-file examples/argocd-health.yaml
 data:
@@ -9,6 +9,13 @@ data:
       conditions[condition.type] = condition
     end
     local ready, stalled = conditions.Ready, conditions.Stalled
+    -- A finished backup or recovery is never updated again, and earlier releases gave recoveries no conditions.
+    if status.phase == "Failed" then
+      return {status = "Degraded", message = status.message or ready.message}
+    end
+    if status.phase == "Completed" and obj.kind == "ConsistentRecovery" then
+      return {status = "Healthy", message = status.message}
+    end
     if ready == nil or status.observedGeneration ~= obj.metadata.generation then
       return {status = "Progressing", message = "waiting for the operator"}
     end
@@ -21,7 +28,17 @@ data:
     local byReason = {
       Paused = "Suspended", MemberFenced = "Suspended", WaitingForApproval = "Suspended",
       Unavailable = "Degraded", WritesRefused = "Degraded", ReconcileFailed = "Degraded", NotFollowing = "Degraded",
+      AwaitingApproval = "Suspended", NodeNotReady = "Degraded", DNSFailure = "Degraded",
       InvalidSpec = "Degraded", SecretConflict = "Degraded", ClusterTooOld = "Degraded",
     }
+    if ready.reason == "Expired" then
+      return {status = "Healthy", message = ready.message}
+    end
+    if obj.kind:find("Backup") and ready.status == "False" and ready.reason ~= "InProgress" then
+      return {status = ready.reason == "ClusterStopped" and "Suspended" or "Degraded", message = ready.message}
+    end
     return {status = byReason[ready.reason] or "Progressing", message = ready.message}
   resource.customizations.health.quorate.dev_ConsistentUser: *check
+  resource.customizations.health.quorate.dev_ConsistentRecovery: *check
+  resource.customizations.health.quorate.dev_ConsistentBackup: *check
+  resource.customizations.health.quorate.dev_ConsistentScheduledBackup: *check

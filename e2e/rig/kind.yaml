@@ -15,6 +15,8 @@ kubeadmConfigPatches:
     apiServer:
       extraArgs:
         - {name: runtime-config, value: ""}
+        # As on OpenShift.
+        - {name: enable-admission-plugins, value: "NodeRestriction,OwnerReferencesPermissionEnforcement"}
         - {name: audit-policy-file, value: /etc/kubernetes/audit/policy.yaml}
         - {name: audit-log-path, value: /var/log/kubernetes/audit.log}
         # One file that is only ever appended to is the easiest to read from outside.
@@ -33,6 +35,7 @@ kubeadmConfigPatches:
     kind: ClusterConfiguration
     apiServer:
       extraArgs:
+        enable-admission-plugins: NodeRestriction,OwnerReferencesPermissionEnforcement
         audit-policy-file: /etc/kubernetes/audit/policy.yaml
         audit-log-path: /var/log/kubernetes/audit.log
         audit-log-maxsize: "2000"

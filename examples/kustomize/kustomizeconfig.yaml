@@ -11,6 +11,8 @@ nameReference:
   - {kind: ConsistentCluster, path: spec/tls/peer/secretRef/name}
   - {kind: ConsistentCluster, path: spec/tls/client/revocationListSecretRef/name}
   - {kind: ConsistentCluster, path: spec/tls/peer/revocationListSecretRef/name}
+  - {kind: ConsistentCluster, path: spec/tls/client/additionalCASecretRef/name}
+  - {kind: ConsistentCluster, path: spec/tls/peer/additionalCASecretRef/name}
   - {kind: ConsistentCluster, path: spec/podTemplate/env/valueFrom/secretKeyRef/name}
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/repository/caSecretRef/name}
   - {kind: ConsistentCluster, path: spec/bootstrap/restore/repository/credentialsSecretRef/name}

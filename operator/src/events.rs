@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 use quorate_api::{Condition, ConditionStatus, ConsistentClusterStatus, DataOrigin, EventReason, LeaderStatus};
 use quorate_plan::recovery::RecoveryStep;
-use quorate_plan::{Blocked, Decision, MemberStep, ObjectStep, Operation, Report, RetireReason, Step, Waiting};
+use quorate_plan::{
+    Blocked, Decision, HeldEdit, MemberStep, ObjectStep, Operation, Report, RetireReason, Step, Waiting,
+};
 
 use crate::reconcile::{Acted, PassResult};
 
@@ -183,6 +185,10 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         ObjectStep::GrowVolume { size, .. } => {
             EventDraft::new(EventReason::VolumeGrown, format!("the volume of {member} is being expanded to {size}"))
         }
+        ObjectStep::ResizeMember { .. } => EventDraft::new(
+            EventReason::MemberResized,
+            format!("{member} gets its new CPU and memory in place; it is restarted only if Kubernetes refuses"),
+        ),
         ObjectStep::DeleteVolume { .. } => {
             EventDraft::new(EventReason::VolumeDeleted, format!("the volume of {member} was deleted"))
         }
@@ -212,6 +218,7 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         },
         ObjectStep::AddFinalizer
         | ObjectStep::ApplyObjects { .. }
+        | ObjectStep::SetEndpoints { .. }
         | ObjectStep::SetBudget { .. }
         | ObjectStep::CreateMember { .. }
         | ObjectStep::RecordMemberId { .. }
@@ -320,7 +327,7 @@ fn writable_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus
     }
 }
 
-/// Warns when a storage fault begins, when a member becomes slow, and when the progress deadline passes.
+/// Warns when a storage fault begins, when a member becomes slow or is kept down by its node or DNS, and when the progress deadline passes.
 fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> impl Iterator<Item = EventDraft> {
     let with_new_reason = |kind: &str| {
         now.condition(kind).filter(|now| before.condition(kind).is_none_or(|before| before.reason != now.reason))
@@ -330,7 +337,11 @@ fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus)
     let storage = storage.map(|c| EventDraft::new(EventReason::StorageUnhealthy, c.message.clone()));
     let slow = with_new_reason("Degraded").filter(|c| c.reason == "MemberSlow");
     let slow = slow.map(|c| EventDraft::new(EventReason::MemberSlow, c.message.clone()));
-    storage.into_iter().chain(slow).chain(stalled.map(|c| EventDraft::new(EventReason::Stalled, c.message.clone())))
+    let down =
+        with_new_reason("Degraded").filter(|c| ["NodeNotReady", "NodeCordoned", "DNSFailure"].contains(&&*c.reason));
+    let down = down.map(|c| EventDraft::new(EventReason::MemberDown, c.message.clone()));
+    let stalled = stalled.map(|c| EventDraft::new(EventReason::Stalled, c.message.clone()));
+    [storage, slow, down, stalled].into_iter().flatten()
 }
 
 /// Whether fewer members answered than an election needs.
@@ -365,7 +376,7 @@ fn upgrade_note(emitted: &LastPublished, found: &LastPublished, pass: &PassResul
     match (emitted.upgrading, found.upgrading) {
         (Some(false), Some(true)) => Some(EventDraft::new(
             EventReason::UpgradeStarted,
-            "members are being restarted one at a time to apply the changed spec; the leader is restarted last",
+            "members are being updated one at a time to apply the changed spec; the leader is updated last",
         )),
         (Some(true), Some(false)) => Some(EventDraft::new(
             EventReason::UpgradeFinished,
@@ -386,14 +397,24 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &PassResult) -> Option<E
     {
         return Some(EventDraft::new(EventReason::ForeignMember, format!("member {id} was not added by the operator")));
     }
-    let Decision::Blocked(blocked) = &pass.plan.next else { return None };
+    let blocked =
+        if let Decision::Blocked(blocked) = &pass.plan.next { blocked } else { pass.plan.report.held.as_ref()? };
     let text = blocked.to_string();
-    if before.condition("Ready").is_some_and(|c| c.message == text) {
+    // Sizes and counts in a message change while its cause stays the same.
+    let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+    let is_known = |c: &Condition| {
+        let has_figures =
+            matches!(blocked, Blocked::EditHeld(_) | Blocked::MemberWorse { .. } | Blocked::CanaryFailed { .. });
+        let is_same_edit = has_figures && c.observed_generation == pass.status.observed_generation;
+        c.message == text || (is_same_edit && words(&c.message) == words(&text))
+    };
+    if ["Ready", "Stalled"].into_iter().filter_map(|kind| before.condition(kind)).any(is_known) {
         return None;
     }
     let reason = match blocked {
-        Blocked::InvalidSpec { .. } => EventReason::InvalidSpec,
-        Blocked::CanaryFailed { .. } => EventReason::UpgradePaused,
+        Blocked::InvalidSpec { .. } | Blocked::EditHeld(HeldEdit::Invalid(_)) => EventReason::InvalidSpec,
+        Blocked::EditHeld(HeldEdit::Unsafe(_)) => EventReason::UnsafeEdit,
+        Blocked::CanaryFailed { .. } | Blocked::MemberWorse { .. } => EventReason::UpgradePaused,
         Blocked::ApprovalNeeded { .. } => EventReason::ApprovalNeeded,
         Blocked::AdoptionAmbiguous { .. } => EventReason::AdoptionAmbiguous,
         Blocked::RecoveryBlocked { .. } => EventReason::RecoveryBlocked,
@@ -503,6 +524,7 @@ mod tests {
             (with_condition("Stalled", ConditionStatus::True, "DeadlineExceeded"), "Stalled"),
             (with_condition("StorageHealthy", ConditionStatus::False, "DiskStalled"), "StorageUnhealthy"),
             (with_condition("Degraded", ConditionStatus::True, "MemberSlow"), "MemberSlow"),
+            (with_condition("Degraded", ConditionStatus::True, "NodeNotReady"), "MemberDown"),
         ] {
             let pass = found(status, Decision::Steady);
             assert_eq!(reasons(&changes(&ConsistentClusterStatus::default(), &pass)), [event]);

@@ -62,6 +62,7 @@ async fn in_span<W: Observer + Executor + Sync>(
     platform.add_credentials(intent, &mut seen).await;
     // Query the members after reading the objects, so that no member's report is older than the objects that describe that member.
     members.ask(&mut seen).await;
+    let intent = &intent.judged(&seen.observation);
     let plan = planned(intent, &seen);
     if let Some(operation) = plan.report.operation {
         tracing::Span::current().record("operation", operation.as_str());

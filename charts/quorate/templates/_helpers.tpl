@@ -55,14 +55,14 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- toYaml $context }}
 {{- end }}
 
-{{- /* Permissions for the Secrets that hold certificates. The operator accesses each Secret by name. */ -}}
+{{- /* Permissions for the Secrets that hold certificates. The operator accesses each Secret by name, and never deletes one. */ -}}
 {{- define "quorate.secretRules" -}}
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, create, update]
+  verbs: [get, create, update, delete]
 {{- end }}
 
-{{- /* Permissions for clusters and the objects that they own. The operator uses every verb. */ -}}
+{{- /* Permissions for clusters and the objects that they own. On OpenShift, changing the owner of an object requires permission to delete it. */ -}}
 {{- define "quorate.rules" -}}
 - apiGroups: [quorate.dev]
   resources: [consistentclusters]
@@ -85,25 +85,28 @@ annotations: {{- toYaml . | nindent 2 }}
   resources: [pods/eviction]
   verbs: [create]
 - apiGroups: [""]
+  resources: [pods/resize]
+  verbs: [patch]
+- apiGroups: [""]
   resources: [persistentvolumeclaims]
   verbs: [list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [services]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 {{- if and .Values.tlsSecrets.enabled (not .Values.tlsSecrets.namespaces) }}
 {{ include "quorate.secretRules" . }}
 {{- end }}
 {{- if .Values.certManager }}
 - apiGroups: [cert-manager.io]
   resources: [certificates]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 {{- end }}
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
-  verbs: [list, watch, create, patch]
+  verbs: [list, watch, create, patch, delete]
 # To detect that a namespace is being deleted, which finalizers must not block. A Role grants this for its own namespace.
 - apiGroups: [""]
   resources: [namespaces]

@@ -24,6 +24,12 @@ spec:
       interval: {{ $monitoring.interval }}
       # These metrics have each cluster's own namespace and name as labels.
       honorLabels: true
+      {{- if $monitoring.namespaces }}
+      # A Prometheus that enforces the namespace label renames the operator's to exported_namespace.
+      metricRelabelings:
+        - {sourceLabels: [namespace], targetLabel: cluster_namespace}
+        - {sourceLabels: [exported_namespace], regex: (.+), targetLabel: cluster_namespace}
+      {{- end }}
 {{- end }}
 {{- /* OpenShift confines monitors and rules to their own namespace. */}}
 {{- range $namespace := prepend ($monitoring.namespaces | default list) .Release.Namespace | uniq }}
@@ -64,6 +70,10 @@ spec:
       relabelings:
         - sourceLabels: [__meta_kubernetes_pod_label_quorate_dev_member]
           targetLabel: instance
+        {{- if $monitoring.namespaces }}
+        - sourceLabels: [__meta_kubernetes_namespace]
+          targetLabel: cluster_namespace
+        {{- end }}
     - port: client
       path: /metrics
       interval: {{ $monitoring.interval }}
@@ -73,6 +83,10 @@ spec:
           action: drop
         - sourceLabels: [__meta_kubernetes_pod_label_quorate_dev_member]
           targetLabel: instance
+        {{- if $monitoring.namespaces }}
+        - sourceLabels: [__meta_kubernetes_namespace]
+          targetLabel: cluster_namespace
+        {{- end }}
 {{- end }}
 {{- if $monitoring.rules.enabled }}
 ---
@@ -90,7 +104,23 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-{{ $.Files.Get "rules/quorate.yaml" | replace "runbook_url: docs/" (printf "runbook_url: %s" ($.Values.monitoring.rules.docsUrl | default "docs/")) | indent 2 }}
+{{- $text := $.Files.Get "rules/quorate.yaml" | replace "runbook_url: docs/" (printf "runbook_url: %s" ($monitoring.rules.docsUrl | default "docs/")) }}
+{{- if $monitoring.namespaces }}
+{{- $text = $text | replace "$labels.namespace" "or $labels.cluster_namespace $labels.namespace" | replace "(namespace, name" "(cluster_namespace, name" }}
+{{- end }}
+{{- if eq $namespace $.Release.Namespace }}
+{{ $text | indent 2 }}
+{{- else }}
+  {{- /* Rules in other namespaces cannot see the operator's metrics. */}}
+  groups:
+  {{- range (fromYaml $text).groups }}
+  {{- $rules := list }}
+  {{- range .rules }}{{ if not (contains "quorate_operator_" .expr) }}{{ $rules = append $rules . }}{{ end }}{{ end }}
+  {{- if $rules }}
+    - {{ dict "name" .name "rules" $rules | toYaml | indent 6 | trim }}
+  {{- end }}
+  {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if $monitoring.dashboards.enabled }}

@@ -10,10 +10,16 @@ use super::audit::AuditedRequest;
 pub type Right = (String, String, String);
 
 /// Permissions that the suite cannot exercise and that may therefore stay unused. Each entry includes the reason.
-pub const EXCUSED: [((&str, &str, &str), &str); 1] = [(
-    ("discovery.k8s.io", "endpointslices/restricted", "create"),
-    "required only on OpenShift, for an EndpointSlice that contains a pod address",
-)];
+pub const EXCUSED: [((&str, &str, &str), &str); 4] = [
+    (
+        ("discovery.k8s.io", "endpointslices/restricted", "create"),
+        "required only on OpenShift, for an EndpointSlice that contains a pod address",
+    ),
+    (("", "secrets", "delete"), FOR_OWNERS),
+    (("discovery.k8s.io", "endpointslices", "delete"), FOR_OWNERS),
+    (("cert-manager.io", "certificates", "delete"), FOR_OWNERS),
+];
+const FOR_OWNERS: &str = "checked by the owner-reference admission plugin when the operator changes an owner";
 
 /// The permissions that the given Roles and ClusterRoles grant.
 pub fn granted(roles: &[Value]) -> BTreeSet<Right> {

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::repository::BackupRepository;
-use crate::units::DURATION_PATTERN;
+use crate::rules;
 use crate::{Condition, Metadata, Resources};
 
 /// Label on the backups and the archiver pod of a schedule. Its value is the UID of the ConsistentScheduledBackup.
@@ -20,12 +20,14 @@ pub const READY: &str = "Ready";
 /// Condition of a schedule: the log is being archived. Absent if point-in-time restore is off.
 pub const ARCHIVING: &str = "Archiving";
 
+/// What to back up, and where to store it.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[kube(
     group = "quorate.dev",
     version = "v1alpha1",
     kind = "ConsistentBackup",
     shortname = "qcb",
+    category = "quorate",
     namespaced,
     doc = "One verified backup. Deleting the resource does not delete the stored data.",
     status = "ConsistentBackupStatus",
@@ -60,7 +62,7 @@ pub struct BackupSettings {
     pub retention: Option<BackupRetention>,
     /// Time after which an unfinished backup fails. Defaults to 1h.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    #[schemars(length(max = 32), transform = rules::duration)]
     pub deadline: Option<String>,
     /// Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
     /// verification loads all data. It also gets ephemeral storage in proportion to the cluster's storage quota.
@@ -80,13 +82,13 @@ pub struct BackupRetention {
     pub keep: Option<i32>,
     /// Also keeps all backups younger than this, such as 30d.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    #[schemars(length(max = 32), transform = rules::duration)]
     pub keep_for: Option<String>,
     /// How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
     /// earlier histories are removed after this period. The period starts with the first verified backup of the current history that is
     /// taken with this field set. By default, earlier histories are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    #[schemars(length(max = 32), transform = rules::duration)]
     pub keep_histories_for: Option<String>,
 }
 
@@ -95,17 +97,18 @@ pub struct BackupRetention {
 pub struct ArchiveSettings {
     /// Length of the point-in-time window, such as 3d. Defaults to retention.keepFor, or to 7d if that is not set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    #[schemars(length(max = 32), transform = rules::duration)]
     pub keep_for: Option<String>,
     /// Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests. Defaults to 10s.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    #[schemars(length(max = 32), transform = rules::duration)]
     pub max_lag: Option<String>,
     /// Resources of the archiver's pod, instead of spec.resources.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
 }
 
+/// The progress and the result of the backup.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentBackupStatus {
@@ -168,12 +171,14 @@ pub struct BackedUpCluster {
     pub size_bytes: i64,
 }
 
+/// What to back up, when, and where to store it.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[kube(
     group = "quorate.dev",
     version = "v1alpha1",
     kind = "ConsistentScheduledBackup",
     shortname = "qcsb",
+    category = "quorate",
     namespaced,
     doc = "Periodic verified backups and a continuous archive of the log. Deleting the resource does not delete the stored data.",
     status = "ScheduledBackupStatus",
@@ -216,6 +221,7 @@ pub struct ConsistentScheduledBackupSpec {
     pub settings: BackupSettings,
 }
 
+/// The state of the schedule and of its repository.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduledBackupStatus {

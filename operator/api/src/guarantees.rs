@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::rules;
+
 /// Which members must have a write before it is acknowledged, in addition to the majority that always has it. A client can choose another
 /// policy for one request with the header quorate-ack.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
@@ -11,7 +13,7 @@ pub struct Replication {
     /// Which members must have a write on disk before it is acknowledged, in PostgreSQL's syntax: MAJORITY, ALL, FIRST 2 (zone-a, zone-b,
     /// zone-c) or ANY 2 (zone-a, zone-b, zone-c). The names are zones, or nodes if zones are unknown. Defaults to MAJORITY.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 1024))]
+    #[schemars(length(min = 1, max = 1024), transform = rules::synchronous)]
     pub synchronous: Option<String>,
     /// How far the required members must have processed a write. RemoteFlush: they have it on disk, which PostgreSQL calls `on`.
     /// RemoteApply: they also serve it to readers. Defaults to RemoteFlush.
@@ -19,7 +21,7 @@ pub struct Replication {
     pub synchronous_commit: Option<SynchronousCommit>,
     /// How long a write waits for the required members, such as 5s. More than 10m counts as 10m. Defaults to 5s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = crate::units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::positive_duration)]
     pub timeout: Option<String>,
     /// What happens when the timeout expires. Report: the write remains in effect, and the response names the members that lack it.
     /// Rollback: the write never takes effect and is never visible; each write then costs two commits. Defaults to Report.
@@ -76,6 +78,6 @@ pub struct ReadGuarantees {
     pub follower_reads: Option<bool>,
     /// How stale the result of a serializable read may be: eventual (any age), bounded=5s, or linearizable. Defaults to eventual.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 64))]
+    #[schemars(length(min = 1, max = 64), transform = rules::read_level)]
     pub serializable_reads: Option<String>,
 }

@@ -14,6 +14,7 @@ pub mod recovery;
 pub mod replica;
 pub mod repository;
 pub mod requests;
+mod rules;
 pub mod scheduling;
 pub mod spec;
 pub mod status;
@@ -24,7 +25,10 @@ mod vocabulary;
 
 pub use guarantees::{ClientOverrides, OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit};
 pub use identity::{DataOrigin, StoredIdentity};
-pub use network::{ClientService, ExternalTrafficPolicy, Labels, Network, NetworkPeer, NetworkPolicyMode, ServiceType};
+pub use network::{
+    ClientService, EndpointServices, ExternalTrafficPolicy, Labels, Network, NetworkPeer, NetworkPolicyMode,
+    ServiceType,
+};
 pub use pods::{EnvVar, Metadata, PodSecurityContext, PodTemplate, TaintEffect, Toleration, TolerationOperator};
 pub use recovery::{
     BackupLocation, ClusterBootstrap, ConsistentRecovery, ConsistentRecoverySpec, InspectedCopy, RecoveryPhase,

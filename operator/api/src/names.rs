@@ -30,6 +30,8 @@ pub const MANAGED_BY: &str = "quorate";
 pub const ANNOTATION_MEMBER_ID: &str = "quorate.dev/member-id";
 /// On StatefulSets and pods: the hash of the pod template.
 pub const ANNOTATION_TEMPLATE_HASH: &str = "quorate.dev/template-hash";
+/// On pods: the hash of the pod template without CPU and memory. A pod whose value is current can be resized in place.
+pub const ANNOTATION_BASE_HASH: &str = "quorate.dev/base-hash";
 /// On StatefulSets: `seed` if the pod may bootstrap the cluster, otherwise `member`.
 pub const ANNOTATION_START: &str = "quorate.dev/start";
 /// On StatefulSets: the existing member that this StatefulSet's member will replace.
@@ -54,6 +56,8 @@ pub const ANNOTATION_IDENTITY: &str = "quorate.dev/identity";
 /// Set this annotation on a ConsistentCluster to choose which retained volumes it adopts. The value is the `quorate.dev/cluster-uid`
 /// label of those volumes, or `none`.
 pub const ANNOTATION_ADOPT: &str = "quorate.dev/adopt";
+/// On endpoint Services: the member that the Service leads to.
+pub const ANNOTATION_TARGET: &str = "quorate.dev/target";
 /// On the shared Services and the NetworkPolicy: the hash of what the operator applied.
 pub const ANNOTATION_OBJECTS_HASH: &str = "quorate.dev/objects-hash";
 
@@ -145,6 +149,12 @@ pub fn client_service(cluster: &str) -> String {
 /// The Service without a selector whose only endpoint is the serving leader, if there is one.
 pub fn leader_service(cluster: &str) -> String {
     format!("{cluster}-leader")
+}
+/// The number of endpoint Services. With three, a client has two left when one node fails.
+pub const ENDPOINT_SERVICES: usize = 3;
+/// The Services with permanent names that each lead to one voter.
+pub fn endpoint_services(cluster: &str) -> [String; ENDPOINT_SERVICES] {
+    std::array::from_fn(|slot| format!("{cluster}-endpoint-{slot}"))
 }
 pub fn budget(cluster: &str) -> String {
     cluster.to_owned()

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::pods::bounded;
+use crate::rules;
 use crate::scheduling::LabelSelectorRequirement;
 
 /// Which sources may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
@@ -28,13 +29,24 @@ pub struct Network {
     pub monitoring_from: Vec<NetworkPeer>,
     #[serde(default, skip_serializing_if = "ClientService::is_default")]
     pub client_service: ClientService,
+    /// Whether the operator maintains the Services NAME-endpoint-0 to NAME-endpoint-2. Each leads to a different voter, and their names
+    /// stay valid when members are replaced. Defaults to Enabled, except for clusters created before release 0.5 and clusters with
+    /// spec.tls.client.secretRef.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint_services: Option<EndpointServices>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EndpointServices {
+    Enabled,
+    Disabled,
 }
 
 /// The Service with the cluster's name, through which clients reach the ready members. You can edit the Service itself for anything that is
 /// not set here.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
-#[schemars(transform = bounded)]
+#[schemars(transform = bounded, transform = rules::service_type)]
 pub struct ClientService {
     /// Type of the Service. NodePort and LoadBalancer admit clients from outside the Kubernetes cluster, and open the client port to everyone
     /// unless allowFrom is set. Defaults to ClusterIP.
@@ -120,6 +132,7 @@ pub struct NetworkPeer {
 #[serde(rename_all = "camelCase")]
 #[schemars(transform = bounded)]
 pub struct Labels {
+    /// Labels that must all be present with these values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 16, "additionalProperties" = {"type": "string", "maxLength": 63}))]
     pub match_labels: BTreeMap<String, String>,

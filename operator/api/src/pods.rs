@@ -54,9 +54,11 @@ pub struct PodTemplate {
 /// Additional labels and annotations.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 pub struct Metadata {
+    /// Labels to add. Keys that the operator uses are not allowed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 63}))]
     pub labels: BTreeMap<String, String>,
+    /// Annotations to add. Keys under quorate.dev are not allowed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 16384}))]
     pub annotations: BTreeMap<String, String>,
@@ -71,9 +73,11 @@ impl Metadata {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct PodSecurityContext {
+    /// User ID of the member process. It cannot be root.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 2_147_483_647))]
     pub run_as_user: Option<i64>,
+    /// Primary group ID of the member process.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub run_as_group: Option<i64>,
@@ -82,10 +86,13 @@ pub struct PodSecurityContext {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub fs_group: Option<i64>,
+    /// Whether the kubelet changes the owner of the files at every mount (Always), or only if the root directory differs (OnRootMismatch).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fs_group_change_policy: Option<FsGroupChangePolicy>,
+    /// Further group IDs of the member process.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supplemental_groups: Vec<i64>,
+    /// SELinux context of the member process.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub se_linux_options: Option<SeLinuxOptions>,
 }
@@ -98,12 +105,16 @@ pub enum FsGroupChangePolicy {
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 pub struct SeLinuxOptions {
+    /// SELinux level, such as s0:c123,c456.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<String>,
+    /// SELinux role.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
+    /// SELinux type.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
+    /// SELinux user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
 }
@@ -111,8 +122,10 @@ pub struct SeLinuxOptions {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct EnvVar {
+    /// Name of the variable.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
+    /// Value of the variable. Not with valueFrom.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16384))]
     pub value: Option<String>,
@@ -124,10 +137,13 @@ pub struct EnvVar {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct EnvVarSource {
+    /// Takes the value from a field of the pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub field_ref: Option<FieldSelector>,
+    /// Takes the value from a ConfigMap in this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config_map_key_ref: Option<KeySelector>,
+    /// Takes the value from a Secret in this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_key_ref: Option<KeySelector>,
 }
@@ -142,7 +158,9 @@ pub struct FieldSelector {
 /// A key of a ConfigMap or Secret in this namespace.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeySelector {
+    /// Name of the ConfigMap or Secret.
     pub name: String,
+    /// The key that holds the value.
     pub key: String,
     /// If true and the key does not exist, the variable is not set; otherwise the pod does not start.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,6 +175,7 @@ pub struct Toleration {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 316))]
     pub key: Option<String>,
+    /// Equal tolerates a taint with this value. Exists tolerates any value.
     #[serde(default)]
     pub operator: TolerationOperator,
     /// Value of the taint. Only with operator Equal.

@@ -5,8 +5,8 @@ use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Resources;
 use crate::repository::BackupRepository;
+use crate::{Condition, Resources};
 
 /// The initial data of a new cluster.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
@@ -161,6 +161,7 @@ pub struct RestoreStatus {
     kind = "ConsistentRecovery",
     plural = "consistentrecoveries",
     shortname = "qcr",
+    category = "quorate",
     namespaced,
     doc = "A one-time request to rebuild a cluster that has lost its quorum, or to return it to an earlier state.",
     status = "RecoveryStatus",
@@ -230,6 +231,10 @@ pub struct RecoveryStatus {
     /// A hash that identifies the recovery plan, including its source and its possible loss. See spec.approve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_hash: Option<String>,
+    /// Ready is True when the recovery has completed. Stalled is True while it is blocked, and after it has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]

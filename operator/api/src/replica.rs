@@ -6,14 +6,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::repository::BackupRepository;
-use crate::units::DURATION_PATTERN;
+use crate::rules;
 use crate::{Resources, SecretRef};
 
 #[derive(KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("self.role == 'Primary' || has(self.source)")
-        .message("spec.replica.source is required while role is Replica; name the cluster or repository to follow")
+        .message("spec.replica.source is required while role is Replica; name the cluster or repository to follow"),
+    validation = Rule::new("!has(self.delay) || !self.delay.matches('[1-9]') || !has(self.source) || !has(self.source.etcd)")
+        .message("spec.replica.delay cannot be used with an etcd source; remove it")
 )]
 pub struct ClusterReplica {
     /// Whether this cluster accepts writes (Primary) or follows its source (Replica). To switch over, exchange the roles of the two
@@ -27,7 +29,7 @@ pub struct ClusterReplica {
     /// How long the replica waits before it applies each write from a Quorate cluster or a repository, such as 1h. Defaults to no
     /// delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), pattern(DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::duration)]
     pub delay: Option<String>,
     /// Permits a switchover although this cluster has quorum registers, which are not replicated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -47,7 +49,9 @@ pub enum ReplicaRole {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("(has(self.clusterName) ? 1 : 0) + (has(self.quorate) ? 1 : 0) + (has(self.etcd) ? 1 : 0) + (has(self.repository) ? 1 : 0) == 1")
-        .message("spec.replica.source: set exactly one of clusterName, quorate, etcd and repository")
+        .message("spec.replica.source: set exactly one of clusterName, quorate, etcd and repository"),
+    validation = Rule::new("has(self.repository) ? has(self.path) : !has(self.path) && !has(self.history)")
+        .message("spec.replica.source: repository needs a path such as shop/orders, and path and history need repository")
 )]
 pub struct ReplicaSource {
     /// A ConsistentCluster in this namespace. The operator supplies its addresses and credentials.

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::SecretRef;
-use crate::units::DURATION_PATTERN;
+use crate::rules;
 
 /// A bucket or volume that holds backups. Each cluster uses the folder NAMESPACE/NAME in it.
 #[derive(KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
@@ -51,7 +51,7 @@ pub struct BackupRepository {
     pub encryption_secret_ref: Option<SecretFileRef>,
     /// Time limit of one storage request, including retries. Defaults to 60s.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    #[schemars(length(max = 32), transform = rules::duration)]
     pub timeout: Option<String>,
 }
 

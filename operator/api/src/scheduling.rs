@@ -25,8 +25,10 @@ pub struct Affinity {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeAffinity {
+    /// The nodes on which a member may be scheduled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub required_during_scheduling_ignored_during_execution: Option<NodeSelector>,
+    /// The nodes that the scheduler prefers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preferred_during_scheduling_ignored_during_execution: Vec<PreferredSchedulingTerm>,
 }
@@ -42,8 +44,10 @@ pub struct NodeSelector {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct PreferredSchedulingTerm {
+    /// How strongly this term counts against the others, from 1 to 100.
     #[schemars(range(min = 1, max = 100))]
     pub weight: i32,
+    /// The nodes that get this weight.
     pub preference: NodeSelectorTerm,
 }
 
@@ -61,9 +65,12 @@ pub struct NodeSelectorTerm {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeSelectorRequirement {
+    /// The label or field of the node.
     #[schemars(length(min = 1, max = 316))]
     pub key: String,
+    /// How the label or field is compared with values.
     pub operator: NodeSelectorOperator,
+    /// One or more values for In and NotIn, one number for Gt and Lt, and none otherwise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
 }
@@ -82,8 +89,10 @@ pub enum NodeSelectorOperator {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct PodTerms {
+    /// Terms that must all hold when a member is scheduled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub required_during_scheduling_ignored_during_execution: Vec<PodAffinityTerm>,
+    /// Terms that the scheduler tries to satisfy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub preferred_during_scheduling_ignored_during_execution: Vec<WeightedPodAffinityTerm>,
 }
@@ -91,8 +100,10 @@ pub struct PodTerms {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct WeightedPodAffinityTerm {
+    /// How strongly this term counts against the others, from 1 to 100.
     #[schemars(range(min = 1, max = 100))]
     pub weight: i32,
+    /// The pods and the domains that this weight refers to.
     pub pod_affinity_term: PodAffinityTerm,
 }
 
@@ -123,6 +134,7 @@ pub struct TopologySpreadConstraint {
     /// How many more pods one domain may have than another.
     #[schemars(range(min = 1, max = 16))]
     pub max_skew: i32,
+    /// Whether a member that would exceed maxSkew stays pending (DoNotSchedule) or is scheduled (ScheduleAnyway).
     pub when_unsatisfiable: WhenUnsatisfiable,
     /// The pods that are counted. Defaults to the members of this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,8 +169,10 @@ pub enum NodeInclusionPolicy {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct LabelSelector {
+    /// Labels that must all be present with these values.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub match_labels: BTreeMap<String, String>,
+    /// Requirements that must all match, in addition to matchLabels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub match_expressions: Vec<LabelSelectorRequirement>,
 }
@@ -166,9 +180,12 @@ pub struct LabelSelector {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct LabelSelectorRequirement {
+    /// The key of the label.
     #[schemars(length(min = 1, max = 316))]
     pub key: String,
+    /// How the label is compared with values.
     pub operator: LabelSelectorOperator,
+    /// One or more values for In and NotIn, and none otherwise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
 }

@@ -3,6 +3,8 @@
 //! The API server rejects what the schema and its CEL rules can detect, and the planner's validation rejects the rest. A rejected spec
 //! changes nothing. `kubectl explain` prints the doc comments of the fields.
 
+use std::collections::BTreeMap;
+
 use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,6 +15,7 @@ use crate::pods::{Metadata, PodTemplate};
 use crate::quantity;
 use crate::recovery::ClusterBootstrap;
 use crate::replica::ClusterReplica;
+use crate::rules;
 use crate::status::ConsistentClusterStatus;
 use crate::transactions::ClusterTransactions;
 use crate::units;
@@ -37,6 +40,7 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     shortname = "cc",
     // A second short name, because Cluster API also uses `cc`.
     shortname = "qcc",
+    category = "quorate",
     namespaced,
     doc = "A replicated key-value store that answers the etcd v3 API.",
     status = "ConsistentClusterStatus",
@@ -60,7 +64,7 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     printcolumn(name = "Version", type_ = "string", json_path = ".status.clusterVersion", priority = 1),
     printcolumn(name = "Term", type_ = "integer", json_path = ".status.raft.term", priority = 1),
     printcolumn(name = "ConfigIndex", type_ = "integer", json_path = ".status.membership.configIndex", priority = 1),
-    printcolumn(name = "Role", type_ = "string", json_path = ".status.replica.role", priority = 1),
+    printcolumn(name = "Role", type_ = "string", json_path = ".status.replica.role"),
     printcolumn(
         name = "Lag",
         type_ = "integer",
@@ -73,7 +77,11 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
         .message("metadata.name can have lower-case letters, digits and '-', must start with a letter and must not end with '-', because it names Services; choose another name"),
     validation = Rule::new("self.spec.storage.changePolicy == 'Replace' || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.expandingFrom) && quantity(string(self.spec.storage.size)).compareTo(quantity(oldSelf.status.expandingFrom)) >= 0)")
-        .message("spec.storage.size cannot shrink below the capacity of the volumes while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace")
+        .message("spec.storage.size cannot shrink below the capacity of the volumes while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace"),
+    // A stored object is exempt, because a failing rule at the root would also block its status and the removal of its finalizer.
+    validation = Rule::new("!has(self.spec.replica) || !has(self.spec.replica.source) || !has(self.spec.replica.source.clusterName) || self.spec.replica.source.clusterName != self.metadata.name || (oldSelf.hasValue() && has(oldSelf.value().spec.replica) && has(oldSelf.value().spec.replica.source) && has(oldSelf.value().spec.replica.source.clusterName) && oldSelf.value().spec.replica.source.clusterName == self.metadata.name)")
+        .optional_old_self(true)
+        .message("spec.replica.source.clusterName names this cluster; name another ConsistentCluster, such as orders-east")
 )]
 #[x_kube(
     validation = Rule::new("!has(self.resources) || !has(self.resources.limits) || !has(self.resources.limits.memory) || !has(self.options) || !has(self.options.quotaBackendBytes) || quantity(string(self.resources.limits.memory)).add(quantity(string(self.resources.limits.memory))).compareTo(quantity(string(self.options.quotaBackendBytes)).add(quantity(string(self.options.quotaBackendBytes))).add(quantity(string(self.options.quotaBackendBytes)))) >= 0")
@@ -89,7 +97,7 @@ pub struct ConsistentClusterSpec {
     /// Container image of the members. Defaults to the image of the operator that created the cluster, and does not change when the
     /// operator is upgraded. A new image is rolled out one member at a time, the leader last.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[schemars(length(max = 255))]
+    #[schemars(length(max = 255), transform = rules::image)]
     pub image: String,
     /// When the kubelet pulls the image. Defaults to IfNotPresent.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,7 +123,7 @@ pub struct ConsistentClusterSpec {
     /// How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the condition Stalled
     /// becomes True.
     #[serde(default = "default_progress_deadline")]
-    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::positive_duration)]
     pub progress_deadline: String,
     /// The initial data of a new cluster. By default, a new cluster is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -128,7 +136,11 @@ pub struct ConsistentClusterSpec {
     pub storage: Storage,
     #[serde(default)]
     pub timing: Timing,
+    /// CPU and memory of each member. Members hold all data in memory, so the memory limit bounds how much they can store. A resource
+    /// with neither a request nor a limit gets a request of 100m for CPU and 256Mi for memory. Where Kubernetes can, running members are
+    /// resized without a restart.
     #[serde(default)]
+    #[schemars(transform = rules::requests_within_limits)]
     pub resources: Resources,
     #[serde(default)]
     pub topology: Topology,
@@ -153,6 +165,11 @@ pub struct ConsistentClusterSpec {
     pub consistency: ReadGuarantees,
     #[serde(default, skip_serializing_if = "ClusterTransactions::is_default")]
     pub transactions: ClusterTransactions,
+    /// Labels for the objects that the operator creates for this cluster. A change restarts the members one at a time. Existing volume
+    /// claims keep their labels, and Secrets get new labels when they are renewed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32, "additionalProperties" = {"type": "string", "maxLength": 63}))]
+    pub common_labels: BTreeMap<String, String>,
 }
 
 impl Default for ConsistentClusterSpec {
@@ -182,6 +199,7 @@ impl Default for ConsistentClusterSpec {
             replication: Replication::default(),
             consistency: ReadGuarantees::default(),
             transactions: ClusterTransactions::default(),
+            common_labels: BTreeMap::new(),
         }
     }
 }
@@ -272,12 +290,12 @@ pub struct Repair {
     /// How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this off. A member is
     /// replaced only while the others form a quorum. A member whose volume is lost is replaced at once.
     #[serde(default = "default_replace_unhealthy_after")]
-    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::replace_after)]
     pub replace_unhealthy_after: String,
     /// How long a member may be much slower than the others before it is replaced by a new one, such as 30m. At least 1m. By default, a
     /// slow member is only reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::replace_after)]
     pub replace_slow_after: Option<String>,
 }
 
@@ -385,12 +403,12 @@ pub struct Timing {
     pub profile: TimingProfile,
     /// Time between two heartbeats of the leader, such as 50ms. At least 5ms. Only with profile Custom.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN))]
+    #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN), transform = rules::heartbeat)]
     pub heartbeat: Option<String>,
     /// How long a follower waits without a heartbeat before it calls an election, such as 150ms. Each follower waits a random time between
     /// this and twice this. At least 3 heartbeats, at most 50s. Only with profile Custom.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN))]
+    #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN), transform = rules::election)]
     pub election: Option<String>,
 }
 
@@ -404,15 +422,14 @@ pub enum TimingProfile {
     Custom,
 }
 
-/// CPU and memory of each member.
+/// The compute resources of a container.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {
-    /// The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-    /// and 256Mi for memory.
+    /// The resources that Kubernetes reserves for the container.
     #[serde(default)]
     pub requests: ResourceAmounts,
-    /// The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+    /// The most that the container may use.
     #[serde(default)]
     pub limits: ResourceAmounts,
 }
@@ -428,7 +445,7 @@ pub struct ResourceAmounts {
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub memory: Option<String>,
-    /// Node-local storage for logs, such as 1Gi.
+    /// Node-local storage for logs and temporary files, such as 1Gi.
     #[serde(
         rename = "ephemeral-storage",
         default,
@@ -444,7 +461,9 @@ pub struct ResourceAmounts {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("!has(self.autoCompactionMode) || self.autoCompactionMode != 'Revision' || (has(self.autoCompactionRetention) && self.autoCompactionRetention.matches('^[0-9]+$'))")
-        .message("spec.options.autoCompactionRetention must be a number of revisions, such as 1000, while autoCompactionMode is Revision; write one, or set autoCompactionMode to Periodic")
+        .message("spec.options.autoCompactionRetention must be a number of revisions, such as 1000, while autoCompactionMode is Revision; write one, or set autoCompactionMode to Periodic"),
+    validation = Rule::new("!has(self.auditLogPrefixes) || size(self.auditLogPrefixes) == 0 || (has(self.auditLogLevel) && self.auditLogLevel != 'admin')")
+        .message("spec.options.auditLogPrefixes has no effect; remove it, or set auditLogLevel to writes or all")
 )]
 pub struct Options {
     /// Unit of autoCompactionRetention. Periodic: a time. Revision: a number of revisions. Defaults to Periodic.
@@ -453,13 +472,13 @@ pub struct Options {
     /// How much key history is kept, such as 30m; a plain number is in hours. Members compact older versions automatically. With 0, they
     /// keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = format!("^[0-9]{{1,9}}$|{}", units::DURATION_PATTERN)))]
+    #[schemars(length(max = 20), transform = rules::retention)]
     pub auto_compaction_retention: Option<String>,
     /// The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is reached, writes that
     /// add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the memory limit or a third of the
     /// volume size, whichever is less.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "quantity::size")]
+    #[schemars(schema_with = "quantity::storage_quota")]
     pub quota_backend_bytes: Option<String>,
     /// Log level of the members. Defaults to info.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -478,7 +497,7 @@ pub struct Options {
     pub audit_log_prefixes: Vec<String>,
     /// Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off. Defaults to 300ms.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::duration)]
     pub slow_request_threshold: Option<String>,
     /// Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as its leader
     /// lease is valid. This is faster, but it is safe only if the clocks of all nodes run at the same speed to within 5 % and do not
@@ -496,7 +515,7 @@ pub struct Options {
     pub snapshot_catchup_entries: Option<i64>,
     /// Largest request that members accept, such as 4Mi. At most 8Mi. Defaults to 1.5 MiB.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "quantity::size")]
+    #[schemars(schema_with = "quantity::request_size")]
     pub max_request_bytes: Option<String>,
     /// Largest number of operations in one transaction. Defaults to 128.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -509,7 +528,7 @@ pub struct Options {
     /// Longest time that a write waits for its batch to fill, both on the member that received it and on the leader. At most 1s. Defaults
     /// to 10ms.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::batch_delay)]
     pub max_batch_delay: Option<String>,
 }
 
@@ -583,7 +602,9 @@ pub struct Tls {
     validation = Rule::new("!has(self.mode) || !has(oldSelf.mode) || self.mode == oldSelf.mode || self.mode == 'Preferred' || oldSelf.mode == 'Preferred'")
         .message("spec.tls: mode cannot change between Disabled and Required in one step; set it to Preferred first"),
     validation = Rule::new("(has(self.certManager) == has(oldSelf.certManager) && has(self.secretRef) == has(oldSelf.secretRef)) || (has(oldSelf.mode) && oldSelf.mode == 'Disabled')")
-        .message("spec.tls: the source of certificates can change only while mode is Disabled, because members with old and new certificates would not trust each other; set mode to Preferred, then to Disabled, change the source, and set the mode back")
+        .message("spec.tls: the source of certificates can change only while mode is Disabled, because members with old and new certificates would not trust each other; set mode to Preferred, then to Disabled, change the source, and set the mode back"),
+    validation = Rule::new("!has(self.secretRef) || !has(self.extraNames) || size(self.extraNames) == 0")
+        .message("spec.tls: extraNames has no effect with secretRef; remove it, and put names such as db.example.com into your certificate")
 )]
 pub struct TlsListener {
     /// Whether connections use TLS. Defaults to Required. Clusters created before TLS was the default keep Disabled.
@@ -609,7 +630,7 @@ pub struct TlsListener {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revocation_list_secret_ref: Option<SecretRef>,
     /// Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients. Their certificates
-    /// need no role, and their common name is the user. Whoever has the key of such an authority can act as any user. Requires members of
+    /// need no role, and their common name is the user. The holder of such an authority's key can act as any user. Requires members of
     /// release 0.5. Members are not restarted when the content of the Secret changes.
     #[serde(default, rename = "additionalCASecretRef", skip_serializing_if = "Option::is_none")]
     pub additional_ca_secret_ref: Option<SecretRef>,
@@ -663,12 +684,14 @@ pub enum PrivateKeyAlgorithm {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct IssuerRef {
+    /// Name of the issuer.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
     /// Kind of the issuer: Issuer (in this namespace), ClusterIssuer, or the kind of an external issuer.
     #[serde(default = "default_issuer_kind")]
     #[schemars(length(min = 1, max = 63))]
     pub kind: String,
+    /// API group of the issuer.
     #[serde(default = "default_issuer_group")]
     #[schemars(length(min = 1, max = 253))]
     pub group: String,
@@ -684,6 +707,7 @@ fn default_issuer_group() -> String {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretRef {
+    /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 }

@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::RestoreStatus;
 use crate::replica::ClusterReplicaStatus;
+use crate::units;
 
 /// The maximum number of members in a status.
 pub const MEMBERS_MAX: usize = 15;
 
 // The status has a default because deployment tools consider a resource without a status to be ready.
+/// The state of the cluster, as the operator last observed it.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("default" = {"observedGeneration": -1}))]
@@ -55,14 +57,19 @@ pub struct ConsistentClusterStatus {
     /// The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_version: Option<String>,
+    /// The serving leader. Not set while there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<LeaderStatus>,
+    /// The committed membership.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<MembershipStatus>,
+    /// The leader's log position, for diagnosis. It is updated about twice a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft: Option<RaftStatus>,
+    /// How many voters are available, and how many more may fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumStatus>,
+    /// The elections that followed the loss of a leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<FailoverStatus>,
     /// The change in progress.
@@ -78,6 +85,7 @@ pub struct ConsistentClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub plan: Vec<PlannedStepStatus>,
+    /// One entry for each member, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 15), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub members: Vec<MemberStatus>,
@@ -95,6 +103,10 @@ pub struct ConsistentClusterStatus {
     /// A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to these participants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub participant_hashes: Vec<String>,
+    /// The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or unsafe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_valid_spec: Option<String>,
+    /// The health and progress of the cluster. Ready summarizes the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 24), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -112,8 +124,11 @@ pub struct OperatorStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct LeaderStatus {
+    /// Name of the member.
     pub name: String,
+    /// Member ID, in hexadecimal.
     pub id: String,
+    /// The Raft term in which the member was elected.
     pub term: i64,
     /// Log index of the first entry that the leader wrote in this term.
     pub own_term_index: i64,
@@ -128,15 +143,20 @@ pub struct LeaderStatus {
 pub struct MembershipStatus {
     /// Log index of the newest committed membership change.
     pub config_index: i64,
+    /// Number of members that vote.
     pub voters: i32,
+    /// Number of members that receive the log but do not vote yet.
     pub learners: i32,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct RaftStatus {
+    /// The current term.
     pub term: i64,
+    /// Index of the last log entry that a majority has stored.
     pub commit_index: i64,
+    /// Index of the last log entry that the leader has applied.
     pub last_applied: i64,
     /// Entries that are committed but that the leader has not applied yet.
     pub pending_entries: i64,
@@ -149,6 +169,7 @@ pub struct RaftStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct QuorumStatus {
+    /// Number of voters that form a majority.
     pub required: i32,
     /// Number of voters that the leader can reach.
     pub reachable: i32,
@@ -164,8 +185,10 @@ pub struct QuorumStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct SurvivesStatus {
+    /// Whether a quorum remains if any one node fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<bool>,
+    /// Whether a quorum remains if any one zone fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<bool>,
 }
@@ -173,10 +196,12 @@ pub struct SurvivesStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct FailoverStatus {
+    /// Number of failovers that the operator has seen.
     pub count: i64,
     /// Time from the old leader's last heartbeat until the new leader served requests, as measured by the new leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_duration_ms: Option<i64>,
+    /// The cause of the last failover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_reason: Option<String>,
 }
@@ -187,8 +212,10 @@ pub struct OperationStatus {
     /// Bootstrap, ScaleOut, ScaleIn, Upgrade, ReplaceMember, ScaleToZero, ExpandVolume, Recover, ChangeRole or Delete.
     #[serde(rename = "type")]
     pub kind: String,
+    /// The step that is next, or that the operator waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
+    /// The member that the step concerns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
     /// When this step became the next step of the plan. spec.progressDeadline is measured from this time.
@@ -209,7 +236,9 @@ pub struct AwaitedVoterStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct PlannedStepStatus {
+    /// Name of the step, such as RestartMember.
     pub step: String,
+    /// The member that the step concerns, if it is known yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<String>,
     /// Why the step cannot be taken yet, in one word.
@@ -218,6 +247,7 @@ pub struct PlannedStepStatus {
     /// The current value of the quantity that the step waits for. The field need has the required value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub have: Option<i64>,
+    /// The value at which the step can be taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub need: Option<i64>,
 }
@@ -225,12 +255,16 @@ pub struct PlannedStepStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberStatus {
+    /// Name of the member and of its StatefulSet.
     pub name: String,
+    /// Member ID, in hexadecimal. Not set until the member has joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Leader, Follower, Candidate, PreCandidate, Learner, Removed or Unknown.
     pub role: String,
+    /// Whether the member serves linearizable requests.
     pub ready: bool,
+    /// The release that the member runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Number of log entries that this member still lacks.
@@ -256,7 +290,9 @@ pub struct MemberStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ParticipantStatus {
+    /// The name by which transactions refer to the other cluster.
     pub name: String,
+    /// Whether both clusters are configured for each other.
     pub ready: bool,
     /// Why transactions with this cluster are not possible, and what to do about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -266,17 +302,22 @@ pub struct ParticipantStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
+    /// What the condition describes, such as Ready.
     #[serde(rename = "type")]
     #[schemars(length(max = 316))]
     pub kind: String,
+    /// Whether the condition holds.
     pub status: ConditionStatus,
+    /// The generation of the spec that the condition describes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// When the value of status last changed.
     #[schemars(extend("format" = "date-time"))]
     pub last_transition_time: String,
+    /// The cause, as one word for programs.
     #[schemars(length(min = 1, max = 1024))]
     pub reason: String,
+    /// The cause and, where needed, the remedy.
     #[schemars(length(max = 32768))]
     pub message: String,
 }
@@ -286,6 +327,34 @@ pub enum ConditionStatus {
     True,
     False,
     Unknown,
+}
+
+impl Condition {
+    /// Builds a condition. It keeps its transition time from `previous` if its status is unchanged.
+    pub fn following(
+        previous: &[Condition],
+        (kind, status): (&str, ConditionStatus),
+        (reason, message): (&str, String),
+        generation: Option<i64>,
+        now_ms: u64,
+    ) -> Condition {
+        let unchanged = previous.iter().find(|old| old.kind == kind && old.status == status);
+        let since = unchanged.map_or_else(|| units::rfc3339(now_ms), |old| old.last_transition_time.clone());
+        Condition {
+            kind: kind.to_owned(),
+            status,
+            observed_generation: generation,
+            last_transition_time: since,
+            reason: reason.to_owned(),
+            message,
+        }
+    }
+
+    /// Restates a False `Ready` condition as `Stalled`, by which deployment tools recognize that waiting does not help.
+    #[must_use]
+    pub fn as_stalled(&self) -> Condition {
+        Condition { kind: "Stalled".to_owned(), status: ConditionStatus::True, ..self.clone() }
+    }
 }
 
 impl ConsistentClusterStatus {
@@ -312,6 +381,8 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let mut status = status.clone();
     status.last_observed_time = None;
     status.operator = None;
+    // An older CRD lacks this field. It is still written promptly, because an edit also changes the generation.
+    status.last_valid_spec = None;
     if let Some(raft) = &mut status.raft {
         raft.commit_index = 0;
         raft.last_applied = 0;

@@ -2,8 +2,8 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-/// The grammar of [`duration_ms`], for CRD schemas.
-pub(crate) const DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$";
+/// The grammar of [`duration_ms`], as an unanchored regular expression that needs no escaping in CEL.
+pub(crate) const DURATION: &str = "[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)";
 /// The duration grammar without days, for fields that a CEL rule passes to `duration()`.
 pub(crate) const CEL_DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$";
 

@@ -9,15 +9,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::pods::Metadata;
 use crate::quantity;
+use crate::rules;
 use crate::status::Condition;
-use crate::units;
 
 /// Annotation on a ConsistentUser. Each new value rotates the credentials once.
 pub const ANNOTATION_ROTATE: &str = "quorate.dev/rotate";
 /// Label on a user's Secret: the name of the ConsistentUser.
 pub const LABEL_USER: &str = "quorate.dev/user";
 
-#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[derive(KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[x_kube(
+    validation = Rule::new("self.enabled || !has(self.grants) || size(self.grants) == 0")
+        .message("spec.authentication.grants cannot limit users while authentication is disabled; set enabled to true, or remove the grants")
+)]
 pub struct ClusterAuthentication {
     /// Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires cluster version 0.3.
     pub enabled: bool,
@@ -25,6 +29,29 @@ pub struct ClusterAuthentication {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub participants: Vec<ParticipantGrant>,
+    /// The other namespaces whose ConsistentUsers may use this cluster, and their limits. Removing an entry revokes its users.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["namespace"]))]
+    pub grants: Vec<NamespaceGrant>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct NamespaceGrant {
+    /// The namespace of the ConsistentUsers. The cluster's NetworkPolicy admits its pods.
+    #[schemars(length(min = 1, max = 47), pattern(r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    pub namespace: String,
+    /// The keys that these users may be given access to.
+    #[schemars(length(max = 16))]
+    pub permissions: Vec<DeclaredPermission>,
+    /// Limits for all users of the namespace together. A user's own quota applies in addition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = rules::remove_all)]
+    pub quota: Option<UserQuota>,
+    /// How many ConsistentUsers of the namespace are served, the oldest first. Defaults to 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 32))]
+    pub max_users: Option<i32>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
@@ -71,6 +98,7 @@ pub enum DeclaredAccess {
     kind = "ConsistentUser",
     plural = "consistentusers",
     shortname = "qcu",
+    category = "quorate",
     namespaced,
     doc = "A user of a ConsistentCluster. The operator keeps its credentials in a Secret.",
     status = "ConsistentUserStatus",
@@ -78,6 +106,7 @@ pub enum DeclaredAccess {
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterName"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].status"),
     printcolumn(name = "Status", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason"),
+    printcolumn(name = "Quota", type_ = "string", json_path = ".status.conditions[?(@.type==\"WithinQuota\")].reason"),
     printcolumn(name = "Secret", type_ = "string", json_path = ".status.secretName"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     validation = Rule::new("size(self.metadata.name) <= 50")
@@ -86,14 +115,21 @@ pub enum DeclaredAccess {
 #[x_kube(
     validation = Rule::new("self.clusterName == oldSelf.clusterName")
         .message("spec.clusterName cannot change; create another ConsistentUser"),
+    validation = Rule::new("has(self.clusterNamespace) == has(oldSelf.clusterNamespace) && (!has(self.clusterNamespace) || self.clusterNamespace == oldSelf.clusterNamespace)")
+        .message("spec.clusterNamespace cannot change; create another ConsistentUser"),
     validation = Rule::new("has(self.secretName) == has(oldSelf.secretName) && (!has(self.secretName) || self.secretName == oldSelf.secretName)")
         .message("spec.secretName cannot change; create another ConsistentUser")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentUserSpec {
-    /// Name of the ConsistentCluster in this namespace.
+    /// Name of the ConsistentCluster.
     #[schemars(length(min = 1, max = 40))]
     pub cluster_name: String,
+    /// Namespace of the ConsistentCluster. Defaults to this namespace. A cluster in another namespace must list this one in
+    /// spec.authentication.grants, which limits the user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63), pattern(r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    pub cluster_namespace: Option<String>,
     /// The keys that the user may access. The user has the union of all listed permissions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
@@ -143,6 +179,10 @@ pub struct SecretKeys {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
     pub endpoints: Option<String>,
+    /// The key of the comma-separated URLs of the endpoint Services. Defaults to member-endpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
+    pub member_endpoints: Option<String>,
     /// The key of the user name. Defaults to username.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = SECRET_KEY_PATTERN))]
@@ -161,13 +201,14 @@ impl SecretKeys {
     }
 
     /// Returns the default name and the chosen name of each key.
-    pub fn names(&self) -> [(&'static str, &str); 6] {
-        let SecretKeys { ca, certificate, private_key, endpoints, username, password } = self;
+    pub fn names(&self) -> [(&'static str, &str); 7] {
+        let SecretKeys { ca, certificate, private_key, endpoints, member_endpoints, username, password } = self;
         [
             ("ca.crt", ca),
             ("tls.crt", certificate),
             ("tls.key", private_key),
             ("endpoints", endpoints),
+            ("member-endpoints", member_endpoints),
             ("username", username),
             ("password", password),
         ]
@@ -268,14 +309,15 @@ pub struct CredentialRotation {
     /// Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By default,
     /// credentials are not rotated automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::duration)]
     pub interval: Option<String>,
     /// How long replaced credentials stay valid. 0s revokes them immediately. Defaults to 10m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
+    #[schemars(length(max = 20), transform = rules::duration)]
     pub grace_period: Option<String>,
 }
 
+/// The credentials and the quota of the user, as the operator last applied them.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("default" = {"observedGeneration": -1}))]
@@ -295,10 +337,11 @@ pub struct ConsistentUserStatus {
     /// When the last of the replaced credentials will be revoked. Absent after that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_valid_until: Option<String>,
-    /// The limits and usage of spec.quota.
+    /// The limits and usage of spec.quota, or of the quota in the namespace's grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<UserQuotaStatus>,
-    /// Ready is True when the cluster and the Secret match the spec.
+    /// Ready is True when the cluster and the Secret match the spec. Stalled is True while an edit is needed. WithinQuota is False while
+    /// the user has reached a limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

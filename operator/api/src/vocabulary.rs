@@ -140,6 +140,12 @@ vocabulary! {
         AllCaughtUp [Degraded],
         /// A voter is down or behind, or there is no leader.
         MemberUnhealthy [Degraded],
+        /// The node of a member does not respond to Kubernetes.
+        NodeNotReady [Ready, Degraded],
+        /// A member cannot be scheduled, because the node that it needs is cordoned.
+        NodeCordoned [Ready, Degraded],
+        /// A member cannot resolve the names of its peers.
+        DNSFailure [Ready, Degraded],
         /// A pod cannot be created, scheduled or started.
         PodRejected [Degraded, Stalled],
         /// Writes are acknowledged although a member that the replication policy requires has not stored them.
@@ -152,8 +158,10 @@ vocabulary! {
         DeadlineExceeded [Stalled],
         /// The only remaining step failed, and is retried at least once a minute.
         StepRefused [Stalled],
-        /// The spec is invalid, so nothing is changed.
+        /// The spec is invalid, so none of it is applied. Repairs continue with the last valid spec, if there is one.
         InvalidSpec [Ready, Progressing, Stalled],
+        /// The edited spec would make writes fail, so the previous spec stays in effect.
+        UnsafeEdit [Ready, Progressing, Stalled],
         /// A step is pending, but `spec.paused` is set.
         Paused [Ready, Progressing, Stalled],
         /// A step is pending, but `spec.approval` requires the user to approve it.
@@ -162,7 +170,7 @@ vocabulary! {
         MemberFenced [Ready, Progressing, Stalled],
         /// An annotation that requests an action is invalid.
         RequestRefused [Ready, Progressing, Stalled],
-        /// The first member that was restarted with the changed spec did not start, so the rolling update stopped.
+        /// A member did not start with the changed spec, or became worse with it, so the rolling update stopped.
         CanaryFailed [Ready, Progressing, Stalled],
         /// The operator cannot add a learner, because the cluster already has a learner that the operator did not add.
         ForeignLearner [Ready, Progressing, Stalled],
@@ -345,6 +353,8 @@ vocabulary! {
         VolumesFound [Normal],
         /// A restore or recovery installed data. The message gives its source, revision and time, as does `status.lastRestore`.
         Restored [Normal],
+        /// The CPU or memory of a running member is being changed.
+        MemberResized [Normal],
         /// A rolling update began.
         UpgradeStarted [Normal],
         /// All members run with the changed spec.
@@ -374,6 +384,8 @@ vocabulary! {
         QuorumLost [Warning],
         /// `StorageHealthy` became False, or has a new cause.
         StorageUnhealthy [Warning],
+        /// `Degraded` reports a node that is lost or cordoned, or a DNS failure.
+        MemberDown [Warning],
         /// `Degraded` reports a slow member.
         MemberSlow [Warning],
         /// `DataConsistent` became False.
@@ -388,7 +400,9 @@ vocabulary! {
         ForeignMember [Warning],
         /// The spec is invalid.
         InvalidSpec [Warning],
-        /// The first member that was restarted with the changed spec did not start.
+        /// The edited spec would make writes fail, and is not applied.
+        UnsafeEdit [Warning],
+        /// A member did not start with the changed spec, or became worse with it.
         UpgradePaused [Warning],
         /// A step waits for approval.
         ApprovalNeeded [Warning],

@@ -20,6 +20,7 @@
 //! | [`certificates`] | which certificates to issue or rotate |
 //! | `parse` | parses a resource into an intent, and applies defaults |
 //! | [`view`], [`topology`], [`participants`] | facts that follow from an observation |
+//! | `edits` | judges an edit against the running cluster |
 //! | `pass` | the context that concerns share |
 //! | `concerns` | the rules that choose a step |
 //! | `planner` | runs the concerns in order; approval and preview |
@@ -33,7 +34,8 @@
 //! the quorum is therefore based only on the members' reports. If an object could not be read, it is listed in `unread`, and no step is
 //! taken.
 //!
-//! An [`Intent`] is the validated spec with its defaults. An invalid spec is rejected as a whole and changes nothing.
+//! An [`Intent`] is the validated spec with its defaults. A spec that is invalid, or that would make writes fail, is rejected as a whole.
+//! The planner then only repairs the cluster, with the last spec that it accepted.
 //!
 //! # Decisions
 //!
@@ -75,6 +77,7 @@
 pub mod backup;
 pub mod certificates;
 mod concerns;
+mod edits;
 mod model;
 mod parse;
 pub mod participants;
@@ -93,12 +96,13 @@ pub use concerns::health::LEARNER_DEADLINE_MS;
 pub use concerns::replica::takes_users_from_source;
 pub use model::defaults::Defaults;
 pub use model::intent::{
-    CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, Intent, LastKnown, ListenerIntent, NetworkIntent,
-    ParticipantSettings, RefusedSpec, StorageIntent, TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
+    CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, HeldEdit, Intent, LastKnown, ListenerIntent,
+    NetworkIntent, ParticipantSettings, RefusedSpec, StorageIntent, TimingIntent, TlsIntent, TransactionsIntent,
+    ValidatedCluster,
 };
 pub use model::member::{
-    ClusterId, ConfigId, Deletion, MemberId, MemberRecord, Pod, PodPhase, PodReadiness, RecordRef, RetireReason,
-    Retirement, Running, StartAs, Termination, TlsModes, VOLUME_ELSEWHERE, Volume, VolumeRef,
+    ClusterId, ConfigId, Deletion, MemberId, MemberRecord, Pod, PodPhase, PodReadiness, RecordRef, Resizable,
+    RetireReason, Retirement, Running, StartAs, Termination, TlsModes, VOLUME_ELSEWHERE, Volume, VolumeRef,
 };
 pub use model::member_report::{
     AlarmReport, AuthenticationReport, ConfigMember, MemberProgress, MemberReport, PrefixSize, Probe,

@@ -46,6 +46,7 @@ pub fn running(image: &str) -> MemberRecord {
         scheduled_ms: None,
         created_ms: 0,
         tls_modes,
+        resizable: None,
     };
     MemberRecord { pod: Some(pod), ..record(tls_modes) }
 }

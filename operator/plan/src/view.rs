@@ -5,6 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_api::ConditionReason;
+use quorate_member::DNS_FAILURE;
+
 use crate::model::member::{
     ClusterId, ConfigId, Deletion, MemberId, MemberRecord, PodPhase, PodReadiness, Termination, Volume,
 };
@@ -25,6 +28,18 @@ const HANGS_AFTER_MS: u64 = 60_000;
 
 /// The container waiting reasons that occur during a normal start.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+
+/// Words in the scheduler's message that point to the pod's own demands.
+const SPEC_OBSTACLES: [&str; 2] = ["Insufficient", "Pod's node affinity"];
+/// Words in the scheduler's message that point to the state of a node, each with its reason and explanation.
+const NODE_OBSTACLES: [(&str, (ConditionReason, &str)); 3] = [
+    (
+        "were unschedulable",
+        (ConditionReason::NodeCordoned, "it waits for a cordoned node; uncordon the node when its maintenance is over"),
+    ),
+    ("node.kubernetes.io/unreachable", (ConditionReason::NodeNotReady, "it waits for a node that is unreachable")),
+    ("node.kubernetes.io/not-ready", (ConditionReason::NodeNotReady, "it waits for a node that is not ready")),
+];
 
 /// An observation with its member records indexed by name and its leader identified.
 #[derive(Debug)]
@@ -135,8 +150,40 @@ impl<'a> ClusterView<'a> {
         (!STARTING.contains(&reason)).then_some(reason)
     }
 
+    /// Returns the cause if a node, and not the spec, keeps the member down.
+    pub fn node_fault(record: &MemberRecord) -> Option<(ConditionReason, String)> {
+        let pod = record.pod.as_ref()?;
+        if pod.phase == PodPhase::Unknown {
+            let node = pod.node.as_deref().unwrap_or_default();
+            return Some((
+                ConditionReason::NodeNotReady,
+                format!("its node {node} is not ready; see kubectl describe node {node}"),
+            ));
+        }
+        let verdict = record.refused.as_deref().filter(|_| pod.node.is_none())?;
+        if SPEC_OBSTACLES.iter().any(|words| verdict.contains(words)) {
+            return None;
+        }
+        let (reason, cause) =
+            NODE_OBSTACLES.into_iter().find_map(|(words, fault)| verdict.contains(words).then_some(fault))?;
+        Some((reason, format!("{cause} (the scheduler reports: {verdict})")))
+    }
+
+    /// Returns the cause if the member's surroundings keep it from serving: its node, or DNS.
+    pub fn outside_fault(&self, record: &MemberRecord) -> Option<(ConditionReason, String)> {
+        let Some(report) = self.report(record) else { return ClusterView::node_fault(record) };
+        let at = report.not_ready_reason.find(DNS_FAILURE)?;
+        Some((
+            ConditionReason::DNSFailure,
+            format!("{}; check the DNS service of Kubernetes", &report.not_ready_reason[at..]),
+        ))
+    }
+
     /// Uses the pod's status to explain why a member does not answer.
     pub fn why_down(record: &MemberRecord) -> String {
+        if let Some((_, cause)) = ClusterView::node_fault(record) {
+            return cause;
+        }
         match &record.pod {
             None => match &record.refused {
                 Some(why) => format!("its pod was refused: {why}"),
@@ -149,7 +196,7 @@ impl<'a> ClusterView<'a> {
                     PodPhase::Unknown => "the pod's node is not responding".to_owned(),
                     PodPhase::Running => match &pod.out_of_reach {
                         Some(why) => {
-                            format!("the member is running, but the operator cannot reach its admin port: {why}")
+                            format!("its admin port does not answer, although Kubernetes last reported its pod as running: {why}")
                         }
                         None => "it is starting".to_owned(),
                     },

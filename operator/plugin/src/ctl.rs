@@ -5,8 +5,10 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
+use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use kube::api::PostParams;
 use quorate_api::names;
 use quorate_client::Pem;
 use quorate_ctl::Quoratectl;
@@ -40,6 +42,12 @@ pub async fn run_on_admin_port(connect: &ConnectArgs, cluster: &str, command: Qu
     run_through(connect, cluster, command, MemberPort::admin).await
 }
 
+/// The name under which the API server knows the caller.
+async fn kubernetes_user(connection: &Connection) -> Option<String> {
+    let api = Api::<SelfSubjectReview>::all(connection.client.clone());
+    api.create(&PostParams::default(), &SelfSubjectReview::default()).await.ok()?.status?.user_info?.username
+}
+
 /// Runs the command through port-forwards. A command with its own credentials uses the client port. For any other command,
 /// `default_port` chooses the port.
 async fn run_through(
@@ -59,6 +67,7 @@ async fn run_through(
         let mut secret = port.certificate(&connection).await?;
         target.default_tls = ["ca.crt", "tls.crt", "tls.key"].map(|key| Some(Pem::Bytes(secret.remove(key)?.0)));
     }
+    target.actor = kubernetes_user(&connection).await;
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
     let (scheme, failed) = (if port.uses_tls { "https" } else { "http" }, ForwardFailure::default());
     // The cluster that is named on the command line overrides ETCDCTL_ENDPOINTS.

@@ -135,7 +135,8 @@ pub fn caveats(plan: &Plan, silent: &[String], refusal: Option<String>) -> Vec<S
     let silence_caveat = |member: &String| {
         format!("{member} did not answer through a port-forward, so this plan treats it as unreachable")
     };
-    let notes = plan.report.notes.iter().cloned();
+    let held = plan.report.held.iter().filter(|held| plan.next != Decision::Blocked((*held).clone()));
+    let notes = held.map(ToString::to_string).chain(plan.report.notes.iter().cloned());
     let mut caveats: Vec<String> = silent.iter().map(silence_caveat).chain(refusal).chain(notes).collect();
     if let Decision::Wait(Waiting::ObservationIncomplete { what }) = &plan.next {
         caveats.push(format!(

@@ -117,12 +117,17 @@ impl Publisher {
         for request in pass.seen.observation.inventory.iter().flat_map(|inventory| &inventory.requests) {
             let name = request.name_any();
             let Some(status) = pass.plan.report.recoveries.get(&name) else { continue };
-            let body = json!({
+            let mut body = json!({
                 "apiVersion": ConsistentRecovery::api_version(&()), "kind": ConsistentRecovery::kind(&()),
                 "metadata": {"name": name, "resourceVersion": request.metadata.resource_version},
                 "status": status,
             });
-            match timed(api.patch_status(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&body))).await {
+            let params = PatchParams::apply(MANAGER).force();
+            let mut result = timed(api.patch_status(&name, &params, &Patch::Apply(&body))).await;
+            if result.as_ref().is_err_and(|error| drop_undeclared(&mut body["status"], error)) {
+                result = timed(api.patch_status(&name, &params, &Patch::Apply(&body))).await;
+            }
+            match result {
                 Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
                 result => drop(result?),
             }

@@ -97,6 +97,9 @@ fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &
         }
         restore.path = file.with_file_name(&restore.path).display().to_string();
     }
+    cluster.spec.network.endpoint_services = None;
+    // The file may have been exported from Kubernetes, and its status describes that cluster.
+    cluster.status.iter_mut().for_each(|status| status.last_valid_spec = None);
     cluster.metadata.uid = Some(identity.uid.clone());
     cluster.metadata.namespace = Some(identity.namespace.clone());
     cluster.metadata.generation = Some(identity.generation);

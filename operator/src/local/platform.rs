@@ -159,6 +159,7 @@ fn shared_objects(cluster: Option<&ClusterFile>) -> SharedObjects {
         home: String::new(),
         applied_hash: cluster.objects_hash.clone(),
         unserved: Vec::new(),
+        endpoints: std::collections::BTreeMap::new(),
         bootstrapped: cluster.bootstrapped.map(ClusterId),
         budget_min_available: cluster.budget_min_available,
         finalizer: if cluster.has_finalizer { Presence::Present } else { Presence::Absent },
@@ -229,6 +230,7 @@ fn pod(record: &str, supervisor: &Supervisor) -> Option<Pod> {
         scheduled_ms: None,
         created_ms: process.created_ms,
         tls_modes: TlsModes::default(),
+        resizable: None,
     })
 }
 
@@ -268,6 +270,9 @@ impl PlatformState {
             ObjectStep::CreateFollower(_) | ObjectStep::DeleteFollower { .. } => Err(ActError::Failed(
                 "local mode does not run a follower for a replica cluster; use `quoratectl replica follow`".to_owned(),
             )),
+            ObjectStep::SetEndpoints { .. } | ObjectStep::ResizeMember { .. } => {
+                Err(ActError::Failed("local mode has no Services or pods".to_owned()))
+            }
             ObjectStep::AddFinalizer => self.edit_cluster(|c| c.has_finalizer = true),
             ObjectStep::ApplyObjects { hash, policy, .. } => self.edit_cluster(|c| {
                 c.objects_hash = Some(hash.clone());

@@ -2,7 +2,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
-    quorate.dev/defaults: '4'
+    quorate.dev/defaults: '5'
     quorate.dev/objects-hash: h
   labels:
     app.kubernetes.io/instance: orders

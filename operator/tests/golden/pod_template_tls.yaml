@@ -1,5 +1,6 @@
 metadata:
   annotations:
+    quorate.dev/base-hash: 1326e947727b216c
     quorate.dev/template-hash: abc
     quorate.dev/tls: Required/Required
   labels:

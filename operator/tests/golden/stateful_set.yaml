@@ -36,6 +36,7 @@ spec:
   template:
     metadata:
       annotations:
+        quorate.dev/base-hash: 08710aa84ca47aea
         quorate.dev/template-hash: abc
       labels:
         app.kubernetes.io/instance: orders

@@ -59,7 +59,7 @@ fn the_chart_grants_no_wildcard_and_no_permission_to_list_secrets() {
     let helpers = read("templates/_helpers.tpl");
     let rules: Vec<&str> = helpers.split("resources: [secrets]").skip(1).collect();
     let [rule] = rules.as_slice() else { panic!("expected one RBAC rule for Secrets, found {}", rules.len()) };
-    assert!(rule.starts_with("\n  verbs: [get, create, update]\n"), "{rule}");
+    assert!(rule.starts_with("\n  verbs: [get, create, update, delete]\n"), "{rule}");
     assert!(
         !read("templates/rbac.yaml").contains("resources: [secrets]"),
         "the rule for Secrets must be in _helpers.tpl"

@@ -3,7 +3,7 @@
 //! Each round builds a new control plane for each store, one at a time. It measures API requests that arrive at a fixed rate, and then
 //! repeats them while the members are restarted in turn.
 
-mod plane;
+mod components;
 mod requests;
 
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::OtherServerArgs;
 use super::rounds::{PairedRounds, percentiles_ms};
 use super::setup::BenchSetup;
 use super::table::ResultTable;
-use plane::KwokPlane;
+use components::KwokCluster;
 
 /// The time for the controllers to finish their work on the new objects.
 const SETTLING: Duration = Duration::from_secs(10);
@@ -69,21 +69,21 @@ pub async fn run(options: &KwokOptions, setup: &BenchSetup) -> Result<()> {
 }
 
 async fn measure(options: &KwokOptions, setup: &BenchSetup, store: &Path) -> Result<[f64; ROWS.len()]> {
-    let mut plane = KwokPlane::start(options, setup, store).await?;
+    let mut cluster = KwokCluster::start(options, setup, store).await?;
     let started = Instant::now();
-    plane.populate(options).await?;
+    cluster.populate(options).await?;
     let populated = started.elapsed().as_secs_f64();
     tokio::time::sleep(SETTLING).await;
 
-    let (api, cpu_before, started) = (plane.api.clone(), plane.store.cpu_us()?, Instant::now());
+    let (api, cpu_before, started) = (cluster.api.clone(), cluster.store.cpu_us()?, Instant::now());
     let steady = requests::send_during(&api, options, async {
         tokio::time::sleep(setup.duration).await;
         Ok(())
     })
     .await?;
-    let millicores = (plane.store.cpu_us()? - cpu_before) / 1e3 / started.elapsed().as_secs_f64();
-    let memory = plane.store.rss_mib()?;
-    let restarting = requests::send_during(&api, options, plane.restart_members(RESTART_PAUSE)).await?;
+    let millicores = (cluster.store.cpu_us()? - cpu_before) / 1e3 / started.elapsed().as_secs_f64();
+    let memory = cluster.store.rss_mib()?;
+    let restarting = requests::send_during(&api, options, cluster.restart_members(RESTART_PAUSE)).await?;
 
     let [p50, p99] = percentiles_ms(steady.latencies, [50, 99]);
     let [restart_p99] = percentiles_ms(restarting.latencies, [99]);

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::interval;
 
 use super::KwokOptions;
-use super::plane::{DEPLOYMENTS, REPLICAS};
+use super::components::{DEPLOYMENTS, REPLICAS};
 use crate::kubernetes::api::KubeApi;
 
 #[derive(Default)]

@@ -38,7 +38,14 @@ pub async fn bad_input(cluster: &Cluster) -> Result<String> {
         (spec(json!({"replicas": 4000})), "replicas"),
         (spec(json!({"replicas": "three"})), "replicas"),
         (spec(json!({"replicas": -1})), "replicas"),
-        (spec(json!({"replicas": 3, "storage": {"size": "a lot"}})), "size"),
+        (spec(json!({"storage": {"size": "10GB"}})), "such as 512Mi"),
+        (spec(json!({"progressDeadline": "10min"})), "such as 30s"),
+        (spec(json!({"options": {"maxRequestBytes": "100Mi"}})), "such as 4Mi"),
+        (spec(json!({"resources": {"requests": {"memory": "2Gi"}, "limits": {"memory": "1Gi"}}})), "must not exceed"),
+        (spec(json!({"replication": {"synchronous": "banana"}})), "such as ANY 2"),
+        (spec(json!({"repair": {"replaceUnhealthyAfter": "5s"}})), "at least 1m"),
+        (spec(json!({"network": {"clientService": {"nodePort": 30_079}}})), "set type to NodePort"),
+        (spec(json!({"replica": {"role": "Replica", "source": {"clusterName": "bad"}}})), "names this cluster"),
         (spec(json!({"replicas": 3, "timing": {"profile": "MARS"}})), "profile"),
     ];
     let count = cases.len();

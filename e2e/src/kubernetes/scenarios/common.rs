@@ -37,6 +37,23 @@ pub(super) async fn edit(cluster: &Cluster, name: &str, spec: Value) -> Result<(
     cluster.mine(&["patch", &format!("qcc/{name}"), "--type=merge", "-p", &patch]).await.map(drop)
 }
 
+/// Returns the `podTemplate` of an edit that restarts the members. Each `mark` does so once.
+pub(super) fn restarting(mark: &str) -> Value {
+    json!({"metadata": {"annotations": {"example.com/restart": mark}}})
+}
+
+/// Waits until a condition has this reason for the current spec, and returns the condition's message.
+pub(super) async fn reason_of(cluster: &Cluster, name: &str, kind: &str, reason: &str) -> Result<String> {
+    poll::until(&format!("{kind} to have the reason {reason}"), LIMIT, POLL, async || {
+        let found = object(cluster, name).await?;
+        let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
+        let one = conditions.find(|c| c["type"] == kind).context("there is no status")?;
+        ensure!(one["reason"] == reason && one["observedGeneration"] == found["metadata"]["generation"], "{one}");
+        Ok(text(one, "/message"))
+    })
+    .await
+}
+
 pub(super) async fn claims(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
     let namespace = &cluster.args.namespace;
     let path =
@@ -177,14 +194,7 @@ pub(super) async fn kill_operator(cluster: &Cluster) -> Result<()> {
 
 /// Waits until the `Ready` condition has this reason for the current spec, and returns the condition's message.
 pub(super) async fn ready_reason(cluster: &Cluster, name: &str, reason: &str) -> Result<String> {
-    poll::until(reason, LIMIT, POLL, async || {
-        let found = object(cluster, name).await?;
-        let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
-        let ready = conditions.find(|c| c["type"] == "Ready").context("there is no status")?;
-        ensure!(ready["reason"] == reason && ready["observedGeneration"] == found["metadata"]["generation"], "{ready}");
-        Ok(text(ready, "/message"))
-    })
-    .await
+    reason_of(cluster, name, "Ready", reason).await
 }
 
 /// Like [`event`], for a Warning Event.

@@ -111,7 +111,7 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
 /// If one edit both scales the cluster and changes its pod template, the steps run in a fixed order. A scale-out runs before the
 /// rolling update, and a scale-in runs after the rolling update.
 pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
-    let grown = json!({"replicas": 5, "resources": {"requests": {"cpu": "22m"}}});
+    let grown = json!({"replicas": 5, "podTemplate": super::common::restarting("concurrent_edits-22")});
     let old = pods(cluster).await?;
     cluster.edit(grown).await?;
     let at_first = poll::until("the first member to be updated", LIMIT, POLL_INTERVAL, async || {
@@ -123,7 +123,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     ensure!(at_first == 5, "the rolling update began with {at_first} voters, before the scale-out finished");
     cluster.ready(5).await?;
     let old = pods(cluster).await?;
-    cluster.edit(json!({"replicas": 3, "resources": {"requests": {"cpu": "23m"}}})).await?;
+    cluster.edit(json!({"replicas": 3, "podTemplate": super::common::restarting("concurrent_edits-23")})).await?;
     let left = poll::until("the scale-in to remove the first voter", LIMIT, POLL_INTERVAL, async || {
         let voters = cluster.custom_resource().await?["status"]["replicas"].clone();
         ensure!(voters.as_u64().is_some_and(|count| count < 5), "{voters} voters");
@@ -146,7 +146,7 @@ pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     cluster.kubectl(&["cordon", &node], None).await?;
     let before = pods(cluster).await?;
     cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
-    cluster.edit(json!({"resources": {"requests": {"cpu": "24m"}}})).await?;
+    cluster.edit(json!({"podTemplate": super::common::restarting("concurrent_edits-24")})).await?;
     poll::until("the unavailable member to get the new pod template", LIMIT, POLL, async || {
         let new = with_other_hash(cluster, &old).await?;
         ensure!(new.contains(&down), "on the new template: {new:?}");

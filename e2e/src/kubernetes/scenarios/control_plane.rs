@@ -137,7 +137,7 @@ async fn rotate_all(cluster: &Cluster) -> Result<()> {
     );
 
     // Restart the members, so that the API server must connect again with the CA that it read at its start.
-    edit(cluster, STORE, json!({"podTemplate": {"metadata": {"annotations": {"restart": "1"}}}})).await?;
+    edit(cluster, STORE, json!({"podTemplate": super::common::restarting("1")})).await?;
     super::common::ready_reason(cluster, STORE, "Reconciled").await?;
     let restarts = cluster.mine(&["get", "pod", "-l", "app=tenant-api", "-o", "jsonpath={..restartCount}"]).await?;
     ensure!(restarts == "0", "the API server restarted {restarts} times");

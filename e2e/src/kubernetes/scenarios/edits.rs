@@ -13,7 +13,7 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
-/// Restarts every member by changing the template, while also toggling the disruption budget and the NetworkPolicy.
+/// Restarts every member by changing the template, while also toggling the disruption budget, the NetworkPolicy and the endpoint Services.
 pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let (leader, term) = cluster.leader().await?;
     let before = pods(cluster).await?;
@@ -21,7 +21,7 @@ pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let policy = format!("networkpolicy/{NAME}");
     cluster.mine(&["get", &policy]).await?;
     let edit = json!({
-        "resources": {"requests": {"cpu": "20m"}}, "disruption": off, "network": {"policy": "Disabled"},
+        "podTemplate": super::common::restarting("edits-20"), "disruption": off, "network": {"policy": "Disabled", "endpointServices": "Disabled"},
     });
     cluster.edit(edit).await?;
     rolled(cluster, &before).await?;
@@ -33,7 +33,8 @@ pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     // by one, so a larger increase indicates such an election.
     ensure!(is_last || now > term + 1, "{leader} led but {last:?} was rolled last");
     cluster.gone(&policy).await?;
-    cluster.edit(json!({"disruption": {"podDisruptionBudget": "Enabled"}, "network": {"policy": null}})).await?;
+    cluster.gone(&format!("service/{NAME}-endpoint-0")).await?;
+    cluster.edit(json!({"disruption": {"podDisruptionBudget": "Enabled"}, "network": {"policy": null, "endpointServices": null}})).await?;
     Ok(if is_last { format!("{leader} last") } else { format!("elections between, terms {term} to {now}") })
 }
 
@@ -160,6 +161,7 @@ async fn bad_template(cluster: &Cluster, before: &[MemberPod], bad: Value, good:
         before.len()
     );
     let reported = conditions(&cluster.status().await?);
+    super::common::reason_of(cluster, NAME, "Stalled", "CanaryFailed").await?;
     cluster.edit(good).await?;
     cluster.ready(u64::try_from(before.len())?).await?;
     Ok(reported.split(", ").find(|c| c.starts_with("Ready=")).unwrap_or_default().to_owned())

@@ -2,6 +2,7 @@
 
 mod backups;
 mod basic;
+mod causes;
 mod common;
 mod concurrent_edits;
 mod conformance;
@@ -10,6 +11,7 @@ mod disks;
 mod edits;
 mod fields;
 mod guarantees;
+mod held_edits;
 mod issuer;
 mod manual_requests;
 mod nodes;
@@ -95,6 +97,13 @@ pub const TABLE: &[Scenario] = &[
     }),
     required("scale_back_to_three", |c| Box::pin(basic::scale_in(c))),
     required("config_roll_takes_the_leader_last", |c| Box::pin(edits::config_roll(c))),
+    required("cpu_and_memory_change_without_a_restart", |c| Box::pin(held_edits::resized(c))),
+    by_plugin(more("edit_that_would_stop_writes_is_held", |c| Box::pin(held_edits::memory_lowered(c)))),
+    more("edit_that_is_invalid_does_not_stop_repairs", |c| Box::pin(held_edits::repaired_while_invalid(c))),
+    more("cause_cordoned_node_is_named", |c| Box::pin(causes::cordoned(c))),
+    more("cause_dns_failure_is_named", |c| Box::pin(causes::dns_down(c))),
+    blind(on_nodes("endpoints_survive_a_silent_node_and_a_replacement", |c| Box::pin(causes::endpoints(c)))),
+    by_plugin(more("user_of_another_namespace_stays_within_its_grant", |c| Box::pin(users::granted::run(c)))),
     required("record_lost_by_hand_comes_back_with_its_member", |c| Box::pin(manual_requests::record_orphaned(c))),
     required("damaged_secret_is_reissued", |c| Box::pin(tls::damaged(c))),
     required("cert_manager_issues_what_members_use", |c| Box::pin(tls::cert_manager(c))),

@@ -5,15 +5,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::common::{back_to_three, beside, is_ready, member_id, object, pods, up};
-use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, text};
+use super::common::{back_to_three, beside, is_ready, member_id, object, pods, reason_of, up};
+use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
 
 /// A node freezes for longer than the node controller's grace period, and then resumes.
 pub async fn node_frozen(cluster: &Cluster) -> Result<String> {
     let node = cluster.nodes().await?.into_iter().next().context("there are no nodes")?;
+    operator_elsewhere(cluster, &node).await?;
+    let has_member = pods(cluster).await?.iter().any(|pod| pod.node == node);
     cluster.node(&["pause", &node]).await?;
-    let outcome = served_meanwhile(cluster, Duration::from_secs(75)).await;
+    let mut outcome = served_meanwhile(cluster, Duration::from_secs(40)).await;
+    if has_member {
+        outcome = outcome.and(reason_of(cluster, NAME, "Degraded", "NodeNotReady").await.map(drop));
+    }
+    outcome = outcome.and(served_meanwhile(cluster, Duration::from_secs(35)).await);
     cluster.node(&["unpause", &node]).await?;
     outcome?;
     node_ready(cluster, &node).await?;
@@ -195,7 +201,7 @@ pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
 }
 
 /// Moves the operator off the node that is about to fail, so that the operator can report the failure.
-async fn operator_elsewhere(cluster: &Cluster, node: &str) -> Result<()> {
+pub(super) async fn operator_elsewhere(cluster: &Cluster, node: &str) -> Result<()> {
     let namespace = &cluster.args.operator_namespace;
     cluster.kubectl(&["cordon", node], None).await?;
     let there = format!("--field-selector=spec.nodeName={node}");

@@ -174,8 +174,7 @@ pub async fn namesake(cluster: &Cluster) -> Result<String> {
 /// With `spec.approval`, a rolling update waits until the user approves the displayed plan by supplying its hash.
 pub async fn approval(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
-    let cpu = cluster.custom_resource().await?["spec"]["resources"]["requests"]["cpu"].clone();
-    cluster.edit(json!({"approval": "Disruptive", "resources": {"requests": {"cpu": "15m"}}})).await?;
+    cluster.edit(json!({"approval": "Disruptive", "podTemplate": super::common::restarting("approved")})).await?;
     let hash = poll::until("a plan to approve", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         let hash = text(&status, "/planHash");
@@ -190,7 +189,7 @@ pub async fn approval(cluster: &Cluster) -> Result<String> {
     cluster.ready(3).await?;
     let stayed = pods(cluster).await?.iter().filter(|p| before.iter().any(|b| b.uid == p.uid)).count();
     ensure!(stayed == 0, "{stayed} members were not rolled");
-    cluster.edit(json!({"approval": "Automatic", "resources": {"requests": {"cpu": cpu}}})).await?;
+    cluster.edit(json!({"approval": "Automatic"})).await?;
     cluster.ready(3).await?;
     Ok(format!("waited for {hash}"))
 }

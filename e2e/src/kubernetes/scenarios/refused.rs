@@ -80,7 +80,7 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     let before = pods(cluster).await?;
-    cluster.edit(json!({"resources": {"requests": {"cpu": "21m"}}})).await?;
+    cluster.edit(json!({"podTemplate": super::common::restarting("refused-21")})).await?;
     poll::until("every pod to be replaced", LIMIT, POLL, async || {
         let old = pods(cluster).await?.iter().filter(|pod| before.iter().any(|b| b.uid == pod.uid)).count();
         ensure!(old == 0, "{old} old pods");
@@ -90,7 +90,7 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     back_to_three(cluster).await?;
     cluster.mine(&["delete", "resourcequota", quota]).await?;
     let before = pods(cluster).await?;
-    cluster.edit(json!({"resources": {"requests": {"cpu": "20m"}}})).await?;
+    cluster.edit(json!({"podTemplate": super::common::restarting("refused-20")})).await?;
     rolled(cluster, &before).await?;
     Ok(format!("{count} Services allowed"))
 }

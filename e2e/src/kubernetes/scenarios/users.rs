@@ -1,6 +1,7 @@
 //! Scenarios that test ConsistentUser resources and `spec.authentication`.
 
 pub mod accounting;
+pub mod granted;
 
 use std::collections::BTreeMap;
 
@@ -143,6 +144,7 @@ impl UserFixture<'_> {
         self.reaches(user, "Reconciled").await?;
         let quota = self.cluster.api.get(&self.path("consistentusers", user)).await?["status"]["quota"].take();
         ensure!(quota["limits"]["bytes"] == 100 && quota["used"]["bytes"].as_u64() > Some(100), "{quota}");
+        super::common::warning(self.cluster, &format!("involvedObject.name={user}"), "QuotaReached").await?;
         let put = format!("{login} put prices/limited 1");
         self.expect(user, &put, "limits bytes to 100").await?;
         self.patch("consistentusers", user, json!({"spec": {"quota": null}})).await?;

@@ -36,9 +36,10 @@ fn examples_parse_without_unknown_fields() {
     let manifests: Vec<_> = texts.filter(|(_, text)| text.contains("\nkind: ConsistentCluster\n")).collect();
     assert!(manifests.len() >= 4);
     for (path, text) in manifests {
-        let cluster: ConsistentCluster =
-            serde_yaml_ng::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        assert_eq!(cluster.metadata.name.as_deref(), path.file_stem().and_then(|s| s.to_str()));
+        let (_, cluster) = quorate_api::manifest::parse(&text).unwrap_or_else(|e| panic!("{}: {e:?}", path.display()));
+        if !text.contains("\n---\n") {
+            assert_eq!(cluster.metadata.name.as_deref(), path.file_stem().and_then(|s| s.to_str()));
+        }
     }
 }
 
@@ -56,6 +57,21 @@ fn schemas<'a>(path: &str, schema: &'a Value, found: &mut Vec<(String, &'a Value
         if schema[key].is_object() {
             schemas(&format!("{path}{shown}"), &schema[key], found);
         }
+    }
+}
+
+#[test]
+fn every_kind_has_the_category_conditions_a_health_check_and_a_description_of_each_field() {
+    let checks = std::fs::read_to_string(repository().join("examples/argocd-health.yaml")).unwrap();
+    for GeneratedCrd { kind, yaml, .. } in quorate_api::definitions() {
+        let crd: Value = serde_yaml_ng::from_str(&yaml).unwrap();
+        assert_eq!(crd["spec"]["names"]["categories"], serde_json::json!(["quorate"]), "{kind}");
+        assert!(checks.contains(&format!("health.quorate.dev_{kind}:")), "{kind}");
+        let mut found = Vec::new();
+        schemas("", &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"], &mut found);
+        assert!(found.iter().any(|(path, _)| path == ".status.conditions[].reason"), "{kind}");
+        found.retain(|(path, schema)| !path.ends_with([']', '}']) && !schema["description"].is_string());
+        assert_eq!(found.iter().map(|(path, _)| path.as_str()).collect::<Vec<_>>(), [""; 0], "{kind}");
     }
 }
 

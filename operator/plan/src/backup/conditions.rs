@@ -1,7 +1,7 @@
 //! The conditions of backup resources, and the Events that are emitted when they change.
 
 use quorate_api::backup::BackupCheck;
-use quorate_api::{Condition, ConditionStatus, units};
+use quorate_api::{Condition, ConditionStatus};
 
 use crate::model::backup::BackupProblem;
 
@@ -27,18 +27,14 @@ impl ConditionWriter<'_> {
     }
 
     fn condition(&self, kind: &str, status: ConditionStatus, reason: String, message: String) -> Condition {
-        let unchanged = self.previous.iter().find(|old| old.kind == kind && old.status == status);
-        let last_transition_time =
-            unchanged.map_or_else(|| units::rfc3339(self.now_ms), |old| old.last_transition_time.clone());
-        Condition {
-            kind: kind.to_owned(),
-            status,
-            observed_generation: self.generation,
-            last_transition_time,
-            reason,
-            message,
-        }
+        Condition::following(self.previous, (kind, status), (&reason, message), self.generation, self.now_ms)
     }
+}
+
+/// Returns `ready`, followed by `Stalled` if the resource cannot become ready as it is.
+pub(super) fn with_stalled(ready: Condition, has_failed: bool) -> Vec<Condition> {
+    let stalled = (has_failed || ready.reason == "InvalidSpec").then(|| ready.as_stalled());
+    std::iter::once(ready).chain(stalled).collect()
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -57,5 +53,5 @@ pub fn backup_events<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<Ba
         let is_warning = is_gap || (*status != ConditionStatus::True && reason != BackupCheck::EXPIRED);
         (!is_known && reason != BackupProblem::IN_PROGRESS).then_some(BackupEvent { condition, is_warning })
     };
-    after.iter().filter_map(event).collect()
+    after.iter().filter(|condition| condition.kind != "Stalled").filter_map(event).collect()
 }

@@ -5,7 +5,7 @@ use quorate_api::backup::{
 };
 use quorate_api::units;
 
-use super::conditions::ConditionWriter;
+use super::conditions::{ConditionWriter, with_stalled};
 use super::validate::{check_settings, deadline_ms};
 use super::{short_hash, suffixed};
 use crate::model::backup::{BackupOutput, BackupProblem};
@@ -109,7 +109,7 @@ pub fn backup_status(backup: &ConsistentBackup, job: BackupJob, now_ms: u64) -> 
         phase,
         backup_name: Some(name),
         completion_time: matches!(phase, BackupPhase::Completed | BackupPhase::Failed).then(|| units::rfc3339(now_ms)),
-        conditions: vec![writer.write(READY, outcome)],
+        conditions: with_stalled(writer.write(READY, outcome), phase == BackupPhase::Failed),
         clusters: status.clusters,
         warnings: status.warnings,
         last_check: None,

@@ -11,7 +11,7 @@ use quorate_api::backup::{
 };
 use quorate_api::units::{rfc3339, unix_ms};
 
-use super::conditions::ConditionWriter;
+use super::conditions::{ConditionWriter, with_stalled};
 use super::cron::CronSchedule;
 use super::run::{backup_name, created_ms, reported_problem, verified_message};
 use super::source::BackupSource;
@@ -141,7 +141,7 @@ pub fn plan_schedule(input: &ScheduleInput<'_>) -> SchedulePlan {
         (Ok(_), Some(unchecked)) => writer.unknown(READY, unchecked),
         (outcome, _) => writer.write(READY, outcome),
     };
-    status.conditions = vec![ready];
+    status.conditions = with_stalled(ready, false);
 
     let is_busy = input.backups.iter().any(|backup| !backup.is_finished() && !input.is_superseded(backup));
     let is_due = !is_busy && next_ms.is_some_and(|next_ms| next_ms <= now_ms);

@@ -6,6 +6,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod budget;
 pub(crate) mod capacity;
 pub(crate) mod delete;
+pub(crate) mod endpoints;
 pub(crate) mod growth;
 pub(crate) mod health;
 pub(crate) mod manual_requests;

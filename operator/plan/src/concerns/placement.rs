@@ -1,7 +1,8 @@
 //! Prevents a member replacement from giving one failure domain a majority of the voters.
 
 use super::health::{LEARNER_DEADLINE_MS, is_unplaced};
-use super::settings::FAILURE_DOMAIN;
+use quorate_member::replication::FAILURE_DOMAIN;
+
 use crate::model::member::{MemberId, MemberRecord};
 use crate::model::report::Waiting;
 use crate::pass::Pass;

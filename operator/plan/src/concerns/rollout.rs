@@ -2,12 +2,12 @@
 //! has transferred leadership.
 //!
 //! Each member must run the new template and catch up before the next member restarts. A bad template therefore affects only one
-//! member, which recovers automatically when the spec is reverted.
+//! member, which recovers automatically when the spec is reverted. If only CPU or memory changed, members are resized in place instead.
 
-use super::health::{is_up, runs};
+use super::health::{is_bound_to_nodes, is_up, runs};
 use super::records::{is_needed_to_wake, recreate_pod};
 use super::repair::pending_loss;
-use crate::model::member::{MemberRecord, Running, Termination, record_ref};
+use crate::model::member::{MemberRecord, Resizable, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
@@ -32,7 +32,13 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
             && record.pod.as_ref().is_some_and(|p| p.template_hash != pass.template_hash)
         {
             pass.operate(Operation::Upgrade, Some(&record.name));
-            return Some(restart(pass, leader, record));
+            return resize(pass, record).or_else(|| Some(restart(pass, leader, record)));
+        }
+        if record.pod.as_ref().and_then(|pod| pod.resizable.as_ref()).is_some_and(|pod| pod.is_pending)
+            && pass.view.report(record).is_some()
+        {
+            pass.operate(Operation::Upgrade, Some(&record.name));
+            return Some(Decision::Wait(Waiting::Resizing { member: record.name.clone() }));
         }
         let proven = runs(record, &pass.template_hash) && is_up(pass, leader, record);
         if pass.is_fenced(record) && record.running == Running::Stopped {
@@ -46,29 +52,86 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
         }
         if !proven && !outdated.is_empty() {
             pass.operate(Operation::Upgrade, Some(&record.name));
-            return Some(canary(record));
+            return Some(canary(record, works));
+        }
+        if let Some(symptom) = symptom(pass, record, &outdated) {
+            pass.operate(Operation::Upgrade, Some(&record.name));
+            return Some(Decision::Blocked(Blocked::MemberWorse { member: record.name.clone(), symptom }));
         }
     }
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
     let record = outdated.into_iter().min_by_key(rank)?;
     pass.operate(Operation::Upgrade, Some(&record.name));
-    let clear = may_go_down(pass, leader, record);
+    let clear = if resize(pass, record).is_some() { None } else { may_go_down(pass, leader, record) };
     clear.or_else(|| {
         act(ObjectStep::ApplyTemplate { record: record_ref(record), template_hash: pass.template_hash.clone() })
     })
 }
 
-/// Returns the decision to take while the first member on the new template is not caught up yet, or cannot start.
-fn canary(record: &MemberRecord) -> Decision {
+/// Returns the step that resizes the member's pod, if that brings it to the current template.
+///
+/// A lower memory limit needs a restart, because a member sizes its buffers when it starts. So does a pod that has run out of memory,
+/// because its status would not show whether that happened with the new limit.
+pub(crate) fn resize(pass: &Pass<'_>, record: &MemberRecord) -> Next {
+    let pod = record.pod.as_ref().filter(|pod| pod.termination == Termination::No && !pod.is_restart_asked)?;
+    let keeps_memory =
+        |now: &Resizable| pass.cluster.memory_limit().unwrap_or(u64::MAX) >= now.memory_limit.unwrap_or(u64::MAX);
+    let fits = pod.resizable.as_ref().is_some_and(|now| keeps_memory(now) && now.base_hash == pass.cluster.base_hash());
+    if !fits || was_out_of_memory(record) || pass.view.report(record).is_none() {
+        return None;
+    }
+    let (pod_uid, template_hash) = (pod.uid.clone(), pass.template_hash.clone());
+    act(ObjectStep::ResizeMember { record: record_ref(record), pod_uid, template_hash })
+}
+
+fn was_out_of_memory(record: &MemberRecord) -> bool {
+    record.pod.as_ref().is_some_and(|pod| pod.last_exit.as_deref() == Some("OOMKilled"))
+}
+
+/// Describes a fault of a member on the new template that no `outdated` member has.
+fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -> Option<String> {
+    let full = |record: &MemberRecord| {
+        let report = pass.view.report(record)?;
+        report.alarms.as_ref().filter(|alarms| alarms.no_space.contains(&report.member_id))
+    };
+    let is_new = |has: &dyn Fn(&MemberRecord) -> bool| {
+        has(record) && !outdated.is_empty() && !outdated.iter().any(|old| has(old))
+    };
+    let is_throttled = |record: &MemberRecord| {
+        let slow = pass.view.report(record).and_then(|report| report.slow.as_ref());
+        pass.cluster.limits.cpu.is_some() && slow.is_some_and(|slow| slow.description.contains("CPU limit"))
+    };
+    if let Some(alarms) = full(record).filter(|_| is_new(&|member| full(member).is_some())) {
+        let (size, quota) = (alarms.size_bytes >> 20, alarms.quota_bytes >> 20);
+        Some(format!("refuses puts: it has {size} Mi of data and a quota of {quota} Mi"))
+    } else if is_new(&was_out_of_memory) {
+        Some("ran out of memory (OOMKilled)".to_owned())
+    } else {
+        is_new(&is_throttled).then(|| "is slowed by its CPU limit".to_owned())
+    }
+}
+
+/// Returns the decision to take while a member on the new template is not caught up yet, or cannot start. The spec is not at fault if
+/// another member `works` with it and only this one lacks a node, or if the node is down or cordoned.
+fn canary(record: &MemberRecord, works: bool) -> Decision {
     let reason = ClusterView::why_down(record);
     let member = record.name.clone();
-    if ClusterView::refusal(record).is_some() {
+    // A crashing container has no waiting reason while it briefly runs.
+    let has_crashed =
+        record.pod.as_ref().is_some_and(|pod| matches!(pod.last_exit.as_deref(), Some("OOMKilled" | "Error")));
+    let is_excused =
+        ClusterView::node_fault(record).is_some() || (works && is_bound_to_nodes(record) && !lacks_resources(record));
+    if (ClusterView::refusal(record).is_some() || has_crashed) && !is_excused {
         Decision::Blocked(Blocked::CanaryFailed { member, reason })
     } else if ClusterView::is_ending(record) {
         Decision::Wait(Waiting::PodStopping { member })
     } else {
         Decision::Wait(Waiting::MemberStarting { member, reason })
     }
+}
+
+fn lacks_resources(record: &MemberRecord) -> bool {
+    record.refused.as_deref().is_some_and(|verdict| verdict.contains("Insufficient"))
 }
 
 pub(crate) fn restart(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Decision {

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_member::replication::FAILURE_DOMAIN;
+
 use super::replica::role::awaits_transactions;
 use crate::model::member_report::{ConfigMember, MemberReport};
 use crate::model::report::Decision;
@@ -15,9 +17,6 @@ use crate::pass::{Next, Pass};
 use crate::topology::domain_of;
 use crate::view::ConfirmedLeader;
 
-/// The name prefix of the failure domain settings. A member ID follows the prefix. The setting's value is the zone or node by which
-/// replication policies refer to that member.
-pub(crate) const FAILURE_DOMAIN: &str = "failure-domain/";
 /// The setting that controls whether members accept new cross-cluster transactions. By default they do.
 const TRANSACTIONS: &str = "transactions";
 

@@ -17,6 +17,8 @@ pub enum Defaults {
     /// Like `V3`, but members also request memory and compact old revisions automatically. Without compaction, all members would run
     /// out of memory at the same time, because they hold the same state.
     V4,
+    /// Like `V4`, but with endpoint Services.
+    V5,
 }
 
 /// The default CPU request, which is the same as Kubernetes requests for its own etcd. It guarantees this much CPU time on a busy node,
@@ -31,7 +33,7 @@ const RETENTION: &str = "30m";
 
 impl Defaults {
     /// The defaults of new clusters.
-    pub const NEWEST: Defaults = Defaults::V4;
+    pub const NEWEST: Defaults = Defaults::V5;
 
     /// Returns this version's number as it is written in the annotation. Returns `None` for the first version, which had no annotation.
     pub fn number(self) -> Option<&'static str> {
@@ -40,6 +42,7 @@ impl Defaults {
             Defaults::V2 => Some("2"),
             Defaults::V3 => Some("3"),
             Defaults::V4 => Some("4"),
+            Defaults::V5 => Some("5"),
         }
     }
 
@@ -49,14 +52,15 @@ impl Defaults {
             None | Some("1") => Defaults::V1,
             Some("2") => Defaults::V2,
             Some("3") => Defaults::V3,
-            Some(_) => Defaults::V4,
+            Some("4") => Defaults::V4,
+            Some(_) => Defaults::V5,
         }
     }
 
     pub(crate) fn mode(self) -> TlsMode {
         match self {
             Defaults::V1 => TlsMode::Disabled,
-            Defaults::V2 | Defaults::V3 | Defaults::V4 => TlsMode::Required,
+            Defaults::V2 | Defaults::V3 | Defaults::V4 | Defaults::V5 => TlsMode::Required,
         }
     }
 

@@ -1,15 +1,15 @@
 //! The user's intent, parsed and validated once. Later code reads a `ValidatedCluster` and never the spec.
 //!
 //! The schema and CEL rules reject most mistakes, but stored objects can predate a rule, and local mode has no API server. An invalid
-//! spec is rejected as a whole, with the field, the value and the remedy.
+//! spec is rejected as a whole, with the field, the value and the remedy, and the last valid spec stays in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use quorate_api::user::ClusterAuthentication;
+use quorate_api::user::{ClusterAuthentication, NamespaceGrant};
 use quorate_api::{
-    Approval, BackupLocation, ChangePolicy, ClientService, ConsistentCluster, DataOrigin, FailureDomainKey,
-    ImagePullPolicy, IssuerRef, Metadata, NetworkPeer, NetworkPolicyMode, Options, PodAntiAffinity,
+    Approval, BackupLocation, ChangePolicy, ClientService, ConsistentCluster, DataOrigin, EndpointServices,
+    FailureDomainKey, ImagePullPolicy, IssuerRef, Metadata, NetworkPeer, NetworkPolicyMode, Options, PodAntiAffinity,
     PodDisruptionBudget, PodTemplate, PrivateKeyAlgorithm, ReclaimPolicy, Requests, ResourceAmounts, RestoredData,
     StoredIdentity, TlsMode, names, units,
 };
@@ -25,7 +25,7 @@ pub enum Intent {
     Run(ValidatedCluster),
     /// A deletion timestamp is set. Deletion proceeds without a quorum, while paused, and with an invalid spec.
     Delete(DeletionPolicy),
-    /// The spec is invalid, so none of it is applied.
+    /// The spec is invalid, and no earlier valid spec is known.
     Refused(RefusedSpec),
 }
 
@@ -64,6 +64,8 @@ pub struct ClusterIdentity {
     pub recovery: Option<String>,
     pub restored: Option<Box<RestoredData>>,
     pub participant_hashes: Vec<String>,
+    /// `spec.commonLabels`. Empty until the spec is validated.
+    pub common_labels: BTreeMap<String, String>,
 }
 
 impl ClusterIdentity {
@@ -80,6 +82,7 @@ impl ClusterIdentity {
             recovery: None,
             restored: None,
             participant_hashes: Vec::new(),
+            common_labels: BTreeMap::new(),
         }
     }
 
@@ -98,6 +101,7 @@ impl ClusterIdentity {
             recovery,
             restored,
             participant_hashes,
+            common_labels: BTreeMap::new(),
         }
     }
 
@@ -179,6 +183,22 @@ pub struct ValidatedCluster {
     /// The value of `names::ANNOTATION_ADOPT`.
     pub adopt: Option<String>,
     pub last_known: LastKnown,
+    /// This spec as JSON, for `status.lastValidSpec`.
+    pub json: String,
+    /// The last accepted spec, if this spec is a newer edit.
+    pub previous: Option<Box<ValidatedCluster>>,
+    /// If set, this is the last accepted spec, and the resource has a newer one that is not applied.
+    pub held: Option<HeldEdit>,
+    /// Settings that are valid but probably not intended.
+    pub warnings: Vec<String>,
+}
+
+/// Why an edit of the spec is not applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HeldEdit {
+    Invalid(Vec<String>),
+    /// The edit would make writes fail.
+    Unsafe(String),
 }
 
 /// Facts from the previous status. A recovery needs them when no member is left to report them.
@@ -253,6 +273,21 @@ impl ValidatedCluster {
     pub fn quorum(&self) -> usize {
         self.replicas / 2 + 1
     }
+
+    pub fn grants(&self) -> &[NamespaceGrant] {
+        self.authentication.as_ref().map_or(&[], |authentication| &authentication.grants)
+    }
+
+    /// The members' memory limit in bytes.
+    pub(crate) fn memory_limit(&self) -> Option<u64> {
+        self.limits.memory.as_deref().and_then(units::size_bytes)
+    }
+
+    /// The host names of the endpoint Services. Empty if the cluster has none.
+    pub fn endpoint_hosts(&self) -> Vec<String> {
+        let services = names::endpoint_services(&self.identity.name).into_iter().filter(|_| self.network.has_endpoints);
+        services.map(|service| format!("{service}.{}.svc", self.identity.namespace)).collect()
+    }
 }
 
 /// The TLS settings of the client and peer listeners.
@@ -319,6 +354,9 @@ pub struct NetworkIntent {
     pub allow_from: Vec<NetworkPeer>,
     pub monitoring_from: Vec<NetworkPeer>,
     pub client_service: ClientService,
+    pub endpoints_asked: Option<EndpointServices>,
+    /// Whether endpoint Services are required.
+    pub has_endpoints: bool,
 }
 
 impl NetworkIntent {

@@ -208,6 +208,18 @@ pub struct Pod {
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
     pub tls_modes: TlsModes,
+    /// `None` if the pod cannot be resized in place.
+    pub resizable: Option<Resizable>,
+}
+
+/// The state of a pod whose CPU and memory Kubernetes may be able to change without a restart.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Resizable {
+    /// The hash of the pod's template without CPU and memory.
+    pub base_hash: String,
+    pub memory_limit: Option<u64>,
+    /// Whether the kubelet has yet to apply or refuse the last resize.
+    pub is_pending: bool,
 }
 
 impl Pod {

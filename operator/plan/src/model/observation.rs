@@ -4,6 +4,8 @@
 //! The caller fills in these types and makes no decisions. From these types, the `view` module derives the leader, the lost members and
 //! the failure tolerance. The same types describe StatefulSets and claims on Kubernetes, and processes and directories in local mode.
 
+use std::collections::BTreeMap;
+
 use super::defaults::Defaults;
 use super::intent::{ClusterKey, TransactionsIntent};
 use super::inventory::NamespaceInventory;
@@ -74,6 +76,8 @@ pub struct SharedObjects {
     pub applied_hash: Option<String>,
     /// The names of the members that lack the Service through which their peers reach them.
     pub unserved: Vec<String>,
+    /// The member that each existing endpoint Service leads to, by the Service's number. Empty if the Service was edited.
+    pub endpoints: BTreeMap<usize, String>,
     /// The hash annotation of the NetworkPolicy. None if the cluster owns no policy.
     pub policy_hash: Option<String>,
     /// The defaults recorded on the peer Service or the NetworkPolicy. None if neither exists.

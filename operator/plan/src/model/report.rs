@@ -5,6 +5,7 @@ use std::fmt;
 
 use quorate_api::{ConditionReason, RecoveryStatus, names};
 
+use super::intent::HeldEdit;
 use super::member::MemberId;
 use super::step::{Step, StepName};
 
@@ -103,6 +104,8 @@ pub struct Report {
     pub needs_voter: Option<bool>,
     /// If the step removes a learner, the reason for the removal.
     pub abandonment: Option<String>,
+    /// Why the resource's current spec is not applied. The plan then follows the last accepted spec.
+    pub held: Option<Blocked>,
     /// Further remarks for the status, one sentence each, in a stable order.
     pub notes: Vec<String>,
     /// The new status of each ConsistentRecovery whose status changes, by name.
@@ -120,6 +123,8 @@ pub enum Waiting {
     ChangeInFlight,
     /// The member's pod does not answer yet.
     MemberStarting { member: String, reason: String },
+    /// The kubelet has not finished resizing the member's pod.
+    Resizing { member: String },
     /// The member is unreachable. It is replaced after `replaced_after_ms`, provided that the other voters form a quorum.
     MemberSilent { member: String, silent_ms: u64, replaced_after_ms: u64, reason: String },
     /// The learner is behind.
@@ -169,6 +174,7 @@ impl Waiting {
             Waiting::NoLeader { .. } => "NoLeader",
             Waiting::ChangeInFlight => "ChangeInFlight",
             Waiting::MemberStarting { .. } => "MemberStarting",
+            Waiting::Resizing { .. } => "Resizing",
             Waiting::MemberSilent { .. } => "MemberSilent",
             Waiting::LearnerBehind { .. } => "LearnerBehind",
             Waiting::NoMargin { .. } => "NoMargin",
@@ -207,6 +213,7 @@ impl Waiting {
             Waiting::ObservationIncomplete { .. }
             | Waiting::ChangeInFlight
             | Waiting::MemberStarting { .. }
+            | Waiting::Resizing { .. }
             | Waiting::PlacementUnknown { .. }
             | Waiting::VoterUnscheduled { .. }
             | Waiting::OneAtATime { .. }
@@ -270,6 +277,7 @@ impl fmt::Display for Waiting {
             }
             Waiting::NoSuccessor { leader } => write!(f, "no caught-up follower can take over from leader {leader}"),
             Waiting::AuthenticationPending { why } => write!(f, "spec.authentication is pending: {why}"),
+            Waiting::Resizing { member } => write!(f, "the kubelet is resizing the pod of {member}"),
             Waiting::PodStopping { member } => write!(f, "the pod of {member} is still terminating"),
             Waiting::VolumeDeleting { member } => write!(f, "the volume of {member} is still being deleted"),
             Waiting::VolumeGrowing { member, have, need } => write!(
@@ -300,8 +308,10 @@ impl fmt::Display for Waiting {
 /// Why the operator needs manual intervention. The message names the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Blocked {
-    /// The spec is invalid, so the operator applies no part of it.
+    /// The spec is invalid and no earlier spec is known, so the operator does nothing.
     InvalidSpec { problems: Vec<String> },
+    /// The last edit is not applied. The operator only repairs the cluster.
+    EditHeld(HeldEdit),
     /// A step is due, but `spec.paused` is set.
     Paused { step: StepName },
     /// Volumes of this incarnation exist, so bootstrapping a new cluster would hide their data.
@@ -315,6 +325,8 @@ pub enum Blocked {
     ForeignLearner { id: MemberId },
     /// The member did not start with the new template, so the rolling update stopped.
     CanaryFailed { member: String, reason: String },
+    /// The member runs the new template but became worse, so the rolling update stopped.
+    MemberWorse { member: String, symptom: String },
     /// `spec.approval` requires an approval for this step.
     ApprovalNeeded { step: StepName, hash: String },
     /// The user has asked to keep these members stopped (fenced), and no other step is due.
@@ -340,13 +352,14 @@ impl Blocked {
 
     pub(crate) fn condition_reason(&self) -> ConditionReason {
         match self {
-            Blocked::InvalidSpec { .. } => ConditionReason::InvalidSpec,
+            Blocked::InvalidSpec { .. } | Blocked::EditHeld(HeldEdit::Invalid(_)) => ConditionReason::InvalidSpec,
+            Blocked::EditHeld(HeldEdit::Unsafe(_)) => ConditionReason::UnsafeEdit,
             Blocked::Paused { .. } => ConditionReason::Paused,
             Blocked::BootstrapRefused { .. } => ConditionReason::BootstrapRefused,
             Blocked::QuorumLost { .. } => ConditionReason::QuorumLost,
             Blocked::AmbiguousMember { .. } => ConditionReason::AmbiguousMember,
             Blocked::ForeignLearner { .. } => ConditionReason::ForeignLearner,
-            Blocked::CanaryFailed { .. } => ConditionReason::CanaryFailed,
+            Blocked::CanaryFailed { .. } | Blocked::MemberWorse { .. } => ConditionReason::CanaryFailed,
             Blocked::ApprovalNeeded { .. } => ConditionReason::WaitingForApproval,
             Blocked::MemberFenced { .. } => ConditionReason::MemberFenced,
             Blocked::RequestRefused { .. } => ConditionReason::RequestRefused,
@@ -359,10 +372,34 @@ impl Blocked {
     }
 }
 
+impl fmt::Display for HeldEdit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            HeldEdit::Invalid(problems) => {
+                write!(
+                    f,
+                    "{}. Until then, the last valid spec stays in effect and repairs continue",
+                    problems.join("; ")
+                )
+            }
+            HeldEdit::Unsafe(why) => write!(
+                f,
+                "the edit would make writes fail: {why}. Until then, the previous spec stays in effect and repairs continue"
+            ),
+        }
+    }
+}
+
 impl fmt::Display for Blocked {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Blocked::InvalidSpec { problems } => write!(f, "{}", problems.join("; ")),
+            Blocked::InvalidSpec { problems } => write!(f, "{}. Repairs are suspended until then", problems.join("; ")),
+            Blocked::EditHeld(held) => held.fmt(f),
+            Blocked::MemberWorse { member, symptom } => write!(
+                f,
+                "with the changed spec, {member} {symptom}, so no other member is changed. Give the members more resources, or revert \
+                 the spec"
+            ),
             Blocked::Paused { step } => {
                 write!(f, "spec.paused is true, so the next step {step} is not taken. Set it to false to continue")
             }

@@ -1,10 +1,10 @@
 //! Completes the validated spec (the intent) with the values that depend on the observed state of the cluster.
 
-use quorate_api::ChangePolicy;
 use quorate_api::spec::DEFAULT_IMAGE;
+use quorate_api::{ChangePolicy, EndpointServices};
 
 use crate::model::defaults::Defaults;
-use crate::model::intent::{Intent, StorageIntent, ValidatedCluster};
+use crate::model::intent::{CertificateSource, Intent, StorageIntent, ValidatedCluster};
 use crate::model::member::TlsModes;
 use crate::model::observation::Observation;
 
@@ -43,7 +43,20 @@ impl ValidatedCluster {
         self.network.apply_defaults(self.defaults);
         self.defaults.reserve(&mut self.requests, &self.limits);
         self.defaults.keep_history(&mut self.options);
+        self.choose_endpoints(observed);
         self
+    }
+
+    /// Decides whether the cluster has endpoint Services, and adds their names to the members' certificates. The operator cannot add
+    /// names to a certificate that the user provides, so the Services are not the default there.
+    fn choose_endpoints(&mut self, observed: &Observation) {
+        let can_name = !matches!(self.tls.client.source, CertificateSource::Secret(_));
+        let is_default = (self.defaults >= Defaults::V5 && can_name) || !observed.objects.endpoints.is_empty();
+        self.network.has_endpoints =
+            self.network.endpoints_asked.map_or(is_default, |asked| asked == EndpointServices::Enabled);
+        let mut hosts = self.endpoint_hosts();
+        hosts.retain(|host| can_name && !self.tls.client.extra_names.contains(host));
+        self.tls.client.extra_names.extend(hosts);
     }
 
     /// Chooses the members' image if the spec has none. The first choice is the image that was recorded at bootstrap, and the second is

@@ -50,11 +50,21 @@ impl ValidatedCluster {
         text.field("tls.client.additionalCASecretRef", &json!(self.tls.client.additional_ca));
         text.fields("options", json!(self.options), &["quotaBackendBytes"]);
         text.fields("podTemplate", json!(self.pods), &["nodeSelector", "tolerations", "priorityClassName"]);
+        text.field("commonLabels", &json!(self.identity.common_labels));
         // An empty security context differs from an absent one: it lets the platform assign the user and group IDs.
         if self.pods.security_context.as_ref().is_some_and(|context| json!(context) == json!({})) {
             text.part("podTemplate.securityContext={}");
         }
         text.hash()
+    }
+
+    /// Returns the hash of the template without the amounts that Kubernetes can change on a running pod.
+    pub fn base_hash(&self) -> String {
+        let mut base = self.clone();
+        for amounts in [&mut base.requests, &mut base.limits] {
+            (amounts.cpu, amounts.memory) = (None, None);
+        }
+        base.template_hash()
     }
 
     /// Hash of the inputs from which the Services are rendered. The disruption budget is handled separately, by `SetBudget`.
@@ -66,6 +76,7 @@ impl ValidatedCluster {
             text.part(number);
         }
         text.field("network.clientService", &json!(self.network.client_service));
+        text.field("commonLabels", &json!(self.identity.common_labels));
         // If the spec names no image, also hash the image that the operator chose. When that changes the hash, the operator applies the
         // peer Service again, which records the image on it.
         if self.is_image_open {
@@ -91,6 +102,8 @@ impl ValidatedCluster {
         let (clusters, namespaces) = self.transactions.callers();
         text.field("transactions.clusters", &json!(clusters.map(ToString::to_string).collect::<Vec<_>>()));
         text.field("transactions.allowedNamespaces", &json!(namespaces.collect::<Vec<_>>()));
+        text.field("authentication.grants", &json!(Vec::from_iter(self.grants().iter().map(|grant| &grant.namespace))));
+        text.field("commonLabels", &json!(self.identity.common_labels));
         self.network.has_policy.then(|| text.hash())
     }
 

@@ -6,11 +6,13 @@ mod defaults;
 mod hashes;
 mod network;
 pub(crate) mod pods;
+pub(crate) mod quota;
 mod replica;
 pub(crate) mod repository;
 pub(crate) mod settings;
 mod tls;
 mod transactions;
+mod warnings;
 
 use quorate_api::spec::{DEFAULT_IMAGE, NAME_BYTES_MAX, REPLICAS_MAX, REPLICAS_MIN};
 use quorate_api::{
@@ -21,11 +23,11 @@ use quorate_api::{
 
 use crate::model::defaults::Defaults;
 use crate::model::intent::{
-    ClusterIdentity, DeletionPolicy, Intent, LastKnown, ListenerIntent, NetworkIntent, RefusedSpec, StorageIntent,
-    TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
+    ClusterIdentity, DeletionPolicy, HeldEdit, Intent, LastKnown, ListenerIntent, NetworkIntent, RefusedSpec,
+    StorageIntent, TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
 };
 use crate::model::replica::ReplicaIntent;
-use authentication::check_authentication;
+use authentication::{check_authentication, check_grant};
 use pods::{check_annotations, check_labels, check_pods, is_name};
 use repository::check_location;
 
@@ -47,7 +49,7 @@ const REPLACE_AFTER_MS_MIN: u64 = 60_000;
 const HEARTBEAT_MS_MIN: u64 = 5;
 
 impl Intent {
-    /// Parses the resource. Never fails: an invalid spec yields `Intent::Refused`.
+    /// Parses the resource. Never fails: an invalid spec yields the last valid one, or else `Intent::Refused`.
     pub fn of(cluster: &ConsistentCluster) -> Intent {
         let (meta, identity) = (&cluster.metadata, ClusterIdentity::of(cluster));
         if let Some(since) = &meta.deletion_timestamp {
@@ -66,32 +68,64 @@ impl Intent {
                 is_orphaning: meta.finalizers.iter().flatten().any(|finalizer| finalizer == "orphan"),
             });
         }
-        let asked = Requests::of(meta.annotations.as_ref());
-        let text = |key: &str| meta.annotations.as_ref().and_then(|a| a.get(key)).cloned();
-        let (approved, rotate_ca) = (text(names::ANNOTATION_APPROVE), text(names::ANNOTATION_ROTATE_CA));
+        let stored = cluster.status.as_ref().and_then(|status| status.last_valid_spec.as_deref());
+        let previous = stored.and_then(|json| serde_json::from_str::<ConsistentClusterSpec>(json).ok());
+        let previous = previous.and_then(|spec| Some(with_requests(validate(identity.clone(), &spec).ok()?, cluster)));
         let mut spec = cluster.spec.clone();
-        spec.max_cluster_version = spec.max_cluster_version.or_else(|| text(names::ANNOTATION_MAX_CLUSTER_VERSION));
-        let last_known = LastKnown::of(cluster);
-        match validate(identity, &spec) {
-            Ok(cluster) => Intent::Run(ValidatedCluster {
-                asked,
-                approved,
-                rotate_ca,
-                adopt: text(names::ANNOTATION_ADOPT),
-                last_known,
-                replica: cluster.replica.map(|replica| ReplicaIntent {
-                    failover: text(names::ANNOTATION_FAILOVER),
-                    reseed: text(names::ANNOTATION_RESEED),
-                    ..replica
-                }),
-                ..cluster
-            }),
-            Err(refused) => {
+        let annotated = meta.annotations.as_ref().and_then(|all| all.get(names::ANNOTATION_MAX_CLUSTER_VERSION));
+        spec.max_cluster_version = spec.max_cluster_version.or_else(|| annotated.cloned());
+        let previous = previous.map(|previous| with_urgent_fields(previous, &spec));
+        match (validate(identity, &spec), previous) {
+            (Ok(valid), previous) => {
+                let previous = previous.filter(|previous| previous.json != valid.json).map(Box::new);
+                Intent::Run(ValidatedCluster { previous, ..with_requests(valid, cluster) })
+            }
+            (Err(refused), Some(previous)) => {
+                Intent::Run(ValidatedCluster { held: Some(HeldEdit::Invalid(refused.problems)), ..previous })
+            }
+            (Err(refused), None) => {
                 let certified = certified(&refused.identity, &cluster.spec).map(Box::new);
                 Intent::Refused(RefusedSpec { certified, ..refused })
             }
         }
     }
+}
+
+/// Adds the requests in the resource's annotations, and the facts in its status.
+fn with_requests(valid: ValidatedCluster, resource: &ConsistentCluster) -> ValidatedCluster {
+    let annotations = resource.metadata.annotations.as_ref();
+    let text = |key: &str| annotations.and_then(|all| all.get(key)).cloned();
+    ValidatedCluster {
+        asked: Requests::of(annotations),
+        approved: text(names::ANNOTATION_APPROVE),
+        rotate_ca: text(names::ANNOTATION_ROTATE_CA),
+        adopt: text(names::ANNOTATION_ADOPT),
+        last_known: LastKnown::of(resource),
+        replica: valid.replica.map(|replica| ReplicaIntent {
+            failover: text(names::ANNOTATION_FAILOVER),
+            reseed: text(names::ANNOTATION_RESEED),
+            ..replica
+        }),
+        ..valid
+    }
+}
+
+/// Copies the fields that take effect even if the rest of an edit does not. A mistake elsewhere must not keep a user from pausing the
+/// operator, keeping volumes or withdrawing a grant. An invalid grant keeps its previous value.
+fn with_urgent_fields(mut previous: ValidatedCluster, edit: &ConsistentClusterSpec) -> ValidatedCluster {
+    (previous.paused, previous.approval) = (edit.paused, edit.approval);
+    previous.storage.removed_member = edit.storage.removed_member;
+    previous.storage.on_cluster_delete = edit.storage.on_cluster_delete;
+    if let Some(authentication) = &mut previous.authentication {
+        let before = std::mem::take(&mut authentication.grants);
+        for grant in edit.authentication.iter().flat_map(|edited| &edited.grants) {
+            let mut problems = Vec::new();
+            check_grant("", grant, &mut problems);
+            let earlier = before.iter().find(|earlier| earlier.namespace == grant.namespace);
+            authentication.grants.extend(if problems.is_empty() { Some(grant) } else { earlier }.cloned());
+        }
+    }
+    previous
 }
 
 /// Parses a spec.
@@ -127,6 +161,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         replication,
         consistency,
         transactions,
+        common_labels,
     } = spec;
     let mut problems = Vec::new();
     check_name(&identity.name, &mut problems);
@@ -171,6 +206,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
     let timing = check_timing(timing, &mut problems);
     let (quota_bytes, max_request_bytes) = check_options(options, &mut problems);
     check_pods(pod_template, &mut problems);
+    check_labels("spec.commonLabels", common_labels, &mut problems);
     check_labels("spec.storage.metadata.labels", &storage.metadata.labels, &mut problems);
     check_annotations("spec.storage.metadata.annotations", &storage.metadata.annotations, &mut problems);
     check_resources("spec.resources", resources, &mut problems);
@@ -186,7 +222,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         return Err(RefusedSpec { identity, problems, certified: None });
     }
     Ok(ValidatedCluster {
-        identity,
+        identity: ClusterIdentity { common_labels: common_labels.clone(), ..identity },
         replicas: voters,
         image: if image.is_empty() { DEFAULT_IMAGE } else { image }.to_owned(),
         is_image_open: image.is_empty(),
@@ -232,6 +268,10 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         replica,
         adopt: None,
         last_known: LastKnown::default(),
+        json: serde_json::json!(spec).to_string(),
+        previous: None,
+        held: None,
+        warnings: warnings::of(spec),
     })
 }
 

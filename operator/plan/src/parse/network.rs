@@ -11,13 +11,13 @@ impl NetworkIntent {
     pub(crate) fn apply_defaults(&mut self, defaults: Defaults) {
         let open = match defaults {
             Defaults::V1 => NetworkPolicyMode::Disabled,
-            Defaults::V2 | Defaults::V3 | Defaults::V4 => NetworkPolicyMode::Enabled,
+            Defaults::V2 | Defaults::V3 | Defaults::V4 | Defaults::V5 => NetworkPolicyMode::Enabled,
         };
         self.has_policy = self.asked.unwrap_or(open) == NetworkPolicyMode::Enabled;
     }
 
     pub(crate) fn of(network: &Network, problems: &mut Vec<String>) -> NetworkIntent {
-        let Network { policy, allow_from, monitoring_from, client_service } = network;
+        let Network { policy, allow_from, monitoring_from, client_service, endpoint_services } = network;
         for (field, peers) in [("allowFrom", allow_from), ("monitoringFrom", monitoring_from)] {
             for peer in peers {
                 check_peer(field, peer, problems);
@@ -30,6 +30,8 @@ impl NetworkIntent {
             allow_from: allow_from.clone(),
             monitoring_from: monitoring_from.clone(),
             client_service: client_service.clone(),
+            endpoints_asked: *endpoint_services,
+            has_endpoints: false,
         }
     }
 }

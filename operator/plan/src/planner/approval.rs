@@ -1,4 +1,4 @@
-//! Decides which steps need approval under `spec.approval`.
+//! Decides which steps need approval under `spec.approval`, and which wait while an edit is held.
 //!
 //! Only the first step of a change needs approval, so that no change is left half done. An approval is valid for one change and one
 //! generation of the spec, so it expires when the spec is edited.
@@ -6,6 +6,7 @@
 use quorate_api::Approval;
 
 use crate::concerns::health::runs;
+use crate::model::intent::HeldEdit;
 use crate::model::member::{MemberRecord, RetireReason};
 use crate::model::report::{Blocked, Decision, Operation};
 use crate::model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step};
@@ -27,6 +28,26 @@ pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decis
         return decided;
     }
     Decision::Blocked(Blocked::ApprovalNeeded { step: step.name(), hash })
+}
+
+/// While an edit is held, keeps back the disruptive steps that the earlier spec asks for, because the edit may have been meant to stop
+/// them. After an unsafe edit, members still return to the earlier template, in case some already have the new one.
+pub(crate) fn only_repairs(pass: &Pass<'_>, decided: Decision) -> Decision {
+    let Some(edit) = &pass.cluster.held else { return decided };
+    let is_kept_back = match &decided {
+        Decision::Steady
+        | Decision::Act(
+            Step::Member(MemberStep::ChangeRole { .. })
+            | Step::Object(ObjectStep::MarkRetiring { reason: RetireReason::VolumeChange, .. }),
+        ) => true,
+        Decision::Act(step) => match pass.report.operation {
+            Some(Operation::Upgrade) => matches!(edit, HeldEdit::Invalid(_)) && disrupts(pass, step),
+            Some(Operation::ScaleIn | Operation::ScaleToZero) => disrupts(pass, step),
+            _ => false,
+        },
+        Decision::Wait(_) | Decision::Blocked(_) => false,
+    };
+    if is_kept_back { Decision::Blocked(Blocked::EditHeld(edit.clone())) } else { decided }
 }
 
 /// Whether the step stops a healthy voter, moves leadership, or marks a voter for removal.
@@ -60,6 +81,8 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         ObjectStep::StopMember { .. } => pass.report.operation == Some(Operation::ScaleToZero),
         ObjectStep::AddFinalizer
         | ObjectStep::ApplyObjects { .. }
+        | ObjectStep::SetEndpoints { .. }
+        | ObjectStep::ResizeMember { .. }
         | ObjectStep::SetBudget { .. }
         | ObjectStep::RecordBootstrap { .. }
         | ObjectStep::CreateMember { .. }
@@ -109,6 +132,8 @@ fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         ObjectStep::GrowVolume { .. } => true,
         ObjectStep::AddFinalizer
         | ObjectStep::ApplyObjects { .. }
+        | ObjectStep::SetEndpoints { .. }
+        | ObjectStep::ResizeMember { .. }
         | ObjectStep::SetBudget { .. }
         | ObjectStep::RecordBootstrap { .. }
         | ObjectStep::RecordMemberId { .. }

@@ -13,6 +13,7 @@ use crate::concerns::bootstrap::{bootstrap, seal_and_activate};
 use crate::concerns::budget::budget;
 use crate::concerns::capacity::resume_outgoing;
 use crate::concerns::delete::{plan_deletion, plan_finalizer_removal};
+use crate::concerns::endpoints::assign_endpoints;
 use crate::concerns::growth::{grow, needs_voter};
 use crate::concerns::manual_requests::{fence_asked, report_fenced, restart_asked, transfer_asked};
 use crate::concerns::records::{record_ids, remember, restore_records, start_stopped};
@@ -29,13 +30,14 @@ use crate::concerns::scale_to_zero::scale_to_zero;
 use crate::concerns::settings::configure;
 use crate::concerns::shared_objects::shared_objects;
 use crate::concerns::volumes::{await_growth, finish_volumes, grow_volumes};
+use crate::edits::judged;
 use crate::model::intent::{Intent, ValidatedCluster};
 use crate::model::member::{MemberRecord, Running};
 use crate::model::observation::Observation;
 use crate::model::report::{Blocked, Decision, Operation, Plan, Report, Waiting};
 use crate::pass::{Next, Pass};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
-use approval::hold_for_approval;
+use approval::{hold_for_approval, only_repairs};
 use preview::preview;
 
 /// Chooses at most one step that moves the cluster toward the intent.
@@ -56,8 +58,7 @@ pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> 
 }
 
 fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
-    // Applying defaults twice is harmless.
-    let cluster = &cluster.clone().with_defaults(observed);
+    let cluster = &judged(cluster, observed);
     let mut pass = Pass {
         cluster,
         view: ClusterView::new(observed),
@@ -66,7 +67,11 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
         template_hash: cluster.template_hash(),
         replaced: None,
         aside: Vec::new(),
-        report: Report::default(),
+        report: Report {
+            held: cluster.held.clone().map(Blocked::EditHeld),
+            notes: cluster.warnings.clone(),
+            ..Report::default()
+        },
     };
     let decided = decide(&mut pass);
     let leader = pass.view.leader.filter(|_| observed.unread.is_empty());
@@ -75,7 +80,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     pass.report.reseed_token = leader.and_then(|leader| reseed_token(&pass, leader));
     pass.report.awaits_handover_at = leader.filter(|leader| awaits_handover(&pass, *leader)).map(|leader| leader.id());
     note_transactions(&mut pass);
-    let held = hold_if_paused(cluster, decided);
+    let held = hold_if_paused(cluster, only_repairs(&pass, decided));
     let next = hold_for_approval(&mut pass, held);
     report_committed(&mut pass, &next);
     let upcoming = preview(&pass, &next);
@@ -122,7 +127,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         return decision;
     }
     let Some(leader) = pass.view.leader else { return without_leader(pass) };
-    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 24] = [
+    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 25] = [
         record_ids,
         seal_and_activate,
         restore_records,
@@ -131,6 +136,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         change_role,
         configure,
         keep_follower,
+        assign_endpoints,
         change_in_flight,
         transfer_asked,
         fence_asked,

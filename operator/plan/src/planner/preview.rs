@@ -1,12 +1,13 @@
 //! Previews the current step and those expected after it. The preview is only displayed.
 
 use crate::concerns::manual_requests::restart_is_asked;
+use crate::concerns::rollout::resize;
 use crate::model::member::{MemberRecord, Running};
-use crate::model::report::{Decision, Operation, PlannedStep, UPCOMING_MAX};
+use crate::model::report::{Decision, Operation, PlannedStep, UPCOMING_MAX, Waiting};
 use crate::model::step::StepName::{
     self, Activate, AddLearner, ApplyTemplate, CreateMember, CreateVolume, DeleteRecord, DeleteVolume, MarkRetiring,
-    Observe, Promote, RecordBootstrap, RecordMemberId, RemoveFinalizer, RemoveMember, RestartMember, SealSeed,
-    StartMember, StopMember, SwapVoter,
+    Observe, Promote, RecordBootstrap, RecordMemberId, RemoveFinalizer, RemoveMember, ResizeMember, RestartMember,
+    SealSeed, StartMember, StopMember, SwapVoter,
 };
 use crate::pass::Pass;
 use crate::view::ConfirmedLeader;
@@ -41,7 +42,14 @@ const REPLACE_BESIDE: [StepName; 10] = [
     DeleteRecord,
 ];
 const REMOVE: [StepName; 5] = [MarkRetiring, RemoveMember, StopMember, DeleteVolume, DeleteRecord];
-const ROLL: [StepName; 2] = [ApplyTemplate, RestartMember];
+
+/// The steps that bring a member to the current template.
+fn roll_of(pass: &Pass<'_>, member: &str) -> &'static [StepName] {
+    match pass.view.records.get(member).and_then(|record| resize(pass, record)) {
+        Some(_) => &[ApplyTemplate, ResizeMember],
+        None => &[ApplyTemplate, RestartMember],
+    }
+}
 
 pub(crate) fn preview(pass: &Pass<'_>, next: &Decision) -> Vec<PlannedStep> {
     let mut lines = Vec::new();
@@ -50,7 +58,11 @@ pub(crate) fn preview(pass: &Pass<'_>, next: &Decision) -> Vec<PlannedStep> {
             lines.push(PlannedStep { step: step.name(), member: step.member().map(str::to_owned), waits: None });
         }
         Decision::Wait(waiting) => lines.push(PlannedStep {
-            step: waiting_step(pass.report.operation),
+            step: if matches!(waiting, Waiting::Resizing { .. }) {
+                ResizeMember
+            } else {
+                waiting_step(pass.report.operation)
+            },
             member: pass.report.member.clone(),
             waits: Some(waiting.clone()),
         }),
@@ -91,7 +103,7 @@ fn rest_of_operation(pass: &Pass<'_>, lines: &mut Vec<PlannedStep>) {
             &[]
         }
         Some(Operation::ScaleOut | Operation::ScaleIn | Operation::Upgrade | Operation::Delete) => {
-            &[&ADD, &REMOVE, &ROLL]
+            &[&ADD, &REMOVE, roll_of(pass, first.member.as_deref().unwrap_or_default())]
         }
         // These operations have a single step, such as stopping a fenced member or recreating a StatefulSet, so there is nothing to
         // preview.
@@ -139,7 +151,7 @@ fn operations_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, lines: &mut Ve
     let asked = |r: &&&MemberRecord| restart_is_asked(pass, r) && Some(&r.name) != named.as_ref();
     kept_voters.iter().filter(asked).for_each(|r| push(lines, &[RestartMember], Some(&r.name)));
     let later = |r: &&&MemberRecord| r.template_hash != pass.template_hash && Some(&r.name) != named.as_ref();
-    kept_voters.iter().filter(later).for_each(|r| push(lines, &ROLL, Some(&r.name)));
+    kept_voters.iter().filter(later).for_each(|r| push(lines, roll_of(pass, &r.name), Some(&r.name)));
     let marking =
         lines.first().is_some_and(|f| f.step == MarkRetiring) && pass.report.operation == Some(Operation::ScaleIn);
     let surplus = kept_voters.len().saturating_sub(pass.cluster.replicas + usize::from(marking));

@@ -87,16 +87,9 @@ fn tls_ready(report: &TlsReport) -> ConditionText {
 }
 
 fn dated(facts: &StatusFacts<'_>, kind: ConditionType, (status, reason, message): ConditionText) -> Condition {
-    let before = facts.input.previous.and_then(|p| p.condition(kind.as_str())).filter(|c| c.status == status);
-    Condition {
-        kind: kind.as_str().to_owned(),
-        status,
-        observed_generation: Some(facts.input.intent.identity().generation),
-        last_transition_time: before
-            .map_or_else(|| units::rfc3339(facts.input.now_ms), |c| c.last_transition_time.clone()),
-        reason: reason.as_str().to_owned(),
-        message,
-    }
+    let previous = facts.input.previous.map_or(&[][..], |previous| &previous.conditions);
+    let generation = Some(facts.input.intent.identity().generation);
+    Condition::following(previous, (kind.as_str(), status), (reason.as_str(), message), generation, facts.input.now_ms)
 }
 
 fn ready(facts: &StatusFacts<'_>, available: &ConditionText, writable: &ConditionText) -> ConditionText {
@@ -106,6 +99,7 @@ fn ready(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Conditio
     let (status, _, why) = available;
     match (&facts.input.plan.next, status) {
         (Decision::Blocked(blocked), _) => no(blocked.condition_reason(), blocked.to_string()),
+        _ if let Some(held) = &facts.input.plan.report.held => no(held.condition_reason(), held.to_string()),
         (_, ConditionStatus::Unknown) => unknown(Reason::Unreachable, why.clone()),
         _ if refuses_only_writes(available, writable) => no(Reason::WritesRefused, writable.2.clone()),
         (Decision::Steady, ConditionStatus::True) => ready_when_steady(facts, writable),
@@ -114,6 +108,7 @@ fn ready(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Conditio
             no(Reason::Unavailable, why.clone())
         }
         (Decision::Act(step), _) => no(Reason::OperationInProgress, step.name().announcement()),
+        (Decision::Wait(_), _) if let Some((reason, cause)) = facts.outside_fault() => no(reason, cause),
         (Decision::Wait(waiting), _) => no(Reason::OperationInProgress, waiting.to_string()),
     }
 }
@@ -391,10 +386,14 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
     if let Some(failure) = facts.failure() {
         return yes(Reason::ReconcileFailed, failure);
     }
-    if let Decision::Blocked(blocked @ (Blocked::CanaryFailed { .. } | Blocked::QuorumLost { .. })) =
-        &facts.input.plan.next
+    if let Decision::Blocked(
+        blocked @ (Blocked::CanaryFailed { .. } | Blocked::MemberWorse { .. } | Blocked::QuorumLost { .. }),
+    ) = &facts.input.plan.next
     {
         return yes(Reason::MemberUnhealthy, blocked.to_string());
+    }
+    if let Some((reason, cause)) = facts.outside_fault() {
+        return yes(reason, cause);
     }
     if let Some(rejected) = facts.rejected_pod() {
         return yes(Reason::PodRejected, rejected);

@@ -19,6 +19,7 @@ use quorate_api::{
 };
 
 use crate::concerns::volumes::expanding_from;
+use crate::edits::accepted;
 use crate::model::intent::Intent;
 use crate::model::member::{MemberId, MemberRecord, Pod};
 use crate::model::member_report::{ConfigMember, MemberReport, Role};
@@ -41,20 +42,19 @@ pub struct StatusInput<'a> {
 
 /// Builds the whole status. `quorate_api::status_differs` decides whether it needs to be written.
 pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
+    let intent = input.intent.judged(input.observed);
+    let input = StatusInput { intent: &intent, ..input };
     let identity = input.intent.identity();
     let view = ClusterView::new(input.observed);
-    let participants = match input.intent {
-        Intent::Run(cluster) => participants(cluster, input.observed),
-        Intent::Delete(_) | Intent::Refused(_) => Vec::new(),
-    };
+    let cluster = if let Intent::Run(cluster) = &intent { Some(cluster) } else { None };
+    let participants = cluster.map(|cluster| participants(cluster, input.observed)).unwrap_or_default();
     let facts = StatusFacts { input, leader: view.leader, config_report: view.configuration(), view, participants };
     let previous = input.previous;
     let last_restore = restore::last_restore(&facts);
     let settings = facts.leader.and_then(|leader| leader.report.settings.as_ref());
     ConsistentClusterStatus {
         observed_generation: Some(identity.generation),
-        // Keep the previous time if no member reported. The exception is a cluster that is scaled to zero, which has no members to
-        // observe.
+        // Keep the previous time if no member reported, unless the cluster is scaled to zero.
         last_observed_time: if input.observed.reports.is_empty() && !facts.is_scaled_to_zero() {
             previous.and_then(|p| p.last_observed_time.clone())
         } else {
@@ -102,6 +102,7 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
             .map(participant_hashes)
             .or_else(|| Some(previous?.participant_hashes.clone()))
             .unwrap_or_default(),
+        last_valid_spec: cluster.map(|cluster| accepted(cluster, &facts.view).to_owned()),
         conditions: conditions::conditions(&facts),
     }
 }
@@ -153,6 +154,14 @@ impl<'a> StatusFacts<'a> {
     fn rejected_pod(&self) -> Option<String> {
         let record = self.view.records.values().find(|r| ClusterView::refusal(r).is_some())?;
         Some(format!("{}: {}", record.name, ClusterView::why_down(record)))
+    }
+
+    /// Returns the first member that a node or DNS keeps from serving, with the cause.
+    fn outside_fault(&self) -> Option<(Reason, String)> {
+        self.view.records.values().filter(|record| record.retirement.is_none()).find_map(|record| {
+            let (reason, cause) = self.view.outside_fault(record)?;
+            Some((reason, format!("{} is down: {cause}", record.name)))
+        })
     }
 
     /// Whether the client Service has an endpoint.

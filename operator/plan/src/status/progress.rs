@@ -90,11 +90,15 @@ pub(super) fn stalled(facts: &StatusFacts<'_>) -> ConditionText {
             _,
         ) => no(blocked.condition_reason(), blocked.to_string()),
         (Decision::Blocked(blocked), _) => yes(blocked.condition_reason(), blocked.to_string()),
+        _ if let Some(held) = &facts.input.plan.report.held => yes(held.condition_reason(), held.to_string()),
         (Decision::Act(_) | Decision::Wait(_), Some(overdue)) => {
             let cause = facts.failure().unwrap_or_else(|| progressing(facts).2);
             yes(Reason::DeadlineExceeded, format!("{overdue}, longer than spec.progressDeadline; {cause}"))
         }
-        (Decision::Wait(Waiting::NoLeader { .. }), _) if let Some(rejected) = facts.rejected_pod() => {
+        (Decision::Wait(Waiting::NoLeader { .. }), _)
+            if facts.outside_fault().is_none()
+                && let Some(rejected) = facts.rejected_pod() =>
+        {
             yes(Reason::PodRejected, format!("{rejected}; correct or revert the setting that causes this"))
         }
         (Decision::Wait(waiting @ Waiting::StepRefused { .. }), _) => yes(Reason::StepRefused, waiting.to_string()),

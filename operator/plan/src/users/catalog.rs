@@ -79,7 +79,7 @@ impl UserCatalog {
 
     /// Updates a role's permissions. New permissions are granted before old ones are revoked, so that access allowed by both the old
     /// and the new permissions is never interrupted.
-    fn set_role(&self, role: &str, wanted: &RoleGrants) -> Vec<CatalogChange> {
+    pub(super) fn set_role(&self, role: &str, wanted: &RoleGrants) -> Vec<CatalogChange> {
         let current = self.roles.get(role);
         let mut widen = Vec::from_iter(current.is_none().then(|| CatalogChange::AddRole(role.to_owned())));
         let mut narrow = Vec::new();

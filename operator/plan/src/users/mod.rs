@@ -4,6 +4,7 @@
 //! password never changes. Rotation adds a login and deletes the old one later, which also revokes certificates.
 
 mod catalog;
+mod grants;
 mod names;
 mod quota;
 mod replica;
@@ -12,7 +13,10 @@ mod spec;
 mod status;
 
 pub use catalog::{CatalogChange, UserCatalog, login_name, user_of};
-pub use quota::{ObservedQuota, QuotaLimits, quota_name};
+pub use grants::{ClusterUsers, cluster_of, is_foreign};
+pub use quota::{ObservedQuota, quota_name};
 pub use rotation::{CredentialRecord, RetiredLogin, RotationCause};
 pub use spec::{RoleGrants, UserProblem, ValidatedUser};
-pub use status::user_status;
+pub use status::{WITHIN_QUOTA, user_status};
+
+pub use crate::parse::quota::QuotaLimits;

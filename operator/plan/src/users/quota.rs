@@ -3,23 +3,14 @@
 use std::collections::BTreeMap;
 
 use quorate_api::units;
-use quorate_api::user::{DeclaredAccess, DeclaredPermission, UserQuota, UserQuotaStatus};
+use quorate_api::user::UserQuotaStatus;
 
 use super::names::role_name;
+use crate::parse::quota::{QuotaLimits, field_name};
 
 /// The minimum interval between two writes of the quota usage to the status. Each write triggers another pass, so without this limit
 /// the passes would keep finding new usage and writing it.
 const USAGE_INTERVAL_MS: u64 = 10_000;
-
-/// A quota in the form in which members report it.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct QuotaLimits {
-    pub users: Vec<Vec<u8>>,
-    pub prefixes: Vec<Vec<u8>>,
-    /// The limits, keyed by the name that members use for each resource, such as `history-bytes`.
-    pub limits: BTreeMap<String, u64>,
-    pub report_only: bool,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedQuota {
@@ -31,69 +22,19 @@ pub fn quota_name(user: &str) -> String {
     role_name(user)
 }
 
-/// Converts the members' name for a quota resource to its field name in the spec and the status.
-fn field_name(resource: &str) -> String {
-    let capitalized = |word: &str| word.get(..1).map(|first| first.to_ascii_uppercase() + &word[1..]);
-    let mut words = resource.split('-');
-    let first = words.next().unwrap_or_default().to_owned();
-    std::iter::once(first).chain(words.filter_map(capitalized)).collect()
-}
-
-impl QuotaLimits {
-    pub(super) fn of(
-        user: &str,
-        quota: &UserQuota,
-        permissions: &[DeclaredPermission],
-        problems: &mut Vec<String>,
-    ) -> QuotaLimits {
-        let writable = permissions.iter().filter(|permission| permission.access != DeclaredAccess::Read);
-        let prefixes =
-            quota.prefixes.clone().unwrap_or_else(|| writable.filter_map(|one| one.prefix.clone()).collect());
-        let mut prefixes: Vec<_> = prefixes.into_iter().map(String::into_bytes).collect();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
-        let mut limits = BTreeMap::new();
-        for (resource, text, needs_prefix) in [
-            ("bytes", &quota.bytes, true),
-            ("history-bytes", &quota.history_bytes, true),
-            ("register-bytes", &quota.register_bytes, true),
-            ("write-bytes-per-second", &quota.write_bytes_per_second, false),
-        ] {
-            let Some(text) = text else { continue };
-            let remedy = match units::size_bytes(text) {
-                None => "use a size such as 100Mi",
-                Some(0) if !needs_prefix => "use at least 1",
-                Some(_) if needs_prefix && prefixes.is_empty() => {
-                    "the user has no writable prefix to use as a default; set spec.quota.prefixes"
-                }
-                Some(bytes) => {
-                    limits.insert(resource.to_owned(), bytes);
-                    continue;
-                }
-            };
-            problems.push(format!("spec.quota.{} is {text:?}; {remedy}", field_name(resource)));
-        }
-        for (resource, limit, least) in [
-            ("writes-per-second", quota.writes_per_second, 1),
-            ("leases", quota.leases, 0),
-            ("sessions", quota.sessions, 0),
-            ("pending-writes", quota.pending_writes, 0),
-            ("transactions", quota.transactions, 0),
-            ("watchers", quota.watchers, 0),
-            ("lock-waiters", quota.lock_waiters, 0),
-        ] {
-            match limit {
-                Some(limit) if limit < least => {
-                    problems.push(format!("spec.quota.{} is {limit}; use at least {least}", field_name(resource)));
-                }
-                limit => limits.extend(limit.map(|limit| (resource.to_owned(), limit.unsigned_abs()))),
-            }
-        }
-        QuotaLimits { users: vec![quota_name(user).into_bytes()], prefixes, limits, report_only: quota.report_only }
-    }
-}
-
 impl ObservedQuota {
+    /// Describes an enforced limit that the user has reached. A size counts as reached at 95%, because a write is refused before the
+    /// usage equals the limit.
+    pub fn reached(&self) -> Option<String> {
+        let mut limits = self.limits.limits.iter().filter(|_| !self.limits.report_only);
+        limits.find_map(|(resource, limit)| {
+            let used = *self.used.get(resource).filter(|used| **used > 0)?;
+            let margin = if resource.ends_with("bytes") { limit / 20 } else { 0 };
+            (used >= limit - margin)
+                .then(|| format!("the limit {} is {limit}, and {used} are used", field_name(resource)))
+        })
+    }
+
     /// Builds the quota status. The usage omits watchers and lock waiters, because they are known for only one member.
     pub fn status(&self, before: Option<&UserQuotaStatus>, now_ms: u64) -> UserQuotaStatus {
         let field =

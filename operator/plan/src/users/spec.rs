@@ -7,13 +7,15 @@ use quorate_api::user::{
     ANNOTATION_ROTATE, ConsistentUser, ConsistentUserSpec, DeclaredAccess, DeclaredPermission, LoginMethod,
 };
 
-use super::quota::QuotaLimits;
+use super::names::role_name;
 use crate::parse::authentication::check_permissions;
 use crate::parse::pods::{check_annotations, check_labels, is_name};
+use crate::parse::quota::QuotaLimits;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValidatedUser {
+    /// The name within the cluster. It includes the namespace if that is not the cluster's.
     pub name: String,
     pub cluster: String,
     pub secret_name: String,
@@ -25,14 +27,23 @@ pub struct ValidatedUser {
     /// The value of [`ANNOTATION_ROTATE`].
     pub rotate: Option<String>,
     pub quota: Option<QuotaLimits>,
+    /// What the spec asks for beyond the grant of its namespace. The other fields leave that out.
+    pub excess: Option<String>,
 }
 
 impl ValidatedUser {
+    /// Validates a user in the namespace of its cluster. [`super::ClusterUsers`] also applies the grants.
+    ///
     /// # Errors
     /// Fails if the spec is invalid. The error lists every problem with its field, value and remedy.
     pub fn of(user: &ConsistentUser) -> Result<ValidatedUser, UserProblem> {
+        ValidatedUser::named(user.metadata.name.clone().unwrap_or_default(), user)
+    }
+
+    pub(super) fn named(name: String, user: &ConsistentUser) -> Result<ValidatedUser, UserProblem> {
         let ConsistentUserSpec {
             cluster_name,
+            cluster_namespace: _,
             permissions,
             superuser,
             method,
@@ -42,9 +53,9 @@ impl ValidatedUser {
             rotation,
             quota,
         } = &user.spec;
-        let name = user.metadata.name.clone().unwrap_or_default();
+        let resource = user.metadata.name.as_deref().unwrap_or_default();
         let mut problems = Vec::new();
-        let secret_name = secret_name.clone().unwrap_or_else(|| format!("{name}-credentials"));
+        let secret_name = secret_name.clone().unwrap_or_else(|| format!("{resource}-credentials"));
         if !is_name(&secret_name) {
             problems.push(format!("spec.secretName is {secret_name:?}; use lower-case letters, digits, '-' and '.'"));
         }
@@ -66,7 +77,10 @@ impl ValidatedUser {
                 "spec.rotation.interval is {interval:?}; use at least 1m and at least the grace period of {grace}, or remove it"
             ));
         }
-        let quota = quota.as_ref().map(|quota| QuotaLimits::of(&name, quota, permissions, &mut problems));
+        let quota = quota.as_ref().map(|quota| QuotaLimits {
+            users: vec![role_name(&name).into_bytes()],
+            ..QuotaLimits::of("spec.quota", quota, permissions, &mut problems)
+        });
         if !problems.is_empty() {
             return Err(UserProblem::InvalidSpec(problems.join("; ")));
         }
@@ -80,6 +94,7 @@ impl ValidatedUser {
             interval_ms,
             grace_ms,
             quota,
+            excess: None,
             rotate: user.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION_ROTATE)).cloned(),
         })
     }
@@ -127,6 +142,10 @@ pub(super) fn grants<'a>(permissions: impl IntoIterator<Item = &'a DeclaredPermi
 pub enum UserProblem {
     InvalidSpec(String),
     ClusterNotFound,
+    /// The cluster is in another namespace and does not admit this user. The string gives the reason.
+    NotGranted(String),
+    /// The user has credentials, but only the part of its spec that the grant covers is applied.
+    GrantExceeded(String),
     ClusterTooOld,
     /// The cluster is a replica and cannot provide the credentials. The string gives the reason.
     OnReplica(String),
@@ -139,12 +158,27 @@ pub enum UserProblem {
 }
 
 impl UserProblem {
+    /// The problem of a user whose namespace has no grant. It does not reveal whether the cluster exists.
+    pub fn no_grant(user: &ConsistentUser) -> UserProblem {
+        let (cluster, home) = (&user.spec.cluster_name, user.spec.cluster_namespace.as_deref().unwrap_or_default());
+        UserProblem::NotGranted(format!(
+            "no ConsistentCluster {home}/{cluster} admits users from this namespace; ask its owner to add the namespace to spec.authentication.grants"
+        ))
+    }
+
     pub(crate) fn describe(&self, cluster: &str) -> (&'static str, String) {
         match self {
             UserProblem::InvalidSpec(message) => ("InvalidSpec", message.clone()),
             UserProblem::ClusterNotFound => (
                 "ClusterNotFound",
                 format!("spec.clusterName is {cluster:?}; create that ConsistentCluster in this namespace"),
+            ),
+            UserProblem::NotGranted(why) => ("NotGranted", why.clone()),
+            UserProblem::GrantExceeded(what) => (
+                "GrantExceeded",
+                format!(
+                    "{what} exceeds the grant of this namespace and is applied only within it; change the spec, or ask the owner of {cluster} for a wider grant"
+                ),
             ),
             UserProblem::OnReplica(why) => ("ClusterIsReplica", format!("{cluster} is a replica, and {why}")),
             UserProblem::ClusterTooOld => (

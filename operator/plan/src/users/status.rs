@@ -7,6 +7,9 @@ use super::quota::ObservedQuota;
 use super::rotation::CredentialRecord;
 use super::spec::{UserProblem, ValidatedUser};
 
+/// The condition of a user with a quota. It is False while a limit is reached.
+pub const WITHIN_QUOTA: &str = "WithinQuota";
+
 /// Builds the status of a ConsistentUser. `quota` is the result of applying the user's quota, or `None` if that was not attempted.
 /// `is_enforced` is whether the cluster has authentication enabled.
 pub fn user_status(
@@ -28,7 +31,9 @@ pub fn user_status(
     if let Some(Ok(observed)) = quota {
         status.quota = observed.as_ref().map(|observed| observed.status(status.quota.as_ref(), now_ms));
     }
+    let excess = outcome.as_ref().ok().and_then(|(user, _)| user.excess.clone()).map(UserProblem::GrantExceeded);
     let outcome = outcome.as_ref().and_then(|_| quota.map_or(Ok(()), |quota| quota.as_ref().map(drop)));
+    let outcome = outcome.and(excess.as_ref().map_or(Ok(()), Err));
     let (reason, message) = match outcome {
         Ok(()) if is_enforced => ("Reconciled", "the credentials and permissions are applied".to_owned()),
         Ok(()) => (
@@ -38,16 +43,23 @@ pub fn user_status(
         Err(problem) => problem.describe(cluster),
     };
     let ready = if outcome.is_ok() { ConditionStatus::True } else { ConditionStatus::False };
-    let unchanged = status.conditions.iter().find(|before| before.kind == "Ready" && before.status == ready);
-    let since = unchanged.map_or_else(|| units::rfc3339(now_ms), |before| before.last_transition_time.clone());
-    status.observed_generation = resource.metadata.generation;
-    status.conditions = vec![Condition {
-        kind: "Ready".to_owned(),
-        status: ready,
-        observed_generation: resource.metadata.generation,
-        last_transition_time: since,
-        reason: reason.to_owned(),
-        message,
-    }];
+    let (before, generation) = (std::mem::take(&mut status.conditions), resource.metadata.generation);
+    let ready = Condition::following(&before, ("Ready", ready), (reason, message), generation, now_ms);
+    let stalled = ["InvalidSpec", "GrantExceeded"].contains(&reason).then(|| ready.as_stalled());
+    let within_quota = match quota {
+        Some(Ok(observed)) => observed.as_ref().map(|observed| {
+            let (holds, cause) = match observed.reached() {
+                Some(limit) => (
+                    ConditionStatus::False,
+                    ("Reached", format!("{limit}; release what is not needed, or raise the quota")),
+                ),
+                None => (ConditionStatus::True, ("Available", "no enforced limit is reached".to_owned())),
+            };
+            Condition::following(&before, (WITHIN_QUOTA, holds), cause, generation, now_ms)
+        }),
+        Some(Err(_)) | None => before.iter().find(|condition| condition.kind == WITHIN_QUOTA).cloned(),
+    };
+    status.observed_generation = generation;
+    status.conditions = std::iter::once(ready).chain(stalled).chain(within_quota).collect();
     status
 }

@@ -1,8 +1,10 @@
 //! The integration tests of this crate, linked as one binary.
 
+mod admission;
 mod backups;
 mod cores;
 mod enumeration;
+mod grants;
 mod hostile;
 mod script;
 mod scripts;

@@ -18,7 +18,7 @@ fn every_script_matches_its_stored_results() {
 /// Every `Waiting` and `Blocked` reason must appear in at least one script.
 #[test]
 fn every_condition_reason_appears_in_a_planner_script() {
-    const REASONS: [&str; 26] = [
+    const REASONS: [&str; 28] = [
         "ObservationIncomplete",
         "NoLeader",
         "ChangeInFlight",
@@ -31,6 +31,8 @@ fn every_condition_reason_appears_in_a_planner_script() {
         "VolumeDeleting",
         "RecordDeleting",
         "InvalidSpec",
+        "UnsafeEdit",
+        "Resizing",
         "Paused",
         "BootstrapRefused",
         "QuorumLost",

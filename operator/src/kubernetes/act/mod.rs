@@ -8,6 +8,7 @@ pub(super) mod dry_run;
 pub(super) mod orphans;
 mod quota;
 mod recovery;
+mod resize;
 
 use std::fmt::Debug;
 
@@ -54,6 +55,10 @@ impl KubernetesPlatform {
                 act.edit_finalizer(|list| list.retain(|f| f != names::FINALIZER_CLUSTER)).await
             }
             ObjectStep::ApplyObjects { hash, policy, .. } => act.apply_objects(hash, policy.as_deref()).await,
+            ObjectStep::SetEndpoints { members } => act.set_endpoints(members).await,
+            ObjectStep::ResizeMember { record, pod_uid, template_hash } => {
+                act.resize(record, pod_uid, template_hash).await
+            }
             ObjectStep::SetBudget { min_available } => act.set_budget(*min_available).await,
             ObjectStep::RecordBootstrap { cluster_id } => act.record_bootstrap(*cluster_id).await,
             ObjectStep::CreateMember { name, template_hash, purpose } => {
@@ -187,11 +192,38 @@ impl Act<'_> {
         let records = self.seen.observation.records.iter().filter(|r| r.deletion == Deletion::No);
         let of_members = records.map(|r| (objects::member_service(self.identity, &r.name, &r.uid), r.uid.as_str()));
         let shared = objects::services(self.cluster()?, hash).map(|s| (s, self.identity.uid.as_str()));
-        for (service, owner) in of_members.chain(shared) {
+        // Apply the objects of other steps again too, because their labels come from the spec.
+        let objects = &self.seen.observation.objects;
+        if objects.budget_min_available.is_some() {
+            refused = refused.or(self.set_budget(objects.budget_min_available).await.err());
+        }
+        let slots = names::endpoint_services(&self.identity.name);
+        let endpoints = objects.endpoints.iter().filter(|(_, member)| !member.is_empty()).map(|(slot, member)| {
+            (objects::endpoint_service(self.identity, &slots[*slot], member), self.identity.uid.as_str())
+        });
+        for (service, owner) in Vec::from_iter(of_members.chain(endpoints).chain(shared)) {
             let applied = self.apply_service(&api, &service, owner).await;
             refused = refused.or(applied.err());
         }
         refused.map_or(Ok(()), Err)
+    }
+
+    async fn set_endpoints(&self, members: &[String]) -> ActResult {
+        let (api, owner) = (self.api::<Service>(), &self.identity.uid);
+        for (slot, name) in names::endpoint_services(&self.identity.name).iter().enumerate() {
+            let current = self.seen.observation.objects.endpoints.get(&slot);
+            match members.get(slot) {
+                wanted if wanted == current => {}
+                Some(member) => {
+                    self.apply_service(&api, &objects::endpoint_service(self.identity, name, member), owner).await?
+                }
+                None => {
+                    let Some(live) = self.refuse_foreign(&api, name, owner).await? else { continue };
+                    delete(&api, name, live.uid().unwrap_or_default(), None, &format!("Service {name}")).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn apply_service(&self, api: &Api<Service>, service: &Service, owner: &str) -> ActResult {
@@ -365,6 +397,11 @@ impl Act<'_> {
         let template = pod::template(cluster, facts);
         annotate(set, names::ANNOTATION_TEMPLATE_HASH, template_hash.to_owned());
         drift::reclaim_fields(&mut set.metadata);
+        // Replace the common labels. The old ones are those that the StatefulSet shares with its old template.
+        let old =
+            set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref()?.labels.clone()).unwrap_or_default();
+        set.labels_mut().retain(|key, _| !old.contains_key(key));
+        set.labels_mut().extend(objects::member_labels(self.identity, &name, is_voter));
         if let Some(spec) = &mut set.spec {
             spec.template = template;
         }
@@ -472,7 +509,8 @@ impl Act<'_> {
                         if refused(pod_uid) > EVICTIONS_REFUSED_MAX {
                             return self.delete_pod(record, pod_uid).await;
                         }
-                        Err(ActError::Failed(format!("eviction of pod {name} is refused: {}", status.message)))
+                        // The budget's status lags behind the members, so this is no fault.
+                        Err(ActError::Conflict(format!("eviction of pod {name} is refused: {}", status.message)))
                     }
                     Err(error) => Err(verdict(&format!("eviction of pod {name}"), &error)),
                 }

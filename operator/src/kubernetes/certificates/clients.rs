@@ -1,10 +1,10 @@
-//! Maintains the Secret entries that clients need to connect: `endpoints`, `ca.crt`, `tls.crt` and `tls.key`.
+//! Maintains the Secret entries that clients need to connect: `endpoints`, `member-endpoints`, `ca.crt`, `tls.crt` and `tls.key`.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};
 use quorate_api::names;
-use quorate_plan::{CertificateSource, ClusterIdentity, ValidatedCluster};
+use quorate_plan::{CertificateSource, ValidatedCluster};
 use rcgen::{KeyPair, PublicKeyData};
 
 use super::contents::{CA, ISSUER, LEAF, SecretData, bundle, certificate, crt, ders, is_by, key};
@@ -14,12 +14,19 @@ use crate::kubernetes::client::request::timed;
 use crate::kubernetes::render::objects;
 use crate::kubernetes::render::objects::CLIENT_PORT;
 
-pub(super) const ENDPOINTS: &str = "endpoints";
+const ENDPOINTS: &str = "endpoints";
+const MEMBER_ENDPOINTS: &str = "member-endpoints";
 
-/// Returns the URL of the client Service, which stays the same when members are replaced.
-pub(super) fn endpoints(identity: &ClusterIdentity, uses_tls: bool) -> ByteString {
-    let host = objects::host(identity, &names::client_service(&identity.name));
-    ByteString(format!("{}://{host}:{CLIENT_PORT}", if uses_tls { "https" } else { "http" }).into_bytes())
+/// Sets the URLs of the client Service and of the endpoint Services. They stay the same when members are replaced.
+pub(super) fn set_endpoints(data: &mut SecretData, cluster: &ValidatedCluster, uses_tls: bool) {
+    let url = |host: &String| format!("{}://{host}:{CLIENT_PORT}", if uses_tls { "https" } else { "http" });
+    let service = objects::host(&cluster.identity, &names::client_service(&cluster.identity.name));
+    data.insert(ENDPOINTS.to_owned(), ByteString(url(&service).into_bytes()));
+    let members: Vec<String> = cluster.endpoint_hosts().iter().map(url).collect();
+    data.remove(MEMBER_ENDPOINTS);
+    data.extend(
+        (!members.is_empty()).then(|| (MEMBER_ENDPOINTS.to_owned(), ByteString(members.join(",").into_bytes()))),
+    );
 }
 
 pub(in crate::kubernetes) struct ConnectionEntries<'a> {
@@ -43,7 +50,8 @@ impl<'a> ConnectionEntries<'a> {
             Ok(secret) => Ok(secret.data.unwrap_or_default()),
             Err(error) => Err(format!("cannot read Secret {name}: {error}")),
         };
-        let mut shared = SecretData::from([(ENDPOINTS.to_owned(), endpoints(identity, uses_tls))]);
+        let mut shared = SecretData::new();
+        set_endpoints(&mut shared, cluster, uses_tls);
         let mut ca = None;
         match &cluster.tls.client.source {
             _ if !uses_tls => {}
@@ -73,6 +81,7 @@ impl<'a> ConnectionEntries<'a> {
             Some(ca) => data.extend(self.issuer.for_login(login, ca)?),
             None => data.retain(|entry, _| ![CA, &crt(LEAF), &key(LEAF)].contains(&entry.as_str())),
         }
+        data.remove(MEMBER_ENDPOINTS);
         data.extend(self.shared.clone());
         Ok(())
     }

@@ -333,7 +333,7 @@ struct InventoryPass {
 }
 
 fn uses_tls(pod: &Pod) -> bool {
-    pod.phase == PodPhase::Running && pod.tls_modes.admin() != TlsMode::Disabled
+    matches!(pod.phase, PodPhase::Running | PodPhase::Unknown) && pod.tls_modes.admin() != TlsMode::Disabled
 }
 
 fn any_pod_uses_tls(observed: &Observation) -> bool {

@@ -13,7 +13,7 @@ use quorate_plan::recovery::ObjectOwner;
 use quorate_plan::{CertificateSource, ClusterIdentity, Observation, ValidatedCluster};
 
 use super::CertificateFault;
-use super::clients::{ENDPOINTS, endpoints};
+use super::clients::set_endpoints;
 use super::contents::{
     ANNOTATION_ISSUER, CA, ISSUER, LEAF, NEXT, PREVIOUS, SecretData, bundle, cas, crt, held_in, identifies_ca,
     is_owned_by, key, merge_metadata, promote_next,
@@ -109,7 +109,7 @@ impl Secrets<'_> {
         issuer: Option<&str>,
     ) -> Result<(), CertificateFault> {
         if holder == Some(&CertificateHolder::Client) {
-            data.insert(ENDPOINTS.to_owned(), self.endpoints());
+            self.set_endpoints(&mut data);
         }
         let mut metadata = objects::owned_meta(&self.cluster.identity, name.to_owned());
         if let Some(owner) = holder.and_then(|holder| self.owner_of(holder)) {
@@ -155,7 +155,10 @@ impl Secrets<'_> {
         if is_current || self.renew_only {
             return Ok(Some(secret));
         }
-        self.write(None, name, Some(&secret), secret.data.clone().unwrap_or_default(), None).await?;
+        // Renewal does not depend on the owner, so it continues if an admission rule refuses the change.
+        if let Err(fault) = self.write(None, name, Some(&secret), secret.data.clone().unwrap_or_default(), None).await {
+            tracing::warn!("cannot apply spec.storage.onClusterDelete to the CA: {fault}");
+        }
         self.read(name).await
     }
 
@@ -210,14 +213,15 @@ impl Secrets<'_> {
         Ok((secret, CertificateInventory { cas, held, running, ..CertificateInventory::default() }))
     }
 
-    fn endpoints(&self) -> ByteString {
-        endpoints(&self.cluster.identity, self.cluster.tls.serves_clients(self.observed))
+    fn set_endpoints(&self, data: &mut SecretData) {
+        set_endpoints(data, self.cluster, self.cluster.tls.serves_clients(self.observed));
     }
 
-    /// Updates the `endpoints` entry of the client Secret without reissuing its certificate.
+    /// Updates the URLs in the client Secret without reissuing its certificate.
     async fn update_endpoints(&self, secret: &Secret) -> Result<(), CertificateFault> {
-        let data = secret.data.clone().unwrap_or_default();
-        if self.renew_only || !self.observed.unread.is_empty() || data.get(ENDPOINTS) == Some(&self.endpoints()) {
+        let mut data = secret.data.clone().unwrap_or_default();
+        self.set_endpoints(&mut data);
+        if self.renew_only || !self.observed.unread.is_empty() || secret.data.as_ref() == Some(&data) {
             return Ok(());
         }
         self.write(Some(&CertificateHolder::Client), &secret.name_any(), Some(secret), data, None).await

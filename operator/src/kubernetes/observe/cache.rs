@@ -200,7 +200,8 @@ fn slim_set(set: &mut StatefulSet) {
 
 fn slim_pod(pod: &mut Pod) {
     let spec = pod.spec.take().unwrap_or_default();
-    let image = |c: Container| Container { name: c.name, image: c.image, ..Container::default() };
+    let image =
+        |c: Container| Container { name: c.name, image: c.image, resources: c.resources, ..Container::default() };
     pod.spec = Some(PodSpec {
         node_name: spec.node_name,
         init_containers: spec.init_containers.map(|all| all.into_iter().map(image).collect()),

@@ -11,6 +11,7 @@ mod followers;
 pub(super) mod inventory;
 pub(super) mod participants;
 mod pod_events;
+mod resize;
 mod volume_task;
 mod zones;
 
@@ -252,7 +253,10 @@ pub(super) fn read(
 }
 
 fn unreadable<T: Default>(unread: &mut Vec<String>, what: &str, error: &kube::Error) -> T {
-    unread.push(format!("{what}: {error}"));
+    unread.push(match error {
+        kube::Error::Api(status) => format!("{what}: {} ({})", status.message.trim(), status.code),
+        other => format!("{what}: {other}"),
+    });
     T::default()
 }
 
@@ -312,6 +316,12 @@ fn shared_objects(
     let is_unserved = |record: &&MemberRecord| own(&record.name, &record.uid).filter(as_applied).is_none();
     let unserved = staying.filter(is_unserved).map(|r| r.name.clone()).collect();
     let hash = stamps[0].filter(|first| stamps.iter().all(|s| *s == Some(first))).map(str::to_owned);
+    let endpoints = names::endpoint_services(cluster).into_iter().enumerate().filter_map(|(slot, name)| {
+        let service = own(&name, &identity.uid)?;
+        let member = annotation(&service.metadata, names::ANNOTATION_TARGET).filter(|_| as_applied(&service));
+        Some((slot, member.unwrap_or_default().to_owned()))
+    });
+    seen.observation.objects.endpoints = endpoints.collect();
     seen.has_leader_service = shared[2].is_some();
     // Find the peer Service regardless of its owner. A Service that is being adopted has no owner yet, but its annotations are valid.
     let peer = services.iter().find(|s| s.metadata.name == Some(names::peer_service(cluster)));
@@ -425,6 +435,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
     Pod {
         uid: meta.uid.clone().unwrap_or_default(),
         phase: match status.and_then(|s| s.phase.as_deref()) {
+            Some("Running") if is_on_lost_node(pod) => PodPhase::Unknown,
             Some("Running") => PodPhase::Running,
             Some("Succeeded" | "Failed") => PodPhase::Ended,
             Some("Pending") | None => PodPhase::Pending,
@@ -439,7 +450,12 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         last_exit: member.and_then(last_exit),
         out_of_reach: None,
         is_restart_asked: false,
-        template_hash: annotation(meta, names::ANNOTATION_TEMPLATE_HASH).unwrap_or_default().to_owned(),
+        // After a failed resize, the pod matches no template, so it is restarted.
+        template_hash: annotation(meta, names::ANNOTATION_TEMPLATE_HASH)
+            .filter(|_| !resize::has_failed(pod))
+            .unwrap_or_default()
+            .to_owned(),
+        resizable: resize::state(pod),
         image: spec.and_then(member_image).unwrap_or_default(),
         zone: node.as_ref().and_then(|n| zones.get(n).cloned()),
         node,
@@ -447,6 +463,15 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         created_ms: millis(meta.creation_timestamp.as_ref()),
         tls_modes: tls_modes_of(meta),
     }
+}
+
+/// Whether the node controller has marked the pod as not ready. It does so when the kubelet stops reporting, and leaves the rest of the
+/// pod's status as it was.
+fn is_on_lost_node(pod: &core::Pod) -> bool {
+    let condition = |kind: &str| pod.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == kind);
+    let is_gated = |ready: &core::PodCondition| ready.reason.as_deref() == Some("ReadinessGatesNotReady");
+    condition("ContainersReady").is_some_and(|containers| containers.status == "True")
+        && condition("Ready").is_some_and(|ready| ready.status == "False" && !is_gated(ready))
 }
 
 fn scheduled_ms(pod: &core::Pod) -> Option<u64> {
@@ -651,6 +676,19 @@ mod tests {
         let blocked = read("Pending", waits("PodInitializing"), none.clone(), waits("ImagePullBackOff"));
         assert_eq!(blocked, (text("Init:ImagePullBackOff"), None, false));
         assert_eq!(read("Pending", waits("PodInitializing"), none.clone(), runs()), (None, None, false));
+    }
+
+    #[test]
+    fn a_pod_that_only_the_node_controller_marked_as_not_ready_is_on_a_lost_node() {
+        let phase = |containers: &str, reason: Option<&str>| {
+            let pod = serde_json::json!({"status": {"phase": "Running", "conditions": [
+                {"type": "ContainersReady", "status": containers}, {"type": "Ready", "status": "False", "reason": reason},
+            ]}});
+            observed_pod(&serde_json::from_value(pod).expect("a pod"), &BTreeMap::new()).phase
+        };
+        assert_eq!(phase("True", None), PodPhase::Unknown);
+        assert_eq!(phase("False", Some("ContainersNotReady")), PodPhase::Running);
+        assert_eq!(phase("True", Some("ReadinessGatesNotReady")), PodPhase::Running);
     }
 
     #[test]

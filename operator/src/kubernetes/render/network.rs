@@ -35,6 +35,9 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
     let mut clients = given(&network.allow_from).unwrap_or_else(unnamed);
     if !clients.is_empty() {
         clients.extend(participants(cluster));
+        clients.extend(
+            cluster.grants().iter().map(|grant| pods(Some(labels([(NAMESPACE_NAME, &*grant.namespace)])), None)),
+        );
     }
     let monitoring = given(&network.monitoring_from)
         .unwrap_or_else(|| vec![pods(Some(BTreeMap::new()), Some(labels([(APP_NAME, PROMETHEUS)])))]);

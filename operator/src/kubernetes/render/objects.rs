@@ -32,7 +32,7 @@ const VOTER: &str = "true";
 
 /// Returns the labels that are set on every object that has an owner reference.
 pub fn labels(identity: &ClusterIdentity) -> BTreeMap<String, String> {
-    [
+    let own = [
         ("app.kubernetes.io/name", "quorate"),
         (names::LABEL_INSTANCE, identity.name.as_str()),
         (names::LABEL_MANAGED_BY, names::MANAGED_BY),
@@ -42,7 +42,8 @@ pub fn labels(identity: &ClusterIdentity) -> BTreeMap<String, String> {
     .into_iter()
     .chain(std::iter::once((names::LABEL_INCARNATION, identity.incarnation.to_string().as_str())))
     .map(|(k, v)| (k.to_owned(), v.to_owned()))
-    .collect()
+    .collect();
+    beside(&identity.common_labels, own)
 }
 
 pub(crate) fn member_labels(identity: &ClusterIdentity, record: &str, is_voter: bool) -> BTreeMap<String, String> {
@@ -345,9 +346,21 @@ pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str
     }
 }
 
+/// Renders an endpoint Service, which leads to one member while that member is ready.
+pub fn endpoint_service(identity: &ClusterIdentity, name: &str, member: &str) -> Service {
+    let mut metadata = meta(identity, name.to_owned());
+    metadata.annotations = Some(BTreeMap::from([(names::ANNOTATION_TARGET.to_owned(), member.to_owned())]));
+    let mut selector = pod_selector(identity);
+    selector.insert(names::LABEL_MEMBER.to_owned(), member.to_owned());
+    let spec =
+        ServiceSpec { selector: Some(selector), ports: Some(service_ports(identity, name)), ..ServiceSpec::default() };
+    Service { metadata, spec: Some(spec), ..Service::default() }
+}
+
 pub(crate) fn service_ports(identity: &ClusterIdentity, service: &str) -> Vec<ServicePort> {
     let (client, peer) = (service_port("client", CLIENT_PORT), service_port("peer", PEER_PORT));
-    if service == names::client_service(&identity.name) || service == names::leader_service(&identity.name) {
+    let for_clients = [names::client_service(&identity.name), names::leader_service(&identity.name)];
+    if for_clients.into_iter().chain(names::endpoint_services(&identity.name)).any(|name| name == service) {
         vec![client]
     } else {
         vec![client, peer, service_port("admin", ADMIN_PORT)]

@@ -46,8 +46,10 @@ const ADDITIONAL_CA: &str = "additional-ca";
 
 pub fn template(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodTemplateSpec {
     let identity = &cluster.identity;
-    let mut annotations =
-        BTreeMap::from([(names::ANNOTATION_TEMPLATE_HASH.to_owned(), facts.template_hash.to_owned())]);
+    let mut annotations = BTreeMap::from([
+        (names::ANNOTATION_TEMPLATE_HASH.to_owned(), facts.template_hash.to_owned()),
+        (names::ANNOTATION_BASE_HASH.to_owned(), cluster.base_hash()),
+    ]);
     if uses_tls(cluster) {
         annotations.insert(names::ANNOTATION_TLS.to_owned(), tls_modes(cluster));
     }

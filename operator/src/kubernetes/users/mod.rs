@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kube::{Client, ResourceExt};
+use kube::Client;
 use quorate_api::user::ConsistentUser;
-use quorate_plan::users::UserProblem;
+use quorate_plan::users::{UserProblem, cluster_of};
 use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, ValidatedCluster, supports_authentication};
 use tonic::transport::Channel;
 
@@ -117,10 +117,6 @@ pub(super) async fn run(client: Client, args: &RunArgs, lifetimes: Lifetimes, ta
     let mut due = BTreeMap::<ClusterKey, Instant>::new();
     let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
     let mut tick = tokio::time::interval(TICK);
-    let cluster_of = |user: &ConsistentUser| ClusterKey {
-        namespace: user.namespace().unwrap_or_default(),
-        name: user.spec.cluster_name.clone(),
-    };
     loop {
         tokio::select! {
             _ = tick.tick() => {}
@@ -142,9 +138,10 @@ pub(super) async fn run(client: Client, args: &RunArgs, lifetimes: Lifetimes, ta
             due.remove(&key);
             busy.insert(key.clone());
             let target = locked(&targets.clusters).get(&key).cloned();
-            let has_users = users.find(|user| cluster_of(user) == key).is_some();
+            let cached = users.state_filter(|user| cluster_of(user) == key);
+            let has_users = !cached.is_empty();
             running.push(async move {
-                let result = controller.reconcile(&key, target.as_deref(), has_users).await;
+                let result = controller.reconcile(&key, target.as_deref(), &cached).await;
                 if let Err(problem) = &result {
                     tracing::warn!(cluster = %key, "cannot reconcile users: {problem:?}");
                 }

@@ -4,9 +4,10 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Resource, ResourceExt};
-use quorate_api::user::ConsistentUser;
+use quorate_api::ConditionStatus;
+use quorate_api::user::{ConsistentUser, ConsistentUserStatus};
 use quorate_plan::ClusterIdentity;
-use quorate_plan::users::{CredentialRecord, ObservedQuota, UserProblem, ValidatedUser, user_status};
+use quorate_plan::users::{CredentialRecord, ObservedQuota, UserProblem, ValidatedUser, WITHIN_QUOTA, user_status};
 use serde_json::json;
 
 use super::{UserController, locked};
@@ -38,6 +39,12 @@ impl UserController {
         if user.status.as_ref() == Some(&status) {
             return;
         }
+        let is_reached = |status: &ConsistentUserStatus| {
+            status.conditions.iter().find(|c| c.kind == WITHIN_QUOTA && c.status == ConditionStatus::False).cloned()
+        };
+        if let Some(reached) = is_reached(&status).filter(|_| user.status.as_ref().and_then(is_reached).is_none()) {
+            self.event(&user.object_ref(&()), EventType::Warning, "QuotaReached", reached.message).await;
+        }
         let name = user.name_any();
         let body = json!({
             "apiVersion": ConsistentUser::api_version(&()), "kind": ConsistentUser::kind(&()),
@@ -65,7 +72,7 @@ impl UserController {
             let is_new = locked(&self.warned).insert((cluster.uid.clone().unwrap_or_default(), login.clone()));
             if is_new {
                 let note = format!(
-                    "login {login} was restored from a backup but has no ConsistentUser; create a ConsistentUser, or revoke the login with `etcdctl user delete`"
+                    "login {login} came with data from another namespace, through a restore or a replica, and has no ConsistentUser here; create one to manage it. If no client at any site uses it, revoke it with `etcdctl user delete`"
                 );
                 self.event(cluster, EventType::Warning, "UserUndeclared", note).await;
             }

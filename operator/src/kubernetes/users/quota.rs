@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_plan::users::{ObservedQuota, QuotaLimits, UserProblem, ValidatedUser, quota_name};
+use quorate_plan::users::{ObservedQuota, QuotaLimits, UserProblem};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::quotas_client::QuotasClient;
 use tonic::transport::Channel;
@@ -63,10 +63,13 @@ impl ClusterQuotas {
         call(self.client.clone().delete(pb::DeleteQuotaRequest { name })).await.map(drop).map_err(problem)
     }
 
-    /// Makes the user's quota match its spec, and returns the quota as the cluster then reports it.
-    pub async fn apply(&self, user: &ValidatedUser) -> Result<Option<ObservedQuota>, UserProblem> {
-        let name = quota_name(&user.name);
-        match (&user.quota, self.observed.get(&name)) {
+    /// Sets or deletes a quota, and returns it as the cluster then reports it.
+    pub async fn apply(
+        &self,
+        name: String,
+        wanted: Option<&QuotaLimits>,
+    ) -> Result<Option<ObservedQuota>, UserProblem> {
+        match (wanted, self.observed.get(&name)) {
             (Some(wanted), Some(observed)) if *wanted == observed.limits => Ok(Some(observed.clone())),
             (Some(wanted), _) => {
                 let quota = Some(to_wire(name.clone(), wanted.clone()));

@@ -1,6 +1,7 @@
 //! One pass over the users of a cluster.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::ListParams;
@@ -11,7 +12,8 @@ use quorate_api::ConsistentCluster;
 use quorate_api::user::ConsistentUser;
 use quorate_plan::ClusterKey;
 use quorate_plan::users::{
-    CatalogChange, CredentialRecord, RotationCause, UserCatalog, UserProblem, ValidatedUser, login_name,
+    CatalogChange, ClusterUsers, CredentialRecord, ObservedQuota, RotationCause, UserCatalog, UserProblem,
+    ValidatedUser, cluster_of, is_foreign, login_name, quota_name,
 };
 
 use super::publish::cluster_reference;
@@ -51,14 +53,21 @@ pub(super) fn api_failure(action: &str, error: &kube::Error) -> UserProblem {
 }
 
 impl UserController {
+    /// `cached` are the cluster's users in all namespaces, as the watch last saw them.
     pub async fn reconcile(
         &self,
         key: &ClusterKey,
         target: Option<&UserTarget>,
-        has_users: bool,
+        cached: &[Arc<ConsistentUser>],
     ) -> Result<(), UserProblem> {
-        let Some(target) = target else { return self.report_missing_cluster(key).await };
-        if !has_users && target.authentication.is_err() {
+        let Some(target) = target else { return self.report_missing_cluster(key, cached).await };
+        let has_grant = |user: &ConsistentUser| {
+            target.cluster.grants().iter().any(|grant| user.namespace().as_ref() == Some(&grant.namespace))
+        };
+        for user in cached.iter().filter(|user| is_foreign(user) && !has_grant(user)) {
+            self.write_status(user, &Err(UserProblem::no_grant(user)), Some(&Ok(None)), false).await;
+        }
+        if cached.is_empty() && target.authentication.is_err() {
             return Ok(());
         }
         if target.is_replica {
@@ -67,46 +76,77 @@ impl UserController {
         // Read the cluster's logins before listing the ConsistentUsers. With this order, a ConsistentUser that has a login but is
         // missing from the list must have been deleted, rather than just created.
         let mut session = self.open(target).await;
-        let (users, declared) = self.list(key, Some(target)).await?;
-        let maintained = match &session {
-            Ok(session) => self.maintain(target, session, declared.as_ref()).await,
+        let (listed, is_complete) =
+            self.list(key, target, session.as_ref().ok().map(|session| &session.catalog)).await?;
+        let maintained = match &mut session {
+            Ok(session) => self.maintain(target, session, Some(&listed).filter(|_| is_complete)).await,
             // No retry is needed, because another pass is triggered when the cluster becomes available again.
             Err(_) if target.authentication.is_err() => Ok(()),
             Err(problem) => Err(problem.clone()),
         };
-        if users.is_empty() {
-            return maintained;
-        }
-        let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
-        let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
-        for user in &users {
-            let revoked = match &mut session {
-                Ok(session) => self.revoke_predecessor(user, session).await,
-                Err(_) => Ok(()),
-            };
-            // Apply the quota first, so that a new user's credentials are limited from the start. A failure here does not block the
-            // renewal of credentials.
-            let quota = match (&session, ValidatedUser::of(user)) {
-                (Ok(session), Ok(validated)) => Some(session.quotas.apply(&validated).await),
-                _ => None,
-            };
-            let outcome = match revoked {
-                Ok(()) => self.reconcile_user(user, &session, &entries).await,
-                Err(problem) => Err(problem),
-            };
-            self.write_status(user, &outcome, quota.as_ref(), is_enforced).await;
+        if !listed.users.is_empty() {
+            self.reconcile_users(target, session, &listed).await;
         }
         maintained
     }
 
+    async fn reconcile_users(
+        &self,
+        target: &UserTarget,
+        mut session: Result<CatalogSession, UserProblem>,
+        listed: &ClusterUsers,
+    ) {
+        let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
+        let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
+        let mut shared = BTreeMap::new();
+        for (name, wanted) in &listed.shared_quotas {
+            if let (Ok(session), Some(wanted)) = (&session, wanted) {
+                shared.insert(name.clone(), session.quotas.apply(name.clone(), Some(wanted)).await);
+            }
+        }
+        for (resource, name, validated) in &listed.users {
+            let shared = listed.shared_quota_of(name).and_then(|quota| shared.get(&quota)).cloned().transpose();
+            let revoked = match &mut session {
+                Ok(session) => self.revoke_predecessor(resource, name, validated.as_ref().ok(), session).await,
+                Err(_) => Ok(()),
+            };
+            // Apply the quota first, so that a new user's credentials are limited from the start. A failure here does not block the
+            // renewal of credentials.
+            let quota = match (&session, validated) {
+                (Ok(session), Ok(user)) => Some(session.quotas.apply(quota_name(name), user.quota.as_ref()).await),
+                _ => None,
+            };
+            // Another namespace gets no credentials until authentication and its shared quota are in force.
+            let is_open = is_foreign(resource) && session.is_ok() && !is_enforced;
+            let outcome = match revoked.and(shared.clone()).and(validated.clone()) {
+                Ok(_) if is_open => {
+                    Err(UserProblem::NotGranted("the cluster has not enabled authentication yet".to_owned()))
+                }
+                Ok(user) => self.reconcile_user(resource, user, &session, &entries).await,
+                Err(problem) => Err(problem),
+            };
+            // Show the shared quota if it is the one that limits the user.
+            let shared = shared.ok().flatten().flatten();
+            let shown = |own: Option<ObservedQuota>| {
+                shared.clone().filter(|quota| quota.reached().is_some()).or(own).or(shared)
+            };
+            self.write_status(resource, &outcome, quota.map(|quota| quota.map(shown)).as_ref(), is_enforced).await;
+        }
+    }
+
     /// Updates the status of the ConsistentUsers whose cluster does not exist. A missing `UserTarget` does not prove that: the cluster
     /// may not have been observed yet, or may belong to another operator.
-    async fn report_missing_cluster(&self, key: &ClusterKey) -> Result<(), UserProblem> {
+    async fn report_missing_cluster(&self, key: &ClusterKey, users: &[Arc<ConsistentUser>]) -> Result<(), UserProblem> {
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &key.namespace);
-        let found = timed(api.get_metadata_opt(&key.name)).await.map_err(|e| api_failure("read the cluster", &e))?;
+        let found = match timed(api.get_metadata_opt(&key.name)).await {
+            // An operator that is restricted to one namespace cannot serve users of a cluster in another.
+            Err(kube::Error::Api(status)) if status.code == 403 => None,
+            found => found.map_err(|e| api_failure("read the cluster", &e))?,
+        };
         if found.is_none_or(|cluster| cluster.metadata.deletion_timestamp.is_some()) {
-            for user in self.list(key, None).await?.0 {
-                self.write_status(&user, &Err(UserProblem::ClusterNotFound), None, false).await;
+            for user in users {
+                let problem = if is_foreign(user) { UserProblem::no_grant(user) } else { UserProblem::ClusterNotFound };
+                self.write_status(user, &Err(problem), None, false).await;
             }
         }
         Ok(())
@@ -122,29 +162,50 @@ impl UserController {
         Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await? })
     }
 
-    /// Returns the cluster's ConsistentUsers, and the names of the users whose logins must not be revoked. The set of names is `None`
-    /// if the CRD is missing or the operator lacks permission to list ConsistentUsers.
+    async fn list_in(&self, namespace: &str) -> Result<Vec<DeserializeGuard<ConsistentUser>>, kube::Error> {
+        let api = Api::<DeserializeGuard<ConsistentUser>>::namespaced(self.client.clone(), namespace);
+        let mut found = timed(api.list(&ListParams::default())).await?.items;
+        found.retain(|user| user.meta().deletion_timestamp.is_none());
+        Ok(found)
+    }
+
+    /// Returns the cluster's users in its own and in the granted namespaces. The flag is false if the CRD is missing or the operator
+    /// lacks permission to list ConsistentUsers; no login may be revoked then.
     pub(super) async fn list(
         &self,
         key: &ClusterKey,
-        target: Option<&UserTarget>,
-    ) -> Result<(Vec<ConsistentUser>, Option<BTreeSet<String>>), UserProblem> {
-        let api = Api::<DeserializeGuard<ConsistentUser>>::namespaced(self.client.clone(), &key.namespace);
-        let mut found = match timed(api.list(&ListParams::default())).await {
-            Ok(list) => list.items,
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok((Vec::new(), None)),
+        target: &UserTarget,
+        catalog: Option<&UserCatalog>,
+    ) -> Result<(ClusterUsers, bool), UserProblem> {
+        let mut found = match self.list_in(&key.namespace).await {
+            Ok(found) => found,
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
+                return Ok((ClusterUsers::default(), false));
+            }
             Err(error) => return Err(api_failure("list ConsistentUsers", &error)),
-        };
-        found.retain(|user| user.meta().deletion_timestamp.is_none());
-        let is_own = |user: &DeserializeGuard<ConsistentUser>| {
-            !user.0.as_ref().is_ok_and(|user| user.spec.cluster_name != key.name)
         };
         // A promoted replica has the logins of its former primary, and the ConsistentUsers of that primary may also be in this
         // namespace. A cluster with `spec.replica` therefore keeps the logins of all ConsistentUsers in the namespace.
-        let has_peer = target.is_some_and(|target| target.cluster.replica.is_some());
-        let declared = found.iter().filter(|user| has_peer || is_own(user)).map(ResourceExt::name_any).collect();
-        found.retain(is_own);
-        Ok((found.into_iter().filter_map(|user| user.0.ok()).collect(), Some(declared)))
+        let has_peer = target.cluster.replica.is_some();
+        let kept: Vec<String> =
+            found.iter().filter(|user| has_peer || user.0.is_err()).map(ResourceExt::name_any).collect();
+        let mut unlisted = Vec::new();
+        for grant in target.cluster.grants().iter().filter(|grant| grant.namespace != key.namespace) {
+            match self.list_in(&grant.namespace).await {
+                Ok(more) => found.extend(more),
+                Err(error) => {
+                    tracing::warn!(cluster = %key, "cannot list the ConsistentUsers in {}: {error}", grant.namespace);
+                    unlisted.push(&grant.namespace);
+                }
+            }
+        }
+        let own = found.into_iter().filter_map(|user| user.0.ok()).filter(|user| cluster_of(user) == *key);
+        let mut listed = ClusterUsers::of(&target.cluster, own.collect());
+        listed.declared.extend(kept);
+        for (namespace, catalog) in unlisted.into_iter().zip(catalog.into_iter().cycle()) {
+            listed.keep_unlisted(namespace, catalog);
+        }
+        Ok((listed, true))
     }
 
     /// Revokes the logins of deleted users and deletes their quotas. Also applies the permissions that the spec grants to other
@@ -152,20 +213,27 @@ impl UserController {
     async fn maintain(
         &self,
         target: &UserTarget,
-        session: &CatalogSession,
-        declared: Option<&BTreeSet<String>>,
+        session: &mut CatalogSession,
+        listed: Option<&ClusterUsers>,
     ) -> Result<(), UserProblem> {
+        let confined = session.catalog.confine(target.cluster.grants());
+        session.apply(confined, None).await?;
+        let declared = listed.map(|listed| &listed.declared);
         let cluster = cluster_reference(&target.cluster.identity);
         let (changes, inherited) = declared.map(|declared| session.catalog.prune(declared)).unwrap_or_default();
         session.apply(changes.clone(), None).await?;
         for change in changes {
             if let CatalogChange::DeleteLogin(login) = change {
-                let note = format!("{login} is revoked because its ConsistentUser no longer exists");
+                session.catalog.logins.remove(&login);
+                let note = format!(
+                    "{login} is revoked because its ConsistentUser or the grant of its namespace no longer exists"
+                );
                 self.event(&cluster, EventType::Normal, "UserRevoked", note).await;
             }
         }
         let orphaned = declared.map(|declared| session.catalog.orphaned_quotas(&session.quotas.observed, declared));
-        for name in orphaned.unwrap_or_default() {
+        let is_unused = |name: &&String| listed.is_some_and(|listed| listed.is_unused_shared_quota(name));
+        for name in orphaned.into_iter().flatten().chain(session.quotas.observed.keys().filter(is_unused).cloned()) {
             session.quotas.delete(name).await?;
         }
         self.warn_of_inherited(&cluster, inherited).await;
@@ -181,14 +249,16 @@ impl UserController {
     async fn revoke_predecessor(
         &self,
         resource: &ConsistentUser,
+        name: &str,
+        user: Option<&ValidatedUser>,
         session: &mut CatalogSession,
     ) -> Result<(), UserProblem> {
-        let logins: Vec<String> = session.catalog.own_logins_of(&resource.name_any()).cloned().collect();
+        let logins: Vec<String> = session.catalog.own_logins_of(name).cloned().collect();
         if logins.is_empty() || resource.status.as_ref().is_some_and(|status| status.username.is_some()) {
             return Ok(());
         }
-        if let Ok(user) = ValidatedUser::of(resource) {
-            match UserSecret::read(&self.client, resource, &user).await {
+        if let Some(user) = user {
+            match UserSecret::read(&self.client, resource, user).await {
                 // The Secret belongs to this ConsistentUser, so the resource was not recreated. Only its status is missing.
                 Ok((_, Some(_))) => return Ok(()),
                 Ok((_, None)) | Err(UserProblem::SecretConflict(_)) => {}
@@ -209,10 +279,10 @@ impl UserController {
     async fn reconcile_user(
         &self,
         resource: &ConsistentUser,
+        user: ValidatedUser,
         session: &Result<CatalogSession, UserProblem>,
         entries: &Result<ConnectionEntries<'_>, String>,
     ) -> Result<(ValidatedUser, CredentialRecord), UserProblem> {
-        let user = ValidatedUser::of(resource)?;
         if let Ok(session) = session {
             session.apply(session.catalog.authorize(&user), None).await?;
         }

@@ -2,7 +2,7 @@
 
 use quorate_api::user::ConsistentUser;
 use quorate_plan::ClusterKey;
-use quorate_plan::users::{CredentialRecord, UserCatalog, UserProblem, ValidatedUser};
+use quorate_plan::users::{CredentialRecord, UserCatalog, UserProblem, ValidatedUser, is_foreign};
 
 use super::secret::UserSecret;
 use super::{UserController, UserTarget};
@@ -12,7 +12,7 @@ use crate::kubernetes::certificates::ConnectionEntries;
 
 impl UserController {
     pub(super) async fn reconcile_on_replica(&self, key: &ClusterKey, target: &UserTarget) -> Result<(), UserProblem> {
-        let (users, _) = self.list(key, Some(target)).await?;
+        let users = self.list(key, target, None).await?.0.users;
         if users.is_empty() {
             return Ok(());
         }
@@ -24,8 +24,12 @@ impl UserController {
         };
         let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
         let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
-        for user in &users {
+        for (user, ..) in &users {
             let outcome = match (&catalog, &entries) {
+                // A replica can neither confine nor revoke a login.
+                _ if is_foreign(user) => Err(UserProblem::OnReplica(
+                    "serves users from other namespaces only once it is promoted".to_owned(),
+                )),
                 (Ok(catalog), Ok(entries)) => self.mirror_user(user, catalog, entries).await,
                 (Err(problem), _) => Err(problem.clone()),
                 (_, Err(fault)) => Err(UserProblem::Failed(fault.clone())),

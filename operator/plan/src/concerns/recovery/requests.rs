@@ -1,6 +1,6 @@
 //! Selects the ConsistentRecovery that the operator acts on, and reports the progress of each request.
 
-use quorate_api::{ConsistentRecovery, DataOrigin, RecoveryPhase, RecoveryStatus};
+use quorate_api::{Condition, ConditionStatus, ConsistentRecovery, DataOrigin, RecoveryPhase, RecoveryStatus};
 
 use super::restore::restored_data;
 use crate::model::inventory::NamespaceInventory;
@@ -90,8 +90,17 @@ pub(super) fn describe(pass: &Pass<'_>, decision: &Decision) -> String {
 }
 
 pub(super) fn set_status(pass: &mut Pass<'_>, request: &ConsistentRecovery, status: RecoveryStatus) {
-    let status = RecoveryStatus { observed_generation: request.metadata.generation.unwrap_or_default(), ..status };
+    let generation = request.metadata.generation;
+    let conditions = request.status.as_ref().map(|stored| stored.conditions.clone()).unwrap_or_default();
+    let mut status = RecoveryStatus { observed_generation: generation.unwrap_or_default(), conditions, ..status };
     if request.status.as_ref() != Some(&status) {
+        let is_done =
+            if status.phase == RecoveryPhase::Completed { ConditionStatus::True } else { ConditionStatus::False };
+        let cause = (&*format!("{:?}", status.phase), status.message.clone());
+        let ready = Condition::following(&status.conditions, ("Ready", is_done), cause, generation, pass.now_ms);
+        let stalled =
+            matches!(status.phase, RecoveryPhase::Blocked | RecoveryPhase::Failed).then(|| ready.as_stalled());
+        status.conditions = std::iter::once(ready).chain(stalled).collect();
         pass.report.recoveries.insert(request.metadata.name.clone().unwrap_or_default(), status);
     }
 }

@@ -69,6 +69,8 @@ pub enum ObjectStep {
     AddFinalizer,
     /// Creates or repairs the Services and other shared objects, and annotates them with `hash`.
     ApplyObjects { hash: String, policy: Option<String>, unserved: Vec<String> },
+    /// Makes each endpoint Service lead to the member at its position. An empty list deletes the Services.
+    SetEndpoints { members: Vec<String> },
     /// Creates or changes the PodDisruptionBudget; `None` deletes it.
     SetBudget { min_available: Option<u32> },
     /// Durably records that the cluster has been bootstrapped, by annotating an object that the cluster owns.
@@ -92,6 +94,8 @@ pub enum ObjectStep {
     /// keeps rejecting the eviction, the pod is deleted instead, which is safe because the planner has checked the quorum. A member
     /// that is down is deleted directly. The pod's UID is the precondition.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
+    /// Gives a running pod the CPU and memory of the template. If Kubernetes refuses, the pod is marked as needing a restart.
+    ResizeMember { record: RecordRef, pod_uid: String, template_hash: String },
     /// Marks the member for removal, and removes its voter label, so that the disruption budget no longer covers the member.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
     /// Stops the member by setting `replicas: 0` on its StatefulSet.
@@ -144,6 +148,7 @@ pub enum StepName {
     Activate,
     AddFinalizer,
     ApplyObjects,
+    SetEndpoints,
     SetBudget,
     RecordBootstrap,
     CreateMember,
@@ -152,6 +157,7 @@ pub enum StepName {
     SealSeed,
     ApplyTemplate,
     RestartMember,
+    ResizeMember,
     MarkRetiring,
     StopMember,
     DeletePod,
@@ -191,6 +197,8 @@ impl StepName {
             StepName::Activate => "let the first member serve clients",
             StepName::AddFinalizer => "add the finalizer",
             StepName::ApplyObjects => "apply the Services and the NetworkPolicy",
+            StepName::SetEndpoints => "update the endpoint Services",
+            StepName::ResizeMember => "resize a member in place",
             StepName::SetBudget => "update the PodDisruptionBudget",
             StepName::RecordBootstrap => "record that the cluster exists",
             StepName::CreateMember => "create a member",
@@ -329,6 +337,7 @@ impl ObjectStep {
             | ObjectStep::SealSeed { record, .. }
             | ObjectStep::ApplyTemplate { record, .. }
             | ObjectStep::RestartMember { record, .. }
+            | ObjectStep::ResizeMember { record, .. }
             | ObjectStep::MarkRetiring { record, .. }
             | ObjectStep::StopMember { record }
             | ObjectStep::DeletePod { record, .. }
@@ -340,6 +349,7 @@ impl ObjectStep {
             | ObjectStep::ReleaseVolume { volume } => volume.resource_version.clear(),
             ObjectStep::AddFinalizer
             | ObjectStep::ApplyObjects { .. }
+            | ObjectStep::SetEndpoints { .. }
             | ObjectStep::SetBudget { .. }
             | ObjectStep::RecordBootstrap { .. }
             | ObjectStep::CreateMember { .. }
@@ -354,9 +364,11 @@ impl ObjectStep {
     fn may_be_put_off(&self) -> bool {
         match self {
             ObjectStep::ApplyObjects { .. }
+            | ObjectStep::SetEndpoints { .. }
             | ObjectStep::SetBudget { .. }
             | ObjectStep::CreateMember { .. }
             | ObjectStep::ApplyTemplate { .. }
+            | ObjectStep::ResizeMember { .. }
             | ObjectStep::DeleteRecord { .. }
             | ObjectStep::CreateVolume { .. }
             | ObjectStep::GrowVolume { .. }
@@ -388,6 +400,7 @@ impl ObjectStep {
             | ObjectStep::SealSeed { record, .. }
             | ObjectStep::ApplyTemplate { record, .. }
             | ObjectStep::RestartMember { record, .. }
+            | ObjectStep::ResizeMember { record, .. }
             | ObjectStep::MarkRetiring { record, .. }
             | ObjectStep::StopMember { record }
             | ObjectStep::DeletePod { record, .. }
@@ -399,6 +412,7 @@ impl ObjectStep {
             | ObjectStep::ReleaseVolume { volume } => Some(names::record_of_volume(&volume.name)),
             ObjectStep::AddFinalizer
             | ObjectStep::ApplyObjects { .. }
+            | ObjectStep::SetEndpoints { .. }
             | ObjectStep::SetBudget { .. }
             | ObjectStep::RecordBootstrap { .. }
             | ObjectStep::Recovery(_)
@@ -412,6 +426,8 @@ impl ObjectStep {
         match self {
             ObjectStep::AddFinalizer => StepName::AddFinalizer,
             ObjectStep::ApplyObjects { .. } => StepName::ApplyObjects,
+            ObjectStep::SetEndpoints { .. } => StepName::SetEndpoints,
+            ObjectStep::ResizeMember { .. } => StepName::ResizeMember,
             ObjectStep::SetBudget { .. } => StepName::SetBudget,
             ObjectStep::RecordBootstrap { .. } => StepName::RecordBootstrap,
             ObjectStep::CreateMember { .. } => StepName::CreateMember,

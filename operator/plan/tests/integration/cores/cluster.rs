@@ -196,6 +196,7 @@ impl Cluster {
                     scheduled_ms: None,
                     created_ms: now_ms,
                     tls_modes: TlsModes::default(),
+                    resizable: None,
                 });
                 self.starts.insert(name.to_owned(), now + wait_us);
             }
@@ -469,6 +470,8 @@ impl Cluster {
                 self.volumes.entry(name).and_modify(|volume| volume.size_bytes = size_bytes);
             }
             ObjectStep::AdoptVolume { .. }
+            | ObjectStep::SetEndpoints { .. }
+            | ObjectStep::ResizeMember { .. }
             | ObjectStep::CreateFollower(_)
             | ObjectStep::DeleteFollower { .. }
             | ObjectStep::RemoveFinalizer => {

@@ -7,6 +7,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
+mod edits;
 mod recovery;
 mod replica;
 mod restored;
@@ -331,6 +332,7 @@ impl Stage {
             }
             _ => self
                 .change_writes(words)
+                .or_else(|| self.change_edits(words))
                 .or_else(|| self.change_data(words))
                 .or_else(|| self.change_recovery(words))
                 .or_else(|| self.change_replica(words))?,
@@ -430,6 +432,7 @@ impl Stage {
             scheduled_ms: Some(NOW_MS - 60_000),
             created_ms: NOW_MS - 60_000,
             tls_modes: TlsModes::default(),
+            resizable: None,
         });
     }
 
@@ -546,7 +549,7 @@ impl Stage {
             match word.split_once('=') {
                 Some(("replicas", count)) => self.spec.replicas = count.parse().ok()?,
                 Some(("image", image)) => self.spec.image = image.to_owned(),
-                Some(("synchronous", policy)) => self.spec.replication.synchronous = Some(policy.to_owned()),
+                Some(("synchronous", policy)) => self.spec.replication.synchronous = Some(policy.replace('_', " ")),
                 Some(("failureDomainKeys", "")) => self.spec.topology.failure_domain_keys.clear(),
                 Some(("changePolicy", "Replace")) => {
                     self.spec.storage.change_policy = quorate_api::ChangePolicy::Replace;
@@ -568,6 +571,8 @@ impl Stage {
                     self.spec.topology.pod_anti_affinity = quorate_api::PodAntiAffinity::Required
                 }
                 Some(("class", class)) => self.spec.storage.storage_class_name = Some(class.to_owned()),
+                Some(("memory", size)) => self.spec.resources.limits.memory = Some(size.to_owned()),
+                Some(("cpu", cores)) => self.spec.resources.limits.cpu = Some(cores.to_owned()),
                 Some(("size", size)) => self.spec.storage.size = size.to_owned(),
                 Some(("onClusterDelete", "Delete")) => {
                     self.spec.storage.on_cluster_delete = quorate_api::ReclaimPolicy::Delete
@@ -821,6 +826,7 @@ fn object_step_facts(step: &ObjectStep) -> String {
         ObjectStep::MarkRetiring { reason, .. } => format!(" reason={}", reason.as_str()),
         ObjectStep::RestartMember { evict, .. } => format!(" by={evict:?}"),
         ObjectStep::SetBudget { min_available } => format!(" min_available={min_available:?}"),
+        ObjectStep::SetEndpoints { members } => format!(" {}", members.join(" ")),
         ObjectStep::CreateFollower(template) => format!(" discard={:?}", template.discard_revision),
         ObjectStep::GrowVolume { size, .. } => format!(" size={size}"),
         ObjectStep::RecordMemberId { member_id, .. } | ObjectStep::SealSeed { member_id, .. } => {

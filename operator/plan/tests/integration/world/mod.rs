@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
+mod edits;
 mod liveness;
 mod nodes;
 mod replica;
@@ -118,6 +119,8 @@ pub struct World {
     write_fault: Option<(writes::WriteFault, u64)>,
     /// The role of this cluster, and the state of the other cluster. `None` unless the scenario has a replica cluster.
     sites: Option<replica::Sites>,
+    /// The data and the settings. `None` unless the test explores edits.
+    load: Option<edits::DataLoad>,
     lasting: liveness::LastingStates,
     images: BTreeMap<String, String>,
     /// The UID of the member record that used each member name. Reusing the name of a former member is a violation.
@@ -169,6 +172,7 @@ impl World {
             over_quota: Vec::new(),
             write_fault: None,
             sites: None,
+            load: None,
             lasting: liveness::LastingStates::default(),
             images: BTreeMap::new(),
             name_owners: BTreeMap::new(),
@@ -184,6 +188,7 @@ impl World {
         cluster.metadata.namespace = Some("shop".to_owned());
         cluster.metadata.generation = Some(self.generation);
         cluster.metadata.annotations = Some(self.asked.clone());
+        cluster.status = self.load.as_ref().map(|load| load.status.clone());
         match Intent::of(&cluster) {
             Intent::Run(_) if self.deletion_since_ms.is_some() => Intent::Delete(quorate_plan::DeletionPolicy {
                 is_orphaning: false,
@@ -196,7 +201,7 @@ impl World {
     }
 
     fn validated(&self) -> Option<ValidatedCluster> {
-        match self.intent() {
+        match if self.load.is_some() { self.intent().judged(&self.observe()) } else { self.intent() } {
             Intent::Run(cluster) => Some(cluster),
             Intent::Delete(_) | Intent::Refused(_) => None,
         }
@@ -344,6 +349,7 @@ impl World {
                         scheduled_ms: None,
                         created_ms: now_ms,
                         tls_modes: TlsModes::default(),
+                        resizable: None,
                     });
                 }
                 None => {}
@@ -626,9 +632,9 @@ impl World {
             last_restore: None,
             replica: self.sites.as_ref().map(|sites| sites.own.clone()),
             audit_age_ms: Some(1_000),
-            settings: None,
+            settings: self.load.as_ref().map(|load| load.settings.clone()),
             transactions: None,
-            alarms: Some(self.alarms(id)),
+            alarms: Some(self.data_alarms(record, id).unwrap_or_else(|| self.alarms(id))),
         })
     }
 
@@ -641,6 +647,7 @@ impl World {
         }
         if let Some(cluster) = self.validated() {
             self.images.insert(cluster.template_hash(), cluster.image.clone());
+            self.load.iter_mut().for_each(|load| load.note_template(&cluster));
             if cluster.paused {
                 self.violate(format!("{} while paused", step.name()));
             }
@@ -679,6 +686,7 @@ impl World {
                 self.raft.term += 1;
                 self.raft.commit += 1;
             }
+            MemberStep::Configure { settings, .. } if let Some(load) = &mut self.load => load.configure(settings),
             MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
                 self.violate("settings were changed although the members reported none")
             }
@@ -696,6 +704,10 @@ impl World {
                 self.objects.applied_hash = Some(hash.clone());
                 self.objects.policy_hash.clone_from(policy);
             }
+            ObjectStep::SetEndpoints { members } => {
+                self.objects.endpoints = members.iter().cloned().enumerate().collect()
+            }
+            ObjectStep::ResizeMember { .. } => panic!("a pod that is not resizable was to be resized"),
             ObjectStep::Recovery(step) => panic!("{step:?} was planned without an inventory"),
             ObjectStep::CreateFollower(template) => self.create_follower(template)?,
             ObjectStep::DeleteFollower { uid, .. } => self.delete_follower(uid)?,
@@ -870,7 +882,7 @@ impl World {
             return Err(Refused(why));
         }
         let uid = self.fresh("v");
-        let size_bytes = quorate_api::units::size_bytes(&self.spec.storage.size).unwrap();
+        let size_bytes = self.validated().unwrap().storage.size_bytes;
         let volume = Volume {
             record: at.name.clone(),
             name: format!("{}-data", at.name),

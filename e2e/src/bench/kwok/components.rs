@@ -26,15 +26,15 @@ const STAGES: [&str; 4] = [
 ];
 const POPULATE_LIMIT: Duration = Duration::from_secs(1_200);
 
-pub struct KwokPlane {
+pub struct KwokCluster {
     pub api: KubeApi,
     _components: Vec<OwnedProcess>,
     pub store: BenchCluster,
     _ca: TempCa,
 }
 
-impl KwokPlane {
-    pub async fn start(options: &KwokOptions, setup: &BenchSetup, store: &Path) -> Result<KwokPlane> {
+impl KwokCluster {
+    pub async fn start(options: &KwokOptions, setup: &BenchSetup, store: &Path) -> Result<KwokCluster> {
         let (ca, port) = (TempCa::generate(), free_port());
         let (store, client) = (BenchCluster::with_mutual_tls(setup, store, &ca, "")?, ca.issue("client"));
         let spawn = |name: &str, command: &mut Command| {
@@ -66,7 +66,7 @@ impl KwokPlane {
         kwok.args(["--manage-all-nodes", "--node-lease-duration-seconds=40", "--cidr=10.128.0.0/10"]);
         kwok.args(STAGES.map(|stage| format!("--config={}", options.stages.join(stage).display())));
         components.push(spawn("kwok", kwok.arg("--kubeconfig").arg(&kubeconfig))?);
-        Ok(KwokPlane { api, _components: components, store, _ca: ca })
+        Ok(KwokCluster { api, _components: components, store, _ca: ca })
     }
 
     /// Creates the nodes and Deployments, and waits until every pod runs.

@@ -1,0 +1,79 @@
+//! Validates the quota of a user or of a grant.
+
+use std::collections::BTreeMap;
+
+use quorate_api::units;
+use quorate_api::user::{DeclaredAccess, DeclaredPermission, UserQuota};
+
+/// A quota in the form in which members report it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct QuotaLimits {
+    pub users: Vec<Vec<u8>>,
+    pub prefixes: Vec<Vec<u8>>,
+    /// The limits, keyed by the name that members use for each resource, such as `history-bytes`.
+    pub limits: BTreeMap<String, u64>,
+    pub report_only: bool,
+}
+
+/// Converts the members' name for a quota resource to its field name in the spec and the status.
+pub(crate) fn field_name(resource: &str) -> String {
+    let capitalized = |word: &str| word.get(..1).map(|first| first.to_ascii_uppercase() + &word[1..]);
+    let mut words = resource.split('-');
+    let first = words.next().unwrap_or_default().to_owned();
+    std::iter::once(first).chain(words.filter_map(capitalized)).collect()
+}
+
+impl QuotaLimits {
+    /// Parses the quota in `field`. The result applies to no user yet.
+    pub(crate) fn of(
+        field: &str,
+        quota: &UserQuota,
+        permissions: &[DeclaredPermission],
+        problems: &mut Vec<String>,
+    ) -> QuotaLimits {
+        let writable = permissions.iter().filter(|permission| permission.access != DeclaredAccess::Read);
+        let prefixes =
+            quota.prefixes.clone().unwrap_or_else(|| writable.filter_map(|one| one.prefix.clone()).collect());
+        let mut prefixes: Vec<_> = prefixes.into_iter().map(String::into_bytes).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        let mut limits = BTreeMap::new();
+        for (resource, text, needs_prefix) in [
+            ("bytes", &quota.bytes, true),
+            ("history-bytes", &quota.history_bytes, true),
+            ("register-bytes", &quota.register_bytes, true),
+            ("write-bytes-per-second", &quota.write_bytes_per_second, false),
+        ] {
+            let Some(text) = text else { continue };
+            let remedy = match units::size_bytes(text) {
+                None => "use a size such as 100Mi",
+                Some(0) if !needs_prefix => "use at least 1",
+                Some(_) if needs_prefix && prefixes.is_empty() => {
+                    "the permissions have no writable prefix to use as a default; set the quota's prefixes"
+                }
+                Some(bytes) => {
+                    limits.insert(resource.to_owned(), bytes);
+                    continue;
+                }
+            };
+            problems.push(format!("{field}.{} is {text:?}; {remedy}", field_name(resource)));
+        }
+        for (resource, limit, least) in [
+            ("writes-per-second", quota.writes_per_second, 1),
+            ("leases", quota.leases, 0),
+            ("sessions", quota.sessions, 0),
+            ("pending-writes", quota.pending_writes, 0),
+            ("transactions", quota.transactions, 0),
+            ("watchers", quota.watchers, 0),
+            ("lock-waiters", quota.lock_waiters, 0),
+        ] {
+            match limit {
+                Some(limit) if limit < least => {
+                    problems.push(format!("{field}.{} is {limit}; use at least {least}", field_name(resource)));
+                }
+                limit => limits.extend(limit.map(|limit| (resource.to_owned(), limit.unsigned_abs()))),
+            }
+        }
+        QuotaLimits { users: Vec::new(), prefixes, limits, report_only: quota.report_only }
+    }
+}

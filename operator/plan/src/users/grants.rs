@@ -1,0 +1,200 @@
+//! Decides which ConsistentUsers a cluster serves, and confines those from other namespaces to their grant.
+//!
+//! Invariant: after a pass, the role of a user from another namespace allows nothing that the namespace's grant does not. This holds
+//! even if the user's spec is invalid or cannot be read, because [`UserCatalog::confine`] works on the roles in the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_api::user::{ConsistentUser, DeclaredAccess, DeclaredPermission, NamespaceGrant};
+
+use super::catalog::{CatalogChange, UserCatalog, user_of};
+use super::names::{PREFIX, namespace_of, qualified, role_name};
+use super::spec::{RoleGrants, UserProblem, ValidatedUser, combined, grants};
+use crate::model::intent::{CertificateSource, ClusterKey, ValidatedCluster};
+use crate::parse::quota::QuotaLimits;
+
+/// The longest name of a user, which leaves space in a certificate's common name for the rest of the login.
+const NAME_BYTES_MAX: usize = 50;
+const USERS_DEFAULT: usize = 16;
+
+type KeySpan = (Vec<u8>, Vec<u8>);
+
+pub fn cluster_of(user: &ConsistentUser) -> ClusterKey {
+    let namespace = user.spec.cluster_namespace.as_ref().or(user.metadata.namespace.as_ref());
+    ClusterKey { namespace: namespace.cloned().unwrap_or_default(), name: user.spec.cluster_name.clone() }
+}
+
+/// Whether the user's cluster is in another namespace.
+pub fn is_foreign(user: &ConsistentUser) -> bool {
+    user.spec.cluster_namespace.is_some() && user.spec.cluster_namespace != user.metadata.namespace
+}
+
+/// The ConsistentUsers of one cluster.
+#[derive(Debug, Default)]
+pub struct ClusterUsers {
+    /// Each resource with its name in the cluster and its validated spec, the oldest first.
+    pub users: Vec<(ConsistentUser, String, Result<ValidatedUser, UserProblem>)>,
+    /// The users whose logins must not be revoked.
+    pub declared: BTreeSet<String>,
+    /// The quota that the users of each granted namespace share, by its name. It is `None` if the quota must stay as it is.
+    pub shared_quotas: BTreeMap<String, Option<QuotaLimits>>,
+}
+
+impl ClusterUsers {
+    /// `resources` are the users that name this cluster.
+    pub fn of(cluster: &ValidatedCluster, mut resources: Vec<ConsistentUser>) -> ClusterUsers {
+        resources.sort_by_key(|user| (user.metadata.creation_timestamp.clone(), user.metadata.name.clone()));
+        let mut all = ClusterUsers::default();
+        for resource in resources {
+            let own_name = resource.metadata.name.clone().unwrap_or_default();
+            let (name, validated) = if is_foreign(&resource) {
+                let name = qualified(resource.metadata.namespace.as_deref().unwrap_or_default(), &own_name);
+                let validated = all.admit(cluster, &resource, &name);
+                (name, validated)
+            } else {
+                all.declared.insert(own_name.clone());
+                (own_name, ValidatedUser::of(&resource))
+            };
+            all.users.push((resource, name, validated));
+        }
+        all
+    }
+
+    fn admit(
+        &mut self,
+        cluster: &ValidatedCluster,
+        resource: &ConsistentUser,
+        name: &str,
+    ) -> Result<ValidatedUser, UserProblem> {
+        let grant = grant_of(cluster.grants(), name).ok_or_else(|| UserProblem::no_grant(resource))?;
+        if matches!(cluster.tls.client.source, CertificateSource::CertManager(_)) {
+            let why = "with spec.tls.client.certManager, all users of the cluster share one private key, which is not given to other \
+                       namespaces; create the user in the cluster's namespace";
+            return Err(UserProblem::NotGranted(why.to_owned()));
+        }
+        if name.len() > NAME_BYTES_MAX {
+            let most = NAME_BYTES_MAX.saturating_sub(qualified(&grant.namespace, "").len());
+            return Err(UserProblem::InvalidSpec(format!(
+                "metadata.name can have at most {most} characters in this namespace; choose a shorter name"
+            )));
+        }
+        let most = grant.max_users.and_then(|count| usize::try_from(count).ok()).unwrap_or(USERS_DEFAULT);
+        if self.declared.iter().filter(|other| namespace_of(other) == Some(&grant.namespace)).count() >= most {
+            return Err(UserProblem::NotGranted(format!(
+                "the grant of this namespace allows {most} users; delete an older ConsistentUser, or ask for a higher maxUsers"
+            )));
+        }
+        self.declared.insert(name.to_owned());
+        if let Some(quota) = &grant.quota {
+            let limits = || Some(QuotaLimits::of("", quota, &grant.permissions, &mut Vec::new()));
+            let shared = self.shared_quotas.entry(shared_quota_name(&grant.namespace)).or_insert_with(limits);
+            if let Some(QuotaLimits { users, .. }) = shared {
+                users.push(role_name(name).into_bytes());
+                users.sort_unstable();
+            }
+        }
+        Ok(within_grant(ValidatedUser::named(name.to_owned(), resource)?, grant))
+    }
+
+    /// Keeps the logins and the shared quota of a granted namespace whose ConsistentUsers could not be listed.
+    pub fn keep_unlisted(&mut self, namespace: &str, catalog: &UserCatalog) {
+        let users = catalog.logins.keys().filter_map(|login| user_of(login));
+        self.declared.extend(users.filter(|user| namespace_of(user) == Some(namespace)).map(str::to_owned));
+        self.shared_quotas.insert(shared_quota_name(namespace), None);
+    }
+
+    /// Returns the name of the quota that this user shares with the others of its namespace.
+    pub fn shared_quota_of(&self, user: &str) -> Option<String> {
+        Some(shared_quota_name(namespace_of(user)?)).filter(|name| self.shared_quotas.contains_key(name))
+    }
+
+    /// Whether `quota` is the shared quota of a namespace that no longer has a grant with a quota, or no longer has users.
+    pub fn is_unused_shared_quota(&self, quota: &str) -> bool {
+        let namespace = quota.strip_prefix(PREFIX).and_then(namespace_of);
+        namespace.is_some_and(|namespace| quota == shared_quota_name(namespace))
+            && !self.shared_quotas.contains_key(quota)
+    }
+}
+
+fn shared_quota_name(namespace: &str) -> String {
+    role_name(&qualified(namespace, ""))
+}
+
+fn grant_of<'a>(grants: &'a [NamespaceGrant], user: &str) -> Option<&'a NamespaceGrant> {
+    grants.iter().find(|grant| namespace_of(user) == Some(&grant.namespace))
+}
+
+/// Removes from a user what its grant does not cover.
+fn within_grant(mut user: ValidatedUser, grant: &NamespaceGrant) -> ValidatedUser {
+    let mut excess = Vec::new();
+    if std::mem::take(&mut user.superuser) {
+        excess.push("spec.superuser");
+    }
+    if let Some(allowed) = confined(&user.grants, &grants(&grant.permissions)) {
+        user.grants = allowed;
+        excess.push("spec.permissions");
+    }
+    // A quota limits every writer of its prefixes, so a prefix outside the grant would let this user block others.
+    let writable = grant.permissions.iter().filter(|permission| permission.access != DeclaredAccess::Read);
+    let is_writable = |prefix: &Vec<u8>| {
+        writable.clone().any(|DeclaredPermission { prefix: own, .. }| {
+            own.as_ref().is_some_and(|own| prefix.starts_with(own.as_bytes()))
+        })
+    };
+    if user.quota.as_ref().is_some_and(|quota| !quota.prefixes.iter().all(is_writable)) {
+        user.quota = None;
+        excess.push("spec.quota");
+    }
+    user.excess = (!excess.is_empty()).then(|| excess.join(" and "));
+    user
+}
+
+/// Whether every key of `inner` is in `outer`. Spans come from keys and prefixes, so two spans are either nested or disjoint.
+fn contains((start, end): &KeySpan, inner: &KeySpan) -> bool {
+    match (end.as_slice(), inner.1.as_slice()) {
+        ([], _) => inner.0 == *start && inner.1.is_empty(),
+        ([0], _) => inner.0 >= *start,
+        (_, [0]) => false,
+        (_, []) => inner.0 >= *start && inner.0 < *end,
+        (_, _) => inner.0 >= *start && inner.1 <= *end,
+    }
+}
+
+fn shared_access(one: DeclaredAccess, other: DeclaredAccess) -> Option<DeclaredAccess> {
+    match (one, other) {
+        (DeclaredAccess::ReadWrite, both) | (both, DeclaredAccess::ReadWrite) => Some(both),
+        _ => (one == other).then_some(one),
+    }
+}
+
+/// Returns the part of `wanted` that `allowed` covers, or `None` if that is all of it.
+fn confined(wanted: &RoleGrants, allowed: &RoleGrants) -> Option<RoleGrants> {
+    let mut both = RoleGrants::new();
+    for ((span, access), (limit, most)) in wanted.iter().flat_map(|one| allowed.iter().map(move |other| (one, other))) {
+        let narrower = if contains(limit, span) { Some(span) } else { contains(span, limit).then_some(limit) };
+        if let Some((span, access)) = narrower.zip(shared_access(*access, *most)) {
+            both.insert(span.clone(), combined(access, both.get(span)));
+        }
+    }
+    let is_covered = wanted
+        .iter()
+        .all(|(span, access)| both.get(span).and_then(|kept| shared_access(*kept, *access)) == Some(*access));
+    (!is_covered).then_some(both)
+}
+
+impl UserCatalog {
+    /// Returns the changes that reduce the role of each user from another namespace to its grant, and records them in the catalog.
+    pub fn confine(&mut self, all_grants: &[NamespaceGrant]) -> Vec<CatalogChange> {
+        let mut changes = Vec::new();
+        for (role, current) in self.roles.clone() {
+            let user = role.strip_prefix(PREFIX).filter(|user| namespace_of(user).is_some() && !user.contains('@'));
+            let Some(user) = user else { continue };
+            let allowed = grants(grant_of(all_grants, user).into_iter().flat_map(|grant| &grant.permissions));
+            if let Some(reduced) = confined(&current, &allowed) {
+                changes.extend(self.set_role(&role, &reduced));
+                self.roles.insert(role, reduced);
+            }
+        }
+        changes
+    }
+}
