@@ -3,6 +3,7 @@
 mod commands;
 mod diagnosis;
 mod locks;
+mod manual;
 mod quota;
 mod reference;
 mod tx_watch;
