@@ -3,6 +3,7 @@
 //! Clients such as kube-apiserver read their certificate only when they connect. An open connection would keep the old user until
 //! every call is denied.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,21 +41,36 @@ impl LoginWatch {
         LoginWatch { state, auth_revision }
     }
 
-    /// Completes when a new connection whose certificate names `login` should be drained. A login that never existed on the connection
-    /// does not count, so a client with a revoked certificate gets its errors without reconnecting.
-    pub(super) async fn outdated(mut self, login: Bytes) {
-        let (drain_at, mut has_existed) = (Instant::now() + REPLACED_AGE_MAX, false);
-        loop {
-            let (exists, is_replaced) = {
-                let overview = self.state.overview();
+    pub(super) fn of_connection(self, login: Bytes) -> ConnectionLogin {
+        ConnectionLogin { logins: self, login, has_existed: AtomicBool::new(false) }
+    }
+}
+
+/// The user that the certificate of one connection names.
+pub(super) struct ConnectionLogin {
+    logins: LoginWatch,
+    login: Bytes,
+    has_existed: AtomicBool,
+}
+
+impl ConnectionLogin {
+    /// A login that never existed on the connection does not count, so a client with a revoked certificate gets its errors without
+    /// reconnecting.
+    pub(super) fn was_deleted(&self) -> bool {
+        let exists = self.logins.state.overview().catalog().auth().user(&self.login).is_some();
+        self.has_existed.fetch_or(exists, Ordering::Relaxed) && !exists
+    }
+
+    /// Completes when the connection should be drained.
+    pub(super) async fn outdated(&self) {
+        let (drain_at, mut auth_revision) = (Instant::now() + REPLACED_AGE_MAX, self.logins.auth_revision.clone());
+        while !self.was_deleted() {
+            let is_replaced = {
+                let overview = self.logins.state.overview();
                 let users = overview.catalog().auth();
-                (users.user(&login).is_some(), users.is_enabled() && users.is_replaced(&login))
+                users.is_enabled() && users.is_replaced(&self.login)
             };
-            if has_existed && !exists {
-                return;
-            }
-            has_existed = exists;
-            let changed = self.auth_revision.changed();
+            let changed = auth_revision.changed();
             let is_running = if is_replaced {
                 timeout_at(drain_at, changed).await.is_ok_and(|changed| changed.is_ok())
             } else {

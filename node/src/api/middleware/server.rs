@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::Either;
 use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -22,9 +23,10 @@ use super::authority::Tolerant;
 use super::budgeted::{ClientContext, expose_rights};
 use super::gate::{Gated, is_grpc};
 use super::gateway;
-use super::outdated_login::LoginWatch;
+use super::outdated_login::{ConnectionLogin, LoginWatch};
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
+use crate::api::request::status;
 use crate::system::connection_shares::{ConnectionOwner, ConnectionShares};
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::system::tasks;
@@ -101,10 +103,11 @@ async fn serve_connection(
             None => std::future::pending().await,
         }
     };
-    let login = client.origin.certificate.clone();
+    let login = logins.zip(client.origin.certificate.clone()).map(|(logins, login)| logins.of_connection(login));
+    let login = login.as_ref();
     let drained = async {
-        match logins.zip(login) {
-            Some((logins, login)) => tokio::select! { _ = shutdown.changed() => {}, () = logins.outdated(login) => {} },
+        match login {
+            Some(login) => tokio::select! { _ = shutdown.changed() => {}, () = login.outdated() => {} },
             None => drop(shutdown.changed().await),
         }
     };
@@ -114,7 +117,12 @@ async fn serve_connection(
             request.extensions_mut().insert(guard.clone());
         }
         let span = tracing::debug_span!("request", path = request.uri().path());
-        Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span))
+        // A client resumes its watchers before the connection is drained. A denial would end them for good.
+        let is_watch = request.uri().path() == "/etcdserverpb.Watch/Watch";
+        if is_watch && login.is_some_and(ConnectionLogin::was_deleted) {
+            return Either::Left(std::future::ready(Ok(status::deleted_login().into_http())));
+        }
+        Either::Right(Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span)))
     });
     let mut builder = Builder::new(TokioExecutor::new());
     // The header read timeout also closes idle connections. With the default of 30 s, a connection could be closed just as a client

@@ -24,6 +24,12 @@ const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
 const LEARNER_NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
 
+pub(crate) fn deleted_login() -> Status {
+    Status::unavailable(
+        "etcdserver: the user of this connection's certificate was deleted: connect with a current certificate",
+    )
+}
+
 pub(crate) fn no_leader() -> Status {
     Status::unavailable(NO_LEADER).not_applied("NO_LEADER")
 }

@@ -66,9 +66,7 @@ impl Session {
         }
         let is_deleted = matches!(self.api.caller(), Caller::Certificate { user } if store.user(user).is_none());
         if is_deleted && store.is_enabled() && !self.watchers.is_empty() {
-            let why =
-                "etcdserver: the user of this connection's certificate was deleted: connect with a current certificate";
-            return Err(Status::unavailable(why));
+            return Err(status::deleted_login());
         }
         self.permissions.checked_at = revision;
         let denials = self
