@@ -6,6 +6,8 @@ metadata:
 spec:
   group: quorate.dev
   names:
+    categories:
+    - quorate
     kind: ConsistentCluster
     plural: consistentclusters
     shortNames:
@@ -49,7 +51,6 @@ spec:
       type: integer
     - jsonPath: .status.replica.role
       name: Role
-      priority: 1
       type: string
     - description: Seconds by which a replica is behind its source
       jsonPath: .status.replica.lagSeconds
@@ -82,6 +83,158 @@ spec:
                   enabled:
                     description: Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires cluster version 0.3.
                     type: boolean
+                  grants:
+                    description: The other namespaces whose ConsistentUsers may use this cluster, and their limits. Removing an entry revokes its users.
+                    items:
+                      properties:
+                        maxUsers:
+                          description: How many ConsistentUsers of the namespace are served, the oldest first. Defaults to 16.
+                          format: int32
+                          maximum: 32.0
+                          minimum: 1.0
+                          nullable: true
+                          type: integer
+                        namespace:
+                          description: The namespace of the ConsistentUsers. The cluster's NetworkPolicy admits its pods.
+                          maxLength: 47
+                          minLength: 1
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
+                        permissions:
+                          description: The keys that these users may be given access to.
+                          items:
+                            properties:
+                              access:
+                                description: Read includes watches, and Write includes deletion. Locks and elections need ReadWrite.
+                                enum:
+                                - Read
+                                - Write
+                                - ReadWrite
+                                type: string
+                              key:
+                                description: Selects a single key.
+                                maxLength: 1024
+                                minLength: 1
+                                nullable: true
+                                type: string
+                              prefix:
+                                description: Selects the keys that start with this text. It has no wildcards. The empty string selects all keys.
+                                maxLength: 1024
+                                nullable: true
+                                type: string
+                            required:
+                            - access
+                            type: object
+                            x-kubernetes-validations:
+                            - message: set exactly one of prefix and key
+                              rule: has(self.prefix) != has(self.key)
+                          maxItems: 16
+                          type: array
+                        quota:
+                          description: Limits for all users of the namespace together. A user's own quota applies in addition.
+                          nullable: true
+                          properties:
+                            bytes:
+                              description: Total size of the current keys and values, such as 100Mi. Each key counts an additional 256 bytes.
+                              maxLength: 20
+                              nullable: true
+                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                              x-kubernetes-int-or-string: true
+                            historyBytes:
+                              description: |-
+                                Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
+                                until the next compaction.
+                              maxLength: 20
+                              nullable: true
+                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                              x-kubernetes-int-or-string: true
+                            leases:
+                              description: Number of leases, including the leases that client libraries grant for request IDs.
+                              format: int64
+                              maximum: 2147483647.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            lockWaiters:
+                              description: Number of lock and election calls that wait on each member.
+                              format: int64
+                              maximum: 2147483647.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            pendingWrites:
+                              description: Number of writes that wait for their replicas under a rollback policy.
+                              format: int64
+                              maximum: 2147483647.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            prefixes:
+                              description: |-
+                                The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the prefixes,
+                                regardless of which user wrote them. Defaults to the prefixes that the user may write.
+                              items:
+                                maxLength: 1024
+                                type: string
+                              maxItems: 64
+                              nullable: true
+                              type: array
+                            registerBytes:
+                              description: Size of the registers.
+                              maxLength: 20
+                              nullable: true
+                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                              x-kubernetes-int-or-string: true
+                            reportOnly:
+                              default: false
+                              description: |-
+                                If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and are neither
+                                refused nor delayed.
+                              type: boolean
+                            sessions:
+                              description: Number of sessions. A session is a lease under which the cluster stores request IDs.
+                              format: int64
+                              maximum: 2147483647.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            transactions:
+                              description: Number of open transactions across clusters.
+                              format: int64
+                              maximum: 2147483647.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            watchers:
+                              description: Number of watchers on each member.
+                              format: int64
+                              maximum: 2147483647.0
+                              minimum: 0.0
+                              nullable: true
+                              type: integer
+                            writeBytesPerSecond:
+                              description: Bytes put per second on each member, such as 1Mi.
+                              maxLength: 20
+                              nullable: true
+                              pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                              x-kubernetes-int-or-string: true
+                            writesPerSecond:
+                              description: Puts per second on each member.
+                              format: int64
+                              maximum: 2147483647.0
+                              minimum: 1.0
+                              nullable: true
+                              type: integer
+                          type: object
+                      required:
+                      - namespace
+                      - permissions
+                      type: object
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - namespace
+                    x-kubernetes-list-type: map
                   participants:
                     description: The keys that transactions coordinated by other clusters may access while authentication is enabled. By default, none.
                     items:
@@ -136,6 +289,9 @@ spec:
                 required:
                 - enabled
                 type: object
+                x-kubernetes-validations:
+                - message: spec.authentication.grants cannot limit users while authentication is disabled; set enabled to true, or remove the grants
+                  rule: self.enabled || !has(self.grants) || size(self.grants) == 0
               bootstrap:
                 description: The initial data of a new cluster. By default, a new cluster is empty.
                 nullable: true
@@ -214,6 +370,7 @@ spec:
                             nullable: true
                             properties:
                               name:
+                                description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -260,8 +417,10 @@ spec:
                             description: Time limit of one storage request, including retries. Defaults to 60s.
                             maxLength: 32
                             nullable: true
-                            pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                             type: string
+                            x-kubernetes-validations:
+                            - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                              rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                           url:
                             description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
                             maxLength: 1024
@@ -292,7 +451,7 @@ spec:
                         properties:
                           limits:
                             default: {}
-                            description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                            description: The most that the container may use.
                             properties:
                               cpu:
                                 description: CPU cores, such as 500m, 2 or 0.5.
@@ -303,23 +462,27 @@ spec:
                                 pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                                 x-kubernetes-preserve-unknown-fields: true
                               ephemeral-storage:
-                                description: Node-local storage for logs, such as 1Gi.
+                                description: Node-local storage for logs and temporary files, such as 1Gi.
                                 maxLength: 20
                                 nullable: true
                                 pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                                 x-kubernetes-int-or-string: true
+                                x-kubernetes-validations:
+                                - message: must be a size such as 512Mi or 10Gi
+                                  rule: isQuantity(string(self)) && !string(self).endsWith('m')
                               memory:
                                 description: Memory in bytes, such as 512Mi.
                                 maxLength: 20
                                 nullable: true
                                 pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                                 x-kubernetes-int-or-string: true
+                                x-kubernetes-validations:
+                                - message: must be a size such as 512Mi or 10Gi
+                                  rule: isQuantity(string(self)) && !string(self).endsWith('m')
                             type: object
                           requests:
                             default: {}
-                            description: |-
-                              The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                              and 256Mi for memory.
+                            description: The resources that Kubernetes reserves for the container.
                             properties:
                               cpu:
                                 description: CPU cores, such as 500m, 2 or 0.5.
@@ -330,17 +493,23 @@ spec:
                                 pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                                 x-kubernetes-preserve-unknown-fields: true
                               ephemeral-storage:
-                                description: Node-local storage for logs, such as 1Gi.
+                                description: Node-local storage for logs and temporary files, such as 1Gi.
                                 maxLength: 20
                                 nullable: true
                                 pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                                 x-kubernetes-int-or-string: true
+                                x-kubernetes-validations:
+                                - message: must be a size such as 512Mi or 10Gi
+                                  rule: isQuantity(string(self)) && !string(self).endsWith('m')
                               memory:
                                 description: Memory in bytes, such as 512Mi.
                                 maxLength: 20
                                 nullable: true
                                 pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                                 x-kubernetes-int-or-string: true
+                                x-kubernetes-validations:
+                                - message: must be a size such as 512Mi or 10Gi
+                                  rule: isQuantity(string(self)) && !string(self).endsWith('m')
                             type: object
                         type: object
                       toRevision:
@@ -360,6 +529,15 @@ spec:
                     - message: set exactly one of claimName and repository
                       rule: has(self.claimName) != has(self.repository)
                 type: object
+              commonLabels:
+                additionalProperties:
+                  maxLength: 63
+                  type: string
+                description: |-
+                  Labels for the objects that the operator creates for this cluster. A change restarts the members one at a time. Existing volume
+                  claims keep their labels, and Secrets get new labels when they are renewed.
+                maxProperties: 32
+                type: object
               consistency:
                 default: {}
                 description: |-
@@ -378,6 +556,9 @@ spec:
                     minLength: 1
                     nullable: true
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be eventual, lease, linearizable, or a maximum age such as bounded=5s
+                      rule: self.matches('^(eventual|lease|linearizable|bounded=[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+))$')
                 type: object
               disruption:
                 default:
@@ -400,6 +581,9 @@ spec:
                   operator is upgraded. A new image is rolled out one member at a time, the leader last.
                 maxLength: 255
                 type: string
+                x-kubernetes-validations:
+                - message: must name one image, such as quorate:1.0
+                  rule: '!self.matches(''[[:space:][:cntrl:]]'')'
               imagePullPolicy:
                 description: When the kubelet pulls the image. Defaults to IfNotPresent.
                 enum:
@@ -414,6 +598,7 @@ spec:
                 items:
                   properties:
                     name:
+                      description: Name of the Secret.
                       maxLength: 253
                       minLength: 1
                       type: string
@@ -455,10 +640,12 @@ spec:
                               items:
                                 properties:
                                   key:
+                                    description: The key of the label.
                                     maxLength: 316
                                     minLength: 1
                                     type: string
                                   operator:
+                                    description: How the label is compared with values.
                                     enum:
                                     - In
                                     - NotIn
@@ -466,6 +653,7 @@ spec:
                                     - DoesNotExist
                                     type: string
                                   values:
+                                    description: One or more values for In and NotIn, and none otherwise.
                                     items:
                                       maxLength: 253
                                       type: string
@@ -481,6 +669,7 @@ spec:
                               additionalProperties:
                                 maxLength: 63
                                 type: string
+                              description: Labels that must all be present with these values.
                               maxProperties: 16
                               type: object
                           type: object
@@ -493,10 +682,12 @@ spec:
                               items:
                                 properties:
                                   key:
+                                    description: The key of the label.
                                     maxLength: 316
                                     minLength: 1
                                     type: string
                                   operator:
+                                    description: How the label is compared with values.
                                     enum:
                                     - In
                                     - NotIn
@@ -504,6 +695,7 @@ spec:
                                     - DoesNotExist
                                     type: string
                                   values:
+                                    description: One or more values for In and NotIn, and none otherwise.
                                     items:
                                       maxLength: 253
                                       type: string
@@ -519,6 +711,7 @@ spec:
                               additionalProperties:
                                 maxLength: 63
                                 type: string
+                              description: Labels that must all be present with these values.
                               maxProperties: 16
                               type: object
                           type: object
@@ -589,6 +782,22 @@ spec:
                         nullable: true
                         type: string
                     type: object
+                    x-kubernetes-validations:
+                    - message: nodePort and externalTrafficPolicy need an external Service; set type to NodePort or LoadBalancer
+                      rule: (!has(self.nodePort) && !has(self.externalTrafficPolicy)) || (has(self.type) && self.type != 'ClusterIP')
+                    - message: loadBalancerClass and loadBalancerSourceRanges need a load balancer; set type to LoadBalancer
+                      rule: (!has(self.loadBalancerClass) && (!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0)) || (has(self.type) && self.type == 'LoadBalancer')
+                  endpointServices:
+                    description: |-
+                      Whether the operator maintains the Services NAME-endpoint-0 to NAME-endpoint-2. Each leads to a different voter, and their names
+                      stay valid when members are replaced. Defaults to Enabled, except for clusters created before release 0.5 and clusters with
+                      spec.tls.client.secretRef.
+                    enum:
+                    - Enabled
+                    - Disabled
+                    - null
+                    nullable: true
+                    type: string
                   monitoringFrom:
                     description: |-
                       The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in any
@@ -611,10 +820,12 @@ spec:
                               items:
                                 properties:
                                   key:
+                                    description: The key of the label.
                                     maxLength: 316
                                     minLength: 1
                                     type: string
                                   operator:
+                                    description: How the label is compared with values.
                                     enum:
                                     - In
                                     - NotIn
@@ -622,6 +833,7 @@ spec:
                                     - DoesNotExist
                                     type: string
                                   values:
+                                    description: One or more values for In and NotIn, and none otherwise.
                                     items:
                                       maxLength: 253
                                       type: string
@@ -637,6 +849,7 @@ spec:
                               additionalProperties:
                                 maxLength: 63
                                 type: string
+                              description: Labels that must all be present with these values.
                               maxProperties: 16
                               type: object
                           type: object
@@ -649,10 +862,12 @@ spec:
                               items:
                                 properties:
                                   key:
+                                    description: The key of the label.
                                     maxLength: 316
                                     minLength: 1
                                     type: string
                                   operator:
+                                    description: How the label is compared with values.
                                     enum:
                                     - In
                                     - NotIn
@@ -660,6 +875,7 @@ spec:
                                     - DoesNotExist
                                     type: string
                                   values:
+                                    description: One or more values for In and NotIn, and none otherwise.
                                     items:
                                       maxLength: 253
                                       type: string
@@ -675,6 +891,7 @@ spec:
                               additionalProperties:
                                 maxLength: 63
                                 type: string
+                              description: Labels that must all be present with these values.
                               maxProperties: 16
                               type: object
                           type: object
@@ -734,8 +951,10 @@ spec:
                       keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
                     maxLength: 20
                     nullable: true
-                    pattern: ^[0-9]{1,9}$|^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30m, or a number such as 1000
+                      rule: self.matches('^([0-9]{1,9}|[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+))$')
                   leaseReads:
                     description: |-
                       Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as its leader
@@ -767,8 +986,12 @@ spec:
                       to 10ms.
                     maxLength: 20
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                    - message: must be at most 1s, such as 10ms
+                      rule: '!self.matches(''^([0-9]{1,6}(ms|s|m|h)){1,4}$'') || duration(self) <= duration(''1s'')'
                   maxBatchSize:
                     description: Maximum number of writes that are sent or logged as one batch. Defaults to 100; 1 turns batching off.
                     format: int64
@@ -782,6 +1005,11 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                    - message: must be between 64Ki and 8Mi, such as 4Mi
+                      rule: '!isQuantity(string(self)) || (quantity(string(self)).compareTo(quantity(''64Ki'')) >= 0 && quantity(string(self)).compareTo(quantity(''8Mi'')) <= 0)'
                   maxTxnOps:
                     description: Largest number of operations in one transaction. Defaults to 128.
                     format: int64
@@ -798,12 +1026,19 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                    - message: must be at least 16Mi, such as 8Gi
+                      rule: '!isQuantity(string(self)) || (quantity(string(self)).compareTo(quantity(''16Mi'')) >= 0 && quantity(string(self)).compareTo(quantity(''7Ei'')) <= 0)'
                   slowRequestThreshold:
                     description: Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off. Defaults to 300ms.
                     maxLength: 20
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   snapshotCatchupEntries:
                     description: |-
                       Number of log entries that are kept after a checkpoint, so that a slow member can catch up without a copy of all data. Defaults to
@@ -824,6 +1059,8 @@ spec:
                 x-kubernetes-validations:
                 - message: spec.options.autoCompactionRetention must be a number of revisions, such as 1000, while autoCompactionMode is Revision; write one, or set autoCompactionMode to Periodic
                   rule: '!has(self.autoCompactionMode) || self.autoCompactionMode != ''Revision'' || (has(self.autoCompactionRetention) && self.autoCompactionRetention.matches(''^[0-9]+$''))'
+                - message: spec.options.auditLogPrefixes has no effect; remove it, or set auditLogLevel to writes or all
+                  rule: '!has(self.auditLogPrefixes) || size(self.auditLogPrefixes) == 0 || (has(self.auditLogLevel) && self.auditLogLevel != ''admin'')'
               paused:
                 default: false
                 description: Stops the operator from changing the cluster. Members keep running, and the cluster can still be deleted.
@@ -841,19 +1078,23 @@ spec:
                         nullable: true
                         properties:
                           preferredDuringSchedulingIgnoredDuringExecution:
+                            description: The nodes that the scheduler prefers.
                             items:
                               properties:
                                 preference:
+                                  description: The nodes that get this weight.
                                   properties:
                                     matchExpressions:
                                       description: Requirements for labels of the node. All must match.
                                       items:
                                         properties:
                                           key:
+                                            description: The label or field of the node.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label or field is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -863,6 +1104,7 @@ spec:
                                             - Lt
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, one number for Gt and Lt, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -879,10 +1121,12 @@ spec:
                                       items:
                                         properties:
                                           key:
+                                            description: The label or field of the node.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label or field is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -892,6 +1136,7 @@ spec:
                                             - Lt
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, one number for Gt and Lt, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -905,6 +1150,7 @@ spec:
                                       type: array
                                   type: object
                                 weight:
+                                  description: How strongly this term counts against the others, from 1 to 100.
                                   format: int32
                                   maximum: 100.0
                                   minimum: 1.0
@@ -916,6 +1162,7 @@ spec:
                             maxItems: 16
                             type: array
                           requiredDuringSchedulingIgnoredDuringExecution:
+                            description: The nodes on which a member may be scheduled.
                             nullable: true
                             properties:
                               nodeSelectorTerms:
@@ -927,10 +1174,12 @@ spec:
                                       items:
                                         properties:
                                           key:
+                                            description: The label or field of the node.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label or field is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -940,6 +1189,7 @@ spec:
                                             - Lt
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, one number for Gt and Lt, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -956,10 +1206,12 @@ spec:
                                       items:
                                         properties:
                                           key:
+                                            description: The label or field of the node.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label or field is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -969,6 +1221,7 @@ spec:
                                             - Lt
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, one number for Gt and Lt, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -993,22 +1246,27 @@ spec:
                         nullable: true
                         properties:
                           preferredDuringSchedulingIgnoredDuringExecution:
+                            description: Terms that the scheduler tries to satisfy.
                             items:
                               properties:
                                 podAffinityTerm:
+                                  description: The pods and the domains that this weight refers to.
                                   properties:
                                     labelSelector:
                                       description: The other pods. Defaults to the members of this cluster.
                                       nullable: true
                                       properties:
                                         matchExpressions:
+                                          description: Requirements that must all match, in addition to matchLabels.
                                           items:
                                             properties:
                                               key:
+                                                description: The key of the label.
                                                 maxLength: 316
                                                 minLength: 1
                                                 type: string
                                               operator:
+                                                description: How the label is compared with values.
                                                 enum:
                                                 - In
                                                 - NotIn
@@ -1016,6 +1274,7 @@ spec:
                                                 - DoesNotExist
                                                 type: string
                                               values:
+                                                description: One or more values for In and NotIn, and none otherwise.
                                                 items:
                                                   maxLength: 253
                                                   type: string
@@ -1031,6 +1290,7 @@ spec:
                                           additionalProperties:
                                             maxLength: 253
                                             type: string
+                                          description: Labels that must all be present with these values.
                                           maxProperties: 16
                                           type: object
                                       type: object
@@ -1039,13 +1299,16 @@ spec:
                                       nullable: true
                                       properties:
                                         matchExpressions:
+                                          description: Requirements that must all match, in addition to matchLabels.
                                           items:
                                             properties:
                                               key:
+                                                description: The key of the label.
                                                 maxLength: 316
                                                 minLength: 1
                                                 type: string
                                               operator:
+                                                description: How the label is compared with values.
                                                 enum:
                                                 - In
                                                 - NotIn
@@ -1053,6 +1316,7 @@ spec:
                                                 - DoesNotExist
                                                 type: string
                                               values:
+                                                description: One or more values for In and NotIn, and none otherwise.
                                                 items:
                                                   maxLength: 253
                                                   type: string
@@ -1068,6 +1332,7 @@ spec:
                                           additionalProperties:
                                             maxLength: 253
                                             type: string
+                                          description: Labels that must all be present with these values.
                                           maxProperties: 16
                                           type: object
                                       type: object
@@ -1087,6 +1352,7 @@ spec:
                                   - topologyKey
                                   type: object
                                 weight:
+                                  description: How strongly this term counts against the others, from 1 to 100.
                                   format: int32
                                   maximum: 100.0
                                   minimum: 1.0
@@ -1098,6 +1364,7 @@ spec:
                             maxItems: 16
                             type: array
                           requiredDuringSchedulingIgnoredDuringExecution:
+                            description: Terms that must all hold when a member is scheduled.
                             items:
                               properties:
                                 labelSelector:
@@ -1105,13 +1372,16 @@ spec:
                                   nullable: true
                                   properties:
                                     matchExpressions:
+                                      description: Requirements that must all match, in addition to matchLabels.
                                       items:
                                         properties:
                                           key:
+                                            description: The key of the label.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -1119,6 +1389,7 @@ spec:
                                             - DoesNotExist
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -1134,6 +1405,7 @@ spec:
                                       additionalProperties:
                                         maxLength: 253
                                         type: string
+                                      description: Labels that must all be present with these values.
                                       maxProperties: 16
                                       type: object
                                   type: object
@@ -1142,13 +1414,16 @@ spec:
                                   nullable: true
                                   properties:
                                     matchExpressions:
+                                      description: Requirements that must all match, in addition to matchLabels.
                                       items:
                                         properties:
                                           key:
+                                            description: The key of the label.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -1156,6 +1431,7 @@ spec:
                                             - DoesNotExist
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -1171,6 +1447,7 @@ spec:
                                       additionalProperties:
                                         maxLength: 253
                                         type: string
+                                      description: Labels that must all be present with these values.
                                       maxProperties: 16
                                       type: object
                                   type: object
@@ -1197,22 +1474,27 @@ spec:
                         nullable: true
                         properties:
                           preferredDuringSchedulingIgnoredDuringExecution:
+                            description: Terms that the scheduler tries to satisfy.
                             items:
                               properties:
                                 podAffinityTerm:
+                                  description: The pods and the domains that this weight refers to.
                                   properties:
                                     labelSelector:
                                       description: The other pods. Defaults to the members of this cluster.
                                       nullable: true
                                       properties:
                                         matchExpressions:
+                                          description: Requirements that must all match, in addition to matchLabels.
                                           items:
                                             properties:
                                               key:
+                                                description: The key of the label.
                                                 maxLength: 316
                                                 minLength: 1
                                                 type: string
                                               operator:
+                                                description: How the label is compared with values.
                                                 enum:
                                                 - In
                                                 - NotIn
@@ -1220,6 +1502,7 @@ spec:
                                                 - DoesNotExist
                                                 type: string
                                               values:
+                                                description: One or more values for In and NotIn, and none otherwise.
                                                 items:
                                                   maxLength: 253
                                                   type: string
@@ -1235,6 +1518,7 @@ spec:
                                           additionalProperties:
                                             maxLength: 253
                                             type: string
+                                          description: Labels that must all be present with these values.
                                           maxProperties: 16
                                           type: object
                                       type: object
@@ -1243,13 +1527,16 @@ spec:
                                       nullable: true
                                       properties:
                                         matchExpressions:
+                                          description: Requirements that must all match, in addition to matchLabels.
                                           items:
                                             properties:
                                               key:
+                                                description: The key of the label.
                                                 maxLength: 316
                                                 minLength: 1
                                                 type: string
                                               operator:
+                                                description: How the label is compared with values.
                                                 enum:
                                                 - In
                                                 - NotIn
@@ -1257,6 +1544,7 @@ spec:
                                                 - DoesNotExist
                                                 type: string
                                               values:
+                                                description: One or more values for In and NotIn, and none otherwise.
                                                 items:
                                                   maxLength: 253
                                                   type: string
@@ -1272,6 +1560,7 @@ spec:
                                           additionalProperties:
                                             maxLength: 253
                                             type: string
+                                          description: Labels that must all be present with these values.
                                           maxProperties: 16
                                           type: object
                                       type: object
@@ -1291,6 +1580,7 @@ spec:
                                   - topologyKey
                                   type: object
                                 weight:
+                                  description: How strongly this term counts against the others, from 1 to 100.
                                   format: int32
                                   maximum: 100.0
                                   minimum: 1.0
@@ -1302,6 +1592,7 @@ spec:
                             maxItems: 16
                             type: array
                           requiredDuringSchedulingIgnoredDuringExecution:
+                            description: Terms that must all hold when a member is scheduled.
                             items:
                               properties:
                                 labelSelector:
@@ -1309,13 +1600,16 @@ spec:
                                   nullable: true
                                   properties:
                                     matchExpressions:
+                                      description: Requirements that must all match, in addition to matchLabels.
                                       items:
                                         properties:
                                           key:
+                                            description: The key of the label.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -1323,6 +1617,7 @@ spec:
                                             - DoesNotExist
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -1338,6 +1633,7 @@ spec:
                                       additionalProperties:
                                         maxLength: 253
                                         type: string
+                                      description: Labels that must all be present with these values.
                                       maxProperties: 16
                                       type: object
                                   type: object
@@ -1346,13 +1642,16 @@ spec:
                                   nullable: true
                                   properties:
                                     matchExpressions:
+                                      description: Requirements that must all match, in addition to matchLabels.
                                       items:
                                         properties:
                                           key:
+                                            description: The key of the label.
                                             maxLength: 316
                                             minLength: 1
                                             type: string
                                           operator:
+                                            description: How the label is compared with values.
                                             enum:
                                             - In
                                             - NotIn
@@ -1360,6 +1659,7 @@ spec:
                                             - DoesNotExist
                                             type: string
                                           values:
+                                            description: One or more values for In and NotIn, and none otherwise.
                                             items:
                                               maxLength: 253
                                               type: string
@@ -1375,6 +1675,7 @@ spec:
                                       additionalProperties:
                                         maxLength: 253
                                         type: string
+                                      description: Labels that must all be present with these values.
                                       maxProperties: 16
                                       type: object
                                   type: object
@@ -1402,10 +1703,12 @@ spec:
                     items:
                       properties:
                         name:
+                          description: Name of the variable.
                           maxLength: 253
                           minLength: 1
                           type: string
                         value:
+                          description: Value of the variable. Not with valueFrom.
                           maxLength: 16384
                           nullable: true
                           type: string
@@ -1414,13 +1717,15 @@ spec:
                           nullable: true
                           properties:
                             configMapKeyRef:
-                              description: A key of a ConfigMap or Secret in this namespace.
+                              description: Takes the value from a ConfigMap in this namespace.
                               nullable: true
                               properties:
                                 key:
+                                  description: The key that holds the value.
                                   maxLength: 253
                                   type: string
                                 name:
+                                  description: Name of the ConfigMap or Secret.
                                   maxLength: 253
                                   type: string
                                 optional:
@@ -1432,6 +1737,7 @@ spec:
                               - name
                               type: object
                             fieldRef:
+                              description: Takes the value from a field of the pod.
                               nullable: true
                               properties:
                                 fieldPath:
@@ -1442,13 +1748,15 @@ spec:
                               - fieldPath
                               type: object
                             secretKeyRef:
-                              description: A key of a ConfigMap or Secret in this namespace.
+                              description: Takes the value from a Secret in this namespace.
                               nullable: true
                               properties:
                                 key:
+                                  description: The key that holds the value.
                                   maxLength: 253
                                   type: string
                                 name:
+                                  description: Name of the ConfigMap or Secret.
                                   maxLength: 253
                                   type: string
                                 optional:
@@ -1472,12 +1780,14 @@ spec:
                         additionalProperties:
                           maxLength: 16384
                           type: string
+                        description: Annotations to add. Keys under quorate.dev are not allowed.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           maxLength: 63
                           type: string
+                        description: Labels to add. Keys that the operator uses are not allowed.
                         maxProperties: 64
                         type: object
                     type: object
@@ -1516,6 +1826,7 @@ spec:
                         nullable: true
                         type: integer
                       fsGroupChangePolicy:
+                        description: Whether the kubelet changes the owner of the files at every mount (Always), or only if the root directory differs (OnRootMismatch).
                         enum:
                         - OnRootMismatch
                         - Always
@@ -1523,38 +1834,46 @@ spec:
                         nullable: true
                         type: string
                       runAsGroup:
+                        description: Primary group ID of the member process.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       runAsUser:
+                        description: User ID of the member process. It cannot be root.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 1.0
                         nullable: true
                         type: integer
                       seLinuxOptions:
+                        description: SELinux context of the member process.
                         nullable: true
                         properties:
                           level:
+                            description: SELinux level, such as s0:c123,c456.
                             maxLength: 253
                             nullable: true
                             type: string
                           role:
+                            description: SELinux role.
                             maxLength: 253
                             nullable: true
                             type: string
                           type:
+                            description: SELinux type.
                             maxLength: 253
                             nullable: true
                             type: string
                           user:
+                            description: SELinux user.
                             maxLength: 253
                             nullable: true
                             type: string
                         type: object
                       supplementalGroups:
+                        description: Further group IDs of the member process.
                         items:
                           format: int64
                           maximum: 2147483647.0
@@ -1590,6 +1909,7 @@ spec:
                           type: string
                         operator:
                           default: Equal
+                          description: Equal tolerates a taint with this value. Exists tolerates any value.
                           enum:
                           - Equal
                           - Exists
@@ -1619,13 +1939,16 @@ spec:
                           nullable: true
                           properties:
                             matchExpressions:
+                              description: Requirements that must all match, in addition to matchLabels.
                               items:
                                 properties:
                                   key:
+                                    description: The key of the label.
                                     maxLength: 316
                                     minLength: 1
                                     type: string
                                   operator:
+                                    description: How the label is compared with values.
                                     enum:
                                     - In
                                     - NotIn
@@ -1633,6 +1956,7 @@ spec:
                                     - DoesNotExist
                                     type: string
                                   values:
+                                    description: One or more values for In and NotIn, and none otherwise.
                                     items:
                                       maxLength: 253
                                       type: string
@@ -1648,6 +1972,7 @@ spec:
                               additionalProperties:
                                 maxLength: 253
                                 type: string
+                              description: Labels that must all be present with these values.
                               maxProperties: 16
                               type: object
                           type: object
@@ -1690,6 +2015,7 @@ spec:
                           minLength: 1
                           type: string
                         whenUnsatisfiable:
+                          description: Whether a member that would exceed maxSkew stays pending (DoNotSchedule) or is scheduled (ScheduleAnyway).
                           enum:
                           - ScheduleAnyway
                           - DoNotSchedule
@@ -1708,21 +2034,41 @@ spec:
                   How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the condition Stalled
                   becomes True.
                 maxLength: 20
-                pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                 type: string
+                x-kubernetes-validations:
+                - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                  rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                - message: must be a duration above zero, such as 5s
+                  rule: self.matches('[1-9]')
               repair:
                 default:
                   replaceUnhealthyAfter: 10m
                 description: How the operator repairs members automatically.
                 properties:
+                  replaceSlowAfter:
+                    description: |-
+                      How long a member may be much slower than the others before it is replaced by a new one, such as 30m. At least 1m. By default, a
+                      slow member is only reported.
+                    maxLength: 20
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                    - message: must be at least 1m, such as 10m, or 0s for never
+                      rule: '!self.matches(''^([0-9]{1,6}(ms|s|m|h)){1,4}$'') || duration(self) == duration(''0s'') || duration(self) >= duration(''1m'')'
                   replaceUnhealthyAfter:
                     default: 10m
                     description: |-
                       How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this off. A member is
                       replaced only while the others form a quorum. A member whose volume is lost is replaced at once.
                     maxLength: 20
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                    - message: must be at least 1m, such as 10m, or 0s for never
+                      rule: '!self.matches(''^([0-9]{1,6}(ms|s|m|h)){1,4}$'') || duration(self) == duration(''0s'') || duration(self) >= duration(''1m'')'
                 type: object
               replica:
                 description: |-
@@ -1736,8 +2082,10 @@ spec:
                       delay.
                     maxLength: 20
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   leaveRegisters:
                     description: Permits a switchover although this cluster has quorum registers, which are not replicated.
                     type: boolean
@@ -1747,7 +2095,7 @@ spec:
                     properties:
                       limits:
                         default: {}
-                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        description: The most that the container may use.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -1758,23 +2106,27 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                       requests:
                         default: {}
-                        description: |-
-                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                          and 256Mi for memory.
+                        description: The resources that Kubernetes reserves for the container.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -1785,17 +2137,23 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                     type: object
                   role:
@@ -1828,6 +2186,7 @@ spec:
                             nullable: true
                             properties:
                               name:
+                                description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1850,6 +2209,7 @@ spec:
                             nullable: true
                             properties:
                               name:
+                                description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1886,6 +2246,7 @@ spec:
                             nullable: true
                             properties:
                               name:
+                                description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1908,6 +2269,7 @@ spec:
                             nullable: true
                             properties:
                               name:
+                                description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -1958,6 +2320,7 @@ spec:
                             nullable: true
                             properties:
                               name:
+                                description: Name of the Secret.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -2004,8 +2367,10 @@ spec:
                             description: Time limit of one storage request, including retries. Defaults to 60s.
                             maxLength: 32
                             nullable: true
-                            pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                             type: string
+                            x-kubernetes-validations:
+                            - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                              rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                           url:
                             description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
                             maxLength: 1024
@@ -2034,12 +2399,16 @@ spec:
                     x-kubernetes-validations:
                     - message: 'spec.replica.source: set exactly one of clusterName, quorate, etcd and repository'
                       rule: '(has(self.clusterName) ? 1 : 0) + (has(self.quorate) ? 1 : 0) + (has(self.etcd) ? 1 : 0) + (has(self.repository) ? 1 : 0) == 1'
+                    - message: 'spec.replica.source: repository needs a path such as shop/orders, and path and history need repository'
+                      rule: 'has(self.repository) ? has(self.path) : !has(self.path) && !has(self.history)'
                 required:
                 - role
                 type: object
                 x-kubernetes-validations:
                 - message: spec.replica.source is required while role is Replica; name the cluster or repository to follow
                   rule: self.role == 'Primary' || has(self.source)
+                - message: spec.replica.delay cannot be used with an etcd source; remove it
+                  rule: '!has(self.delay) || !self.delay.matches(''[1-9]'') || !has(self.source) || !has(self.source.etcd)'
               replicas:
                 default: 3
                 description: |-
@@ -2091,6 +2460,9 @@ spec:
                     minLength: 1
                     nullable: true
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be MAJORITY, ALL, or a list such as ANY 2 (zone-a, zone-b, zone-c)
+                      rule: self.matches('(?is)^[^[:graph:]]*(MAJORITY|ALL|(FIRST|ANY)[^[:graph:]]+[+]?0*[1-9][0-9]?[^[:graph:]]*[(].+[)])[^[:graph:]]*$')
                   synchronousCommit:
                     description: |-
                       How far the required members must have processed a write. RemoteFlush: they have it on disk, which PostgreSQL calls `on`.
@@ -2104,18 +2476,25 @@ spec:
                     description: How long a write waits for the required members, such as 5s. More than 10m counts as 10m. Defaults to 5s.
                     maxLength: 20
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                    - message: must be a duration above zero, such as 5s
+                      rule: self.matches('[1-9]')
                 type: object
               resources:
                 default:
                   limits: {}
                   requests: {}
-                description: CPU and memory of each member.
+                description: |-
+                  CPU and memory of each member. Members hold all data in memory, so the memory limit bounds how much they can store. A resource
+                  with neither a request nor a limit gets a request of 100m for CPU and 256Mi for memory. Where Kubernetes can, running members are
+                  resized without a restart.
                 properties:
                   limits:
                     default: {}
-                    description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                    description: The most that the container may use.
                     properties:
                       cpu:
                         description: CPU cores, such as 500m, 2 or 0.5.
@@ -2126,23 +2505,27 @@ spec:
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                         x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
-                        description: Node-local storage for logs, such as 1Gi.
+                        description: Node-local storage for logs and temporary files, such as 1Gi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                       memory:
                         description: Memory in bytes, such as 512Mi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                     type: object
                   requests:
                     default: {}
-                    description: |-
-                      The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                      and 256Mi for memory.
+                    description: The resources that Kubernetes reserves for the container.
                     properties:
                       cpu:
                         description: CPU cores, such as 500m, 2 or 0.5.
@@ -2153,19 +2536,30 @@ spec:
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                         x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
-                        description: Node-local storage for logs, such as 1Gi.
+                        description: Node-local storage for logs and temporary files, such as 1Gi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                       memory:
                         description: Memory in bytes, such as 512Mi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                     type: object
                 type: object
+                x-kubernetes-validations:
+                - message: requests.memory must not exceed limits.memory; set both to one size, such as 1Gi
+                  rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0'
+                - message: requests.ephemeral-storage must not exceed limits.ephemeral-storage; set both to one size, such as 1Gi
+                  rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
               storage:
                 default:
                   changePolicy: Expand
@@ -2191,12 +2585,14 @@ spec:
                         additionalProperties:
                           maxLength: 16384
                           type: string
+                        description: Annotations to add. Keys under quorate.dev are not allowed.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           maxLength: 63
                           type: string
+                        description: Labels to add. Keys that the operator uses are not allowed.
                         maxProperties: 64
                         type: object
                     type: object
@@ -2225,6 +2621,9 @@ spec:
                     nullable: false
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
                   storageClassName:
                     description: |-
                       StorageClass of the volumes. Defaults to the default class of the Kubernetes cluster. An empty string binds to volumes without a
@@ -2249,12 +2648,22 @@ spec:
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                    - message: must be at most 50s, such as 1s
+                      rule: '!self.matches(''^([0-9]{1,6}(ms|s|m|h)){1,4}$'') || duration(self) <= duration(''50s'')'
                   heartbeat:
                     description: Time between two heartbeats of the leader, such as 50ms. At least 5ms. Only with profile Custom.
                     maxLength: 20
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                    - message: must be at least 5ms, such as 50ms
+                      rule: '!self.matches(''^([0-9]{1,6}(ms|s|m|h)){1,4}$'') || duration(self) >= duration(''5ms'')'
                   profile:
                     default: LAN
                     description: |-
@@ -2283,6 +2692,21 @@ spec:
                     default: {}
                     description: Connections from clients.
                     properties:
+                      additionalCASecretRef:
+                        description: |-
+                          Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients. Their certificates
+                          need no role, and their common name is the user. The holder of such an authority's key can act as any user. Requires members of
+                          release 0.5. Members are not restarted when the content of the Secret changes.
+                        nullable: true
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
                       certManager:
                         description: cert-manager issues the certificates. The operator creates the Certificate objects.
                         nullable: true
@@ -2292,6 +2716,7 @@ spec:
                             properties:
                               group:
                                 default: cert-manager.io
+                                description: API group of the issuer.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -2302,6 +2727,7 @@ spec:
                                 minLength: 1
                                 type: string
                               name:
+                                description: Name of the issuer.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -2350,6 +2776,7 @@ spec:
                         nullable: true
                         properties:
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -2363,6 +2790,7 @@ spec:
                         nullable: true
                         properties:
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -2377,10 +2805,27 @@ spec:
                       rule: '!has(self.mode) || !has(oldSelf.mode) || self.mode == oldSelf.mode || self.mode == ''Preferred'' || oldSelf.mode == ''Preferred'''
                     - message: 'spec.tls: the source of certificates can change only while mode is Disabled, because members with old and new certificates would not trust each other; set mode to Preferred, then to Disabled, change the source, and set the mode back'
                       rule: (has(self.certManager) == has(oldSelf.certManager) && has(self.secretRef) == has(oldSelf.secretRef)) || (has(oldSelf.mode) && oldSelf.mode == 'Disabled')
+                    - message: 'spec.tls: extraNames has no effect with secretRef; remove it, and put names such as db.example.com into your certificate'
+                      rule: '!has(self.secretRef) || !has(self.extraNames) || size(self.extraNames) == 0'
                   peer:
                     default: {}
                     description: Connections between members.
                     properties:
+                      additionalCASecretRef:
+                        description: |-
+                          Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients. Their certificates
+                          need no role, and their common name is the user. The holder of such an authority's key can act as any user. Requires members of
+                          release 0.5. Members are not restarted when the content of the Secret changes.
+                        nullable: true
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
                       certManager:
                         description: cert-manager issues the certificates. The operator creates the Certificate objects.
                         nullable: true
@@ -2390,6 +2835,7 @@ spec:
                             properties:
                               group:
                                 default: cert-manager.io
+                                description: API group of the issuer.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -2400,6 +2846,7 @@ spec:
                                 minLength: 1
                                 type: string
                               name:
+                                description: Name of the issuer.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
@@ -2448,6 +2895,7 @@ spec:
                         nullable: true
                         properties:
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -2461,6 +2909,7 @@ spec:
                         nullable: true
                         properties:
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -2475,6 +2924,8 @@ spec:
                       rule: '!has(self.mode) || !has(oldSelf.mode) || self.mode == oldSelf.mode || self.mode == ''Preferred'' || oldSelf.mode == ''Preferred'''
                     - message: 'spec.tls: the source of certificates can change only while mode is Disabled, because members with old and new certificates would not trust each other; set mode to Preferred, then to Disabled, change the source, and set the mode back'
                       rule: (has(self.certManager) == has(oldSelf.certManager) && has(self.secretRef) == has(oldSelf.secretRef)) || (has(oldSelf.mode) && oldSelf.mode == 'Disabled')
+                    - message: 'spec.tls: extraNames has no effect with secretRef; remove it, and put names such as db.example.com into your certificate'
+                      rule: '!has(self.secretRef) || !has(self.extraNames) || size(self.extraNames) == 0'
                 type: object
               topology:
                 default:
@@ -2587,6 +3038,7 @@ spec:
           status:
             default:
               observedGeneration: -1
+            description: The state of the cluster, as the operator last observed it.
             nullable: true
             properties:
               authenticationEnabled:
@@ -2617,6 +3069,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
+                description: The health and progress of the cluster. Ready summarizes the others.
                 items:
                   properties:
                     lastTransitionTime:
@@ -2624,23 +3077,28 @@ spec:
                       format: date-time
                       type: string
                     message:
+                      description: The cause and, where needed, the remedy.
                       maxLength: 32768
                       type: string
                     observedGeneration:
+                      description: The generation of the spec that the condition describes.
                       format: int64
                       nullable: true
                       type: integer
                     reason:
+                      description: The cause, as one word for programs.
                       maxLength: 1024
                       minLength: 1
                       type: string
                     status:
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
+                      description: What the condition describes, such as Ready.
                       maxLength: 316
                       type: string
                   required:
@@ -2667,9 +3125,11 @@ spec:
                 nullable: true
                 type: string
               failover:
+                description: The elections that followed the loss of a leader.
                 nullable: true
                 properties:
                   count:
+                    description: Number of failovers that the operator has seen.
                     format: int64
                     type: integer
                   lastDurationMs:
@@ -2678,6 +3138,7 @@ spec:
                     nullable: true
                     type: integer
                   lastReason:
+                    description: The cause of the last failover.
                     nullable: true
                     type: string
                 required:
@@ -2739,7 +3200,12 @@ spec:
                 - incarnation
                 - source
                 type: object
+              lastValidSpec:
+                description: The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or unsafe.
+                nullable: true
+                type: string
               leader:
+                description: The serving leader. Not set while there is none.
                 nullable: true
                 properties:
                   applied:
@@ -2749,14 +3215,17 @@ spec:
                     description: Whether that entry is committed.
                     type: boolean
                   id:
+                    description: Member ID, in hexadecimal.
                     type: string
                   name:
+                    description: Name of the member.
                     type: string
                   ownTermIndex:
                     description: Log index of the first entry that the leader wrote in this term.
                     format: int64
                     type: integer
                   term:
+                    description: The Raft term in which the member was elected.
                     format: int64
                     type: integer
                 required:
@@ -2768,6 +3237,7 @@ spec:
                 - term
                 type: object
               members:
+                description: One entry for each member, sorted by name.
                 items:
                   properties:
                     heartbeatAgeSeconds:
@@ -2776,6 +3246,7 @@ spec:
                       nullable: true
                       type: integer
                     id:
+                      description: Member ID, in hexadecimal. Not set until the member has joined.
                       nullable: true
                       type: string
                     lagBytes:
@@ -2794,8 +3265,10 @@ spec:
                       nullable: true
                       type: integer
                     name:
+                      description: Name of the member and of its StatefulSet.
                       type: string
                     ready:
+                      description: Whether the member serves linearizable requests.
                       type: boolean
                     role:
                       description: Leader, Follower, Candidate, PreCandidate, Learner, Removed or Unknown.
@@ -2806,6 +3279,7 @@ spec:
                         did not answer. None: no member reported it.
                       type: string
                     version:
+                      description: The release that the member runs.
                       nullable: true
                       type: string
                     zone:
@@ -2824,6 +3298,7 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               membership:
+                description: The committed membership.
                 nullable: true
                 properties:
                   configIndex:
@@ -2831,9 +3306,11 @@ spec:
                     format: int64
                     type: integer
                   learners:
+                    description: Number of members that receive the log but do not vote yet.
                     format: int32
                     type: integer
                   voters:
+                    description: Number of members that vote.
                     format: int32
                     type: integer
                 required:
@@ -2851,6 +3328,7 @@ spec:
                 nullable: true
                 properties:
                   member:
+                    description: The member that the step concerns.
                     nullable: true
                     type: string
                   since:
@@ -2858,6 +3336,7 @@ spec:
                     nullable: true
                     type: string
                   step:
+                    description: The step that is next, or that the operator waits for.
                     nullable: true
                     type: string
                   type:
@@ -2896,8 +3375,10 @@ spec:
                       nullable: true
                       type: string
                     name:
+                      description: The name by which transactions refer to the other cluster.
                       type: string
                     ready:
+                      description: Whether both clusters are configured for each other.
                       type: boolean
                   required:
                   - name
@@ -2918,13 +3399,16 @@ spec:
                       nullable: true
                       type: integer
                     member:
+                      description: The member that the step concerns, if it is known yet.
                       nullable: true
                       type: string
                     need:
+                      description: The value at which the step can be taken.
                       format: int64
                       nullable: true
                       type: integer
                     step:
+                      description: Name of the step, such as RestartMember.
                       type: string
                     waits:
                       description: Why the step cannot be taken yet, in one word.
@@ -2940,6 +3424,7 @@ spec:
                 nullable: true
                 type: string
               quorum:
+                description: How many voters are available, and how many more may fail.
                 nullable: true
                 properties:
                   caughtUp:
@@ -2951,6 +3436,7 @@ spec:
                     format: int32
                     type: integer
                   required:
+                    description: Number of voters that form a majority.
                     format: int32
                     type: integer
                   survives:
@@ -2958,9 +3444,11 @@ spec:
                     nullable: true
                     properties:
                       node:
+                        description: Whether a quorum remains if any one node fails.
                         nullable: true
                         type: boolean
                       zone:
+                        description: Whether a quorum remains if any one zone fails.
                         nullable: true
                         type: boolean
                     type: object
@@ -2975,9 +3463,11 @@ spec:
                 - tolerates
                 type: object
               raft:
+                description: The leader's log position, for diagnosis. It is updated about twice a minute.
                 nullable: true
                 properties:
                   commitIndex:
+                    description: Index of the last log entry that a majority has stored.
                     format: int64
                     type: integer
                   elections:
@@ -2985,6 +3475,7 @@ spec:
                     format: int64
                     type: integer
                   lastApplied:
+                    description: Index of the last log entry that the leader has applied.
                     format: int64
                     type: integer
                   leaderHeartbeatAgeMs:
@@ -2996,6 +3487,7 @@ spec:
                     format: int64
                     type: integer
                   term:
+                    description: The current term.
                     format: int64
                     type: integer
                 required:
@@ -3092,6 +3584,9 @@ spec:
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - message: spec.storage.size cannot shrink below the capacity of the volumes while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace
           rule: self.spec.storage.changePolicy == 'Replace' || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.expandingFrom) && quantity(string(self.spec.storage.size)).compareTo(quantity(oldSelf.status.expandingFrom)) >= 0)
+        - message: spec.replica.source.clusterName names this cluster; name another ConsistentCluster, such as orders-east
+          optionalOldSelf: true
+          rule: '!has(self.spec.replica) || !has(self.spec.replica.source) || !has(self.spec.replica.source.clusterName) || self.spec.replica.source.clusterName != self.metadata.name || (oldSelf.hasValue() && has(oldSelf.value().spec.replica) && has(oldSelf.value().spec.replica.source) && has(oldSelf.value().spec.replica.source.clusterName) && oldSelf.value().spec.replica.source.clusterName == self.metadata.name)'
     served: true
     storage: true
     subresources:

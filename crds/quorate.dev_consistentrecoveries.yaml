@@ -6,6 +6,8 @@ metadata:
 spec:
   group: quorate.dev
   names:
+    categories:
+    - quorate
     kind: ConsistentRecovery
     plural: consistentrecoveries
     shortNames:
@@ -118,6 +120,7 @@ spec:
                         nullable: true
                         properties:
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -164,8 +167,10 @@ spec:
                         description: Time limit of one storage request, including retries. Defaults to 60s.
                         maxLength: 32
                         nullable: true
-                        pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                         type: string
+                        x-kubernetes-validations:
+                        - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                          rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                       url:
                         description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
                         maxLength: 1024
@@ -196,7 +201,7 @@ spec:
                     properties:
                       limits:
                         default: {}
-                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        description: The most that the container may use.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -207,23 +212,27 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                       requests:
                         default: {}
-                        description: |-
-                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                          and 256Mi for memory.
+                        description: The resources that Kubernetes reserves for the container.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -234,17 +243,23 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                     type: object
                   toRevision:
@@ -342,6 +357,7 @@ spec:
                         nullable: true
                         properties:
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -388,8 +404,10 @@ spec:
                         description: Time limit of one storage request, including retries. Defaults to 60s.
                         maxLength: 32
                         nullable: true
-                        pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                         type: string
+                        x-kubernetes-validations:
+                        - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                          rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                       url:
                         description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
                         maxLength: 1024
@@ -420,7 +438,7 @@ spec:
                     properties:
                       limits:
                         default: {}
-                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        description: The most that the container may use.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -431,23 +449,27 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                       requests:
                         default: {}
-                        description: |-
-                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                          and 256Mi for memory.
+                        description: The resources that Kubernetes reserves for the container.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -458,17 +480,23 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                     type: object
                   toRevision:
@@ -519,6 +547,51 @@ spec:
             description: Progress of a recovery.
             nullable: true
             properties:
+              conditions:
+                description: Ready is True when the recovery has completed. Stalled is True while it is blocked, and after it has failed.
+                items:
+                  properties:
+                    lastTransitionTime:
+                      description: When the value of status last changed.
+                      format: date-time
+                      type: string
+                    message:
+                      description: The cause and, where needed, the remedy.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: The generation of the spec that the condition describes.
+                      format: int64
+                      nullable: true
+                      type: integer
+                    reason:
+                      description: The cause, as one word for programs.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    status:
+                      description: Whether the condition holds.
+                      enum:
+                      - 'True'
+                      - 'False'
+                      - Unknown
+                      type: string
+                    type:
+                      description: What the condition describes, such as Ready.
+                      maxLength: 316
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                maxItems: 8
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
               copies:
                 description: The volumes and the backup that were inspected, the most complete first.
                 items:
@@ -637,6 +710,7 @@ spec:
                         nullable: true
                         properties:
                           name:
+                            description: Name of the Secret.
                             maxLength: 253
                             minLength: 1
                             type: string
@@ -683,8 +757,10 @@ spec:
                         description: Time limit of one storage request, including retries. Defaults to 60s.
                         maxLength: 32
                         nullable: true
-                        pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                         type: string
+                        x-kubernetes-validations:
+                        - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                          rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                       url:
                         description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
                         maxLength: 1024
@@ -715,7 +791,7 @@ spec:
                     properties:
                       limits:
                         default: {}
-                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        description: The most that the container may use.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -726,23 +802,27 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                       requests:
                         default: {}
-                        description: |-
-                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                          and 256Mi for memory.
+                        description: The resources that Kubernetes reserves for the container.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -753,17 +833,23 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                     type: object
                   toRevision:

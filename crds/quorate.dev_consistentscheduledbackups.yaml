@@ -6,6 +6,8 @@ metadata:
 spec:
   group: quorate.dev
   names:
+    categories:
+    - quorate
     kind: ConsistentScheduledBackup
     plural: consistentscheduledbackups
     shortNames:
@@ -41,6 +43,7 @@ spec:
         description: Periodic verified backups and a continuous archive of the log. Deleting the resource does not delete the stored data.
         properties:
           spec:
+            description: What to back up, when, and where to store it.
             properties:
               archive:
                 description: Settings of the log archive.
@@ -50,21 +53,25 @@ spec:
                     description: Length of the point-in-time window, such as 3d. Defaults to retention.keepFor, or to 7d if that is not set.
                     maxLength: 32
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   maxLag:
                     description: Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests. Defaults to 10s.
                     maxLength: 32
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   resources:
                     description: Resources of the archiver's pod, instead of spec.resources.
                     nullable: true
                     properties:
                       limits:
                         default: {}
-                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        description: The most that the container may use.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -75,23 +82,27 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                       requests:
                         default: {}
-                        description: |-
-                          The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                          and 256Mi for memory.
+                        description: The resources that Kubernetes reserves for the container.
                         properties:
                           cpu:
                             description: CPU cores, such as 500m, 2 or 0.5.
@@ -102,17 +113,23 @@ spec:
                             pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                             x-kubernetes-preserve-unknown-fields: true
                           ephemeral-storage:
-                            description: Node-local storage for logs, such as 1Gi.
+                            description: Node-local storage for logs and temporary files, such as 1Gi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                           memory:
                             description: Memory in bytes, such as 512Mi.
                             maxLength: 20
                             nullable: true
                             pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                             x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                     type: object
                 type: object
@@ -125,8 +142,10 @@ spec:
                 description: Time after which an unfinished backup fails. Defaults to 1h.
                 maxLength: 32
                 nullable: true
-                pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                 type: string
+                x-kubernetes-validations:
+                - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                  rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
               podMetadata:
                 description: Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
                 properties:
@@ -134,12 +153,14 @@ spec:
                     additionalProperties:
                       maxLength: 16384
                       type: string
+                    description: Annotations to add. Keys under quorate.dev are not allowed.
                     maxProperties: 64
                     type: object
                   labels:
                     additionalProperties:
                       maxLength: 63
                       type: string
+                    description: Labels to add. Keys that the operator uses are not allowed.
                     maxProperties: 64
                     type: object
                 type: object
@@ -181,6 +202,7 @@ spec:
                     nullable: true
                     properties:
                       name:
+                        description: Name of the Secret.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -227,8 +249,10 @@ spec:
                     description: Time limit of one storage request, including retries. Defaults to 60s.
                     maxLength: 32
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   url:
                     description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
                     maxLength: 1024
@@ -261,7 +285,7 @@ spec:
                 properties:
                   limits:
                     default: {}
-                    description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                    description: The most that the container may use.
                     properties:
                       cpu:
                         description: CPU cores, such as 500m, 2 or 0.5.
@@ -272,23 +296,27 @@ spec:
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                         x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
-                        description: Node-local storage for logs, such as 1Gi.
+                        description: Node-local storage for logs and temporary files, such as 1Gi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                       memory:
                         description: Memory in bytes, such as 512Mi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                     type: object
                   requests:
                     default: {}
-                    description: |-
-                      The resources that each member requests. If a resource has neither a request nor a limit, the request defaults to 100m for CPU
-                      and 256Mi for memory.
+                    description: The resources that Kubernetes reserves for the container.
                     properties:
                       cpu:
                         description: CPU cores, such as 500m, 2 or 0.5.
@@ -299,17 +327,23 @@ spec:
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
                         x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
-                        description: Node-local storage for logs, such as 1Gi.
+                        description: Node-local storage for logs and temporary files, such as 1Gi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                       memory:
                         description: Memory in bytes, such as 512Mi.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
                     type: object
                 type: object
               retention:
@@ -329,8 +363,10 @@ spec:
                     description: Also keeps all backups younger than this, such as 30d.
                     maxLength: 32
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   keepHistoriesFor:
                     description: |-
                       How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
@@ -338,8 +374,10 @@ spec:
                       taken with this field set. By default, earlier histories are kept.
                     maxLength: 32
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                 type: object
               schedule:
                 description: Five-field cron expression, or @hourly, @daily, @weekly, @monthly or @yearly. The first backup starts immediately.
@@ -374,6 +412,7 @@ spec:
             - message: spec.schedule must have five fields (minute, hour, day of month, month, day of week), such as "30 3 * * *"
               rule: self.schedule.matches(r'^\s*(@[a-z]+|\S+(\s+\S+){4})\s*$')
           status:
+            description: The state of the schedule and of its repository.
             nullable: true
             properties:
               conditions:
@@ -385,23 +424,28 @@ spec:
                       format: date-time
                       type: string
                     message:
+                      description: The cause and, where needed, the remedy.
                       maxLength: 32768
                       type: string
                     observedGeneration:
+                      description: The generation of the spec that the condition describes.
                       format: int64
                       nullable: true
                       type: integer
                     reason:
+                      description: The cause, as one word for programs.
                       maxLength: 1024
                       minLength: 1
                       type: string
                     status:
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
+                      description: What the condition describes, such as Ready.
                       maxLength: 316
                       type: string
                   required:

@@ -6,6 +6,8 @@ metadata:
 spec:
   group: quorate.dev
   names:
+    categories:
+    - quorate
     kind: ConsistentUser
     plural: consistentusers
     shortNames:
@@ -23,6 +25,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Status
       type: string
+    - jsonPath: .status.conditions[?(@.type=="WithinQuota")].reason
+      name: Quota
+      type: string
     - jsonPath: .status.secretName
       name: Secret
       type: string
@@ -38,9 +43,18 @@ spec:
             description: A user of a ConsistentCluster. The operator keeps its credentials in a Secret.
             properties:
               clusterName:
-                description: Name of the ConsistentCluster in this namespace.
+                description: Name of the ConsistentCluster.
                 maxLength: 40
                 minLength: 1
+                type: string
+              clusterNamespace:
+                description: |-
+                  Namespace of the ConsistentCluster. Defaults to this namespace. A cluster in another namespace must list this one in
+                  spec.authentication.grants, which limits the user.
+                maxLength: 63
+                minLength: 1
+                nullable: true
+                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 type: string
               method:
                 description: |-
@@ -94,6 +108,9 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
                   historyBytes:
                     description: |-
                       Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
@@ -102,6 +119,9 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
                   leases:
                     description: Number of leases, including the leases that client libraries grant for request IDs.
                     format: int64
@@ -139,6 +159,9 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
                   reportOnly:
                     default: false
                     description: |-
@@ -172,6 +195,9 @@ spec:
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                     x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
                   writesPerSecond:
                     description: Puts per second on each member.
                     format: int64
@@ -188,15 +214,72 @@ spec:
                     description: How long replaced credentials stay valid. 0s revokes them immediately. Defaults to 10m.
                     maxLength: 20
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   interval:
                     description: |-
                       Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By default,
                       credentials are not rotated automatically.
                     maxLength: 20
                     nullable: true
-                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
+                      rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                type: object
+              secretKeys:
+                description: Other names for the keys of the Secret, for programs that expect particular names.
+                properties:
+                  ca:
+                    description: The key of the members' certificate authorities. Defaults to ca.crt.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                    type: string
+                  certificate:
+                    description: The key of the client certificate. Defaults to tls.crt.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                    type: string
+                  endpoints:
+                    description: The key of the URL of the cluster's Service. Defaults to endpoints.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                    type: string
+                  memberEndpoints:
+                    description: The key of the comma-separated URLs of the endpoint Services. Defaults to member-endpoints.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                    type: string
+                  password:
+                    description: The key of the password. Defaults to password.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                    type: string
+                  privateKey:
+                    description: The key of the private key. Defaults to tls.key.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
+                    type: string
+                  username:
+                    description: The key of the user name. Defaults to username.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    pattern: ^\.?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$
                     type: string
                 type: object
               secretMetadata:
@@ -206,12 +289,14 @@ spec:
                     additionalProperties:
                       maxLength: 16384
                       type: string
+                    description: Annotations to add. Keys under quorate.dev are not allowed.
                     maxProperties: 64
                     type: object
                   labels:
                     additionalProperties:
                       maxLength: 63
                       type: string
+                    description: Labels to add. Keys that the operator uses are not allowed.
                     maxProperties: 64
                     type: object
                 type: object
@@ -231,15 +316,20 @@ spec:
             x-kubernetes-validations:
             - message: spec.clusterName cannot change; create another ConsistentUser
               rule: self.clusterName == oldSelf.clusterName
+            - message: spec.clusterNamespace cannot change; create another ConsistentUser
+              rule: has(self.clusterNamespace) == has(oldSelf.clusterNamespace) && (!has(self.clusterNamespace) || self.clusterNamespace == oldSelf.clusterNamespace)
             - message: spec.secretName cannot change; create another ConsistentUser
               rule: has(self.secretName) == has(oldSelf.secretName) && (!has(self.secretName) || self.secretName == oldSelf.secretName)
           status:
             default:
               observedGeneration: -1
+            description: The credentials and the quota of the user, as the operator last applied them.
             nullable: true
             properties:
               conditions:
-                description: Ready is True when the cluster and the Secret match the spec.
+                description: |-
+                  Ready is True when the cluster and the Secret match the spec. Stalled is True while an edit is needed. WithinQuota is False while
+                  the user has reached a limit.
                 items:
                   properties:
                     lastTransitionTime:
@@ -247,23 +337,28 @@ spec:
                       format: date-time
                       type: string
                     message:
+                      description: The cause and, where needed, the remedy.
                       maxLength: 32768
                       type: string
                     observedGeneration:
+                      description: The generation of the spec that the condition describes.
                       format: int64
                       nullable: true
                       type: integer
                     reason:
+                      description: The cause, as one word for programs.
                       maxLength: 1024
                       minLength: 1
                       type: string
                     status:
+                      description: Whether the condition holds.
                       enum:
                       - 'True'
                       - 'False'
                       - Unknown
                       type: string
                     type:
+                      description: What the condition describes, such as Ready.
                       maxLength: 316
                       type: string
                   required:
@@ -292,7 +387,7 @@ spec:
                 nullable: true
                 type: string
               quota:
-                description: The limits and usage of spec.quota.
+                description: The limits and usage of spec.quota, or of the quota in the namespace's grant.
                 nullable: true
                 properties:
                   lastUpdateTime:

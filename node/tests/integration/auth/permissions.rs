@@ -12,7 +12,7 @@ async fn every_rpc_refuses_callers_without_permission() {
     let Secured { bed: _bed, admin, anonymous, app } = secured(1, &[]).await;
     let open = "Health/Check Health/Watch Auth/Authenticate Auth/AuthStatus Participant/Identify Participant/Fate Participant/Inspect";
     let for_users = "KV/Range KV/RangeStream KV/Put KV/DeleteRange KV/Txn Lease Lock Election Register Cluster/MemberList \
-                     Maintenance/Status Maintenance/Alarm Transactions/Execute Transactions/Get Usage Quotas/List";
+                     Maintenance/Status Maintenance/Alarm Transactions/Execute Transactions/Get Usage Quotas/List Diagnostics";
     let before = admin.ok("Auth/AuthStatus", json!({})).await;
     for (name, method) in METHODS.iter() {
         let is_in = |list: &str| list.split(' ').any(|one| one == name || one == method.parent_service().name());

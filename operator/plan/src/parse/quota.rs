@@ -49,7 +49,7 @@ impl QuotaLimits {
                 None => "use a size such as 100Mi",
                 Some(0) if !needs_prefix => "use at least 1",
                 Some(_) if needs_prefix && prefixes.is_empty() => {
-                    "the permissions have no writable prefix to use as a default; set the quota's prefixes"
+                    &format!("the permissions have no writable prefix to use as a default; set {field}.prefixes")
                 }
                 Some(bytes) => {
                     limits.insert(resource.to_owned(), bytes);

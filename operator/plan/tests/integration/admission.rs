@@ -74,8 +74,9 @@ fn random_spec(random: &mut fastrand::Rng) -> Value {
 fn admission_and_the_planner_reject_the_same_specs() {
     let schema = compile_schema(&json!(ConsistentCluster::crd())["spec"]["versions"][0]["schema"]["openAPIV3Schema"]);
     let (validator, mut rejected) = (Validator::new(), 0);
-    for seed in 0..1_500 {
-        let spec = random_spec(&mut fastrand::Rng::with_seed(seed));
+    let seeds: usize = if crate::is_long() { 1_500 } else { 200 };
+    for seed in 0..seeds {
+        let spec = random_spec(&mut fastrand::Rng::with_seed(seed as u64));
         let cluster = ConsistentCluster::new(
             "orders",
             serde_json::from_value(spec.clone()).expect("the spec has the right types"),
@@ -85,5 +86,5 @@ fn admission_and_the_planner_reject_the_same_specs() {
         assert_eq!(admission.is_some(), !problems.is_empty(), "{spec}: {admission:?}, {problems:?}");
         rejected += problems.len().min(1);
     }
-    assert!((300..1_200).contains(&rejected), "{rejected} specs were rejected");
+    assert!((seeds / 5..seeds * 4 / 5).contains(&rejected), "{rejected} specs were rejected");
 }

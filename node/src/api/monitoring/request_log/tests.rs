@@ -41,6 +41,7 @@ fn a_log_line_contains_the_caller_the_key_and_the_result() {
         "timestamp": "1970-01-01T00:00:00.000000Z", "log": "audit", "member": "m1", "class": "write", "user": "shop",
         "address": "192.0.2.7:4711", "port": "client", "protocol": "grpc", "operation": PUT, "key": "a\n\"b",
         "parameters": {"lease": "9223372036854775807"}, "result": "OK", "revision": 12, "duration_ms": 2.005,
+        "lease": "7fffffffffffffff",
     });
     assert_eq!(line_of(&put), expected);
     assert_eq!(line_of(&record(PUT, &json!({"key": "/w=="})))["key_base64"], "/w==");

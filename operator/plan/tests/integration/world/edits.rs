@@ -55,6 +55,7 @@ impl World {
 
     /// Runs the operator until it has nothing to do, or holds the edit. Returns whether it holds the edit.
     fn converge(&mut self, keeps_status: bool) -> Result<bool, String> {
+        let mut last = None;
         for _ in 0..900 {
             let (intent, observed, now_ms) = (self.intent(), self.observe(), self.now_ms);
             let plan = plan(&intent, &observed, now_ms, names::seed("c1"));
@@ -74,12 +75,13 @@ impl World {
                 Decision::Wait(_) => {}
                 Decision::Steady | Decision::Blocked(_) => return Ok(plan.next != Decision::Steady),
             }
+            last = Some(plan.next);
             self.tick();
             if let Some(problem) = self.refusal().or_else(|| self.violations.first().cloned()) {
                 return Err(problem);
             }
         }
-        Err("the operator does not converge".to_owned())
+        Err(format!("the operator does not converge: {last:?}"))
     }
 }
 
