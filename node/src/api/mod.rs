@@ -92,12 +92,16 @@ pub struct Options {
     /// `--await-activation` or `--join-urls`.
     pub has_operator: bool,
     pub(crate) request_logs: RequestLogs,
+    #[cfg(feature = "spans")]
+    spans: Option<Arc<monitoring::spans::SpanWriter>>,
 }
 
 impl Options {
     pub(crate) fn from_args(args: &Args, request_logs: RequestLogs) -> Result<Options> {
         Ok(Options {
             request_logs,
+            #[cfg(feature = "spans")]
+            spans: monitoring::spans::SpanWriter::start(&args.logging.tracing, &args.name)?.map(Arc::new),
             data_dir: args.data_dir.clone(),
             max_request_bytes: args.max_request_bytes,
             allowed_origins: args.cors.clone(),
@@ -109,6 +113,15 @@ impl Options {
             authenticator: Arc::new(Authenticator::open(&args.auth)?),
             has_operator: std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
                 && (args.await_activation || !args.join_urls.is_empty()),
+        })
+    }
+
+    fn recorder(&self, load: Arc<LoadService>) -> Arc<Recorder> {
+        Arc::new(Recorder {
+            logs: self.request_logs.clone(),
+            load,
+            #[cfg(feature = "spans")]
+            spans: self.spans.clone(),
         })
     }
 }
@@ -149,7 +162,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     // Base64 encodes three bytes as four.
     let json_bytes_max = options.max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
     let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: options.allowed_origins.clone() });
-    let recorder = Arc::new(Recorder { logs: options.request_logs.clone(), load: load.clone() });
+    let recorder = options.recorder(load.clone());
     let client = wiring.client_routes(&Caller::Anonymous);
     let admin = admin_port::routes(&wiring, &listeners.admin, &listeners.client)?;
     let metrics = wiring.with_http(Routes::default());

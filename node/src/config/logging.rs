@@ -1,4 +1,4 @@
-//! Flags for log outputs, the audit log and the slow-request log.
+//! Flags for log outputs, the audit log, the slow-request log and distributed tracing.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -59,6 +59,28 @@ pub struct LoggingArgs {
     /// Where the slow-request log goes [default: --log-outputs]
     #[arg(long, value_delimiter = ',', value_name = "OUTPUTS", value_parser = output)]
     pub slow_log_outputs: Vec<LogOutput>,
+    #[command(flatten)]
+    pub tracing: TracingArgs,
+}
+
+#[derive(Args, Debug, Clone)]
+#[command(next_help_heading = "Distributed tracing")]
+pub struct TracingArgs {
+    /// Export an OpenTelemetry span for each sampled request, and one for each stage of a write
+    #[arg(long)]
+    pub enable_distributed_tracing: bool,
+    /// The collector, which must accept OTLP over gRPC without TLS
+    #[arg(long, value_name = "HOST:PORT", default_value = "localhost:4317")]
+    pub distributed_tracing_address: String,
+    /// The service.name of the spans
+    #[arg(long, value_name = "NAME", default_value = "etcd")]
+    pub distributed_tracing_service_name: String,
+    /// The service.instance.id of the spans [default: --name]
+    #[arg(long, value_name = "ID")]
+    pub distributed_tracing_instance_id: Option<String>,
+    /// Requests per million to sample among those that have no trace. A request with a traceparent header follows that header
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    pub distributed_tracing_sampling_rate: u32,
 }
 
 impl LoggingArgs {
@@ -81,6 +103,10 @@ impl LoggingArgs {
             (
                 !self.audit_log_prefixes.is_empty() && self.audit_log_level == AuditLogLevel::Admin,
                 "--audit-log-prefixes has no effect: set --audit-log-level to `writes` or `all`",
+            ),
+            (
+                self.tracing.enable_distributed_tracing && !cfg!(feature = "spans"),
+                "--enable-distributed-tracing has no effect: build quorate-node with its default features",
             ),
         ];
         remarks.into_iter().filter(|(applies, _)| *applies).map(|(_, remark)| remark.to_owned()).collect()

@@ -27,6 +27,7 @@ mod replicas;
 mod replication;
 mod restarts;
 mod salvage;
+mod spans;
 mod tls;
 mod tooling;
 mod transactions;

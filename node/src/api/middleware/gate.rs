@@ -101,16 +101,16 @@ impl Gated {
     /// Opens the audit record of a call to `method`, and makes the record available to the later middleware layers.
     fn open_record(&self, method: Option<&'static RecordedMethod>, request: &mut Request<Body>) -> Option<RecordGuard> {
         let actor = self.is_admin_port.then(|| request.headers().get("quorate-actor").cloned()).flatten();
-        let (method, extensions) = (method?, request.extensions_mut());
+        let (method, extensions) = (method?, request.extensions());
         let protocol = extensions.get::<PlainHttp>().map_or("grpc", |plain| plain.protocol);
-        let client = extensions.get_mut::<ClientContext>()?;
+        let client = extensions.get::<ClientContext>()?;
         let mut record = RequestRecord::new(method, client.origin.clone());
         (record.protocol, record.is_admin_port, record.actor) = (protocol, self.is_admin_port, actor);
         if let CallRights::Participant(name) = &client.rights {
             record.cluster = name.upgrade().map(|name| name.to_string());
         }
-        let guard = self.recorder.open(record);
-        client.record = Some(guard.open.clone());
+        let guard = self.recorder.open(record, request.headers());
+        request.extensions_mut().get_mut::<ClientContext>()?.record = Some(guard.open.clone());
         Some(guard)
     }
 

@@ -1,4 +1,4 @@
-//! Health checks, metrics and the logs of requests.
+//! Health checks, metrics, and the logs and spans of requests.
 
 pub(crate) mod health;
 pub(crate) mod http;
@@ -8,6 +8,8 @@ mod quotas;
 pub(crate) mod replication;
 pub(crate) mod request_log;
 mod role;
+#[cfg(feature = "spans")]
+pub(crate) mod spans;
 
 use std::sync::Arc;
 

@@ -21,6 +21,8 @@ use tonic::{Code, Status};
 
 use super::wire_fields::{WireValue, fields};
 use crate::api::RequestLogs;
+#[cfg(feature = "spans")]
+use crate::api::monitoring::spans::{SpanWriter, TraceParent};
 use crate::features::load::{LoadSample, LoadService};
 use crate::tls::ConnectionOrigin;
 pub(crate) use keys::{KeyLayout, KeyUse};
@@ -68,7 +70,7 @@ pub(crate) struct RequestRecord {
     pub lease: i64,
     /// Whether the request revoked another user's lease, which counts as administration.
     pub is_foreign_lease: bool,
-    /// Set only for a slow write.
+    /// Set only for a slow or traced write.
     pub stages: Option<Box<RequestStages>>,
     has_message: bool,
     /// The numbers of requests and bytes that have not been reported to load accounting yet.
@@ -202,16 +204,25 @@ impl RequestRecord {
     }
 }
 
-/// The consumers of request records: the request logs and load accounting.
+/// The consumers of request records: the request logs, load accounting and the export of spans.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     pub logs: RequestLogs,
     pub load: Arc<LoadService>,
+    #[cfg(feature = "spans")]
+    pub spans: Option<Arc<SpanWriter>>,
 }
 
 impl Recorder {
-    pub(crate) fn open(self: &Arc<Self>, record: RequestRecord) -> RecordGuard {
-        let open = OpenRecord { recorder: self.clone(), began: Instant::now(), record: Mutex::new(record) };
+    #[cfg_attr(not(feature = "spans"), expect(unused_variables, reason = "only sampling reads the headers"))]
+    pub(crate) fn open(self: &Arc<Self>, record: RequestRecord, headers: &HeaderMap) -> RecordGuard {
+        let open = OpenRecord {
+            recorder: self.clone(),
+            began: Instant::now(),
+            record: Mutex::new(record),
+            #[cfg(feature = "spans")]
+            trace: self.spans.as_ref().and_then(|spans| spans.sample(headers)).map(Box::new),
+        };
         RecordGuard { open: Arc::new(open), is_ended: false }
     }
 
@@ -229,9 +240,19 @@ pub(crate) struct OpenRecord {
     recorder: Arc<Recorder>,
     began: Instant,
     record: Mutex<RequestRecord>,
+    /// Set if the request is sampled for tracing.
+    #[cfg(feature = "spans")]
+    trace: Option<Box<TraceParent>>,
 }
 
 impl OpenRecord {
+    fn is_traced(&self) -> bool {
+        #[cfg(feature = "spans")]
+        return self.trace.is_some();
+        #[cfg(not(feature = "spans"))]
+        false
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, RequestRecord> {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -281,6 +302,10 @@ impl RecordGuard {
         let keys_visited = record.keys_visited.max(record.keys_in_result);
         self.open.recorder.account(&mut record, keys_visited);
         self.open.recorder.logs.write(&record);
+        #[cfg(feature = "spans")]
+        if let (Some(spans), Some(parent)) = (&self.open.recorder.spans, &self.open.trace) {
+            spans.write(parent, &record);
+        }
         // Release the message now, because a task of the handler may keep the record alive.
         record.message = Bytes::new();
     }

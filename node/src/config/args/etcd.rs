@@ -47,7 +47,6 @@ const fn switch(flag: Flag) -> Flag {
 const NO_DISCOVERY: &str = "list all members in --initial-cluster";
 const NO_BBOLT: &str = "there is no bbolt file";
 const NO_V2: &str = "there is no v2 API";
-const NO_TRACING: &str = "there is no tracing";
 const HASHES: &str = "data from disks and peers is always verified by checksums";
 const COMPARED_PERIODICALLY: &str = "members compare their data every --audit-interval";
 const ONE_CERTIFICATE: &str =
@@ -160,11 +159,11 @@ pub(super) const FLAGS: &[Flag] = &[
     same("log-format", "defaults to text (console)"),
     switch(same("enable-log-rotation", "applies to every log file")),
     same("log-rotation-config-json", "the names of rotated files always use UTC"),
-    switch(no_effect("enable-distributed-tracing", "false", NO_TRACING)),
-    no_effect("distributed-tracing-address", "localhost:4317", NO_TRACING),
-    no_effect("distributed-tracing-service-name", "etcd", NO_TRACING),
-    no_effect("distributed-tracing-instance-id", "", NO_TRACING),
-    no_effect("distributed-tracing-sampling-rate", "0", NO_TRACING),
+    switch(same("enable-distributed-tracing", "spans do not contain keys")),
+    same("distributed-tracing-address", ""),
+    same("distributed-tracing-service-name", ""),
+    same("distributed-tracing-instance-id", "defaults to --name"),
+    same("distributed-tracing-sampling-rate", ""),
     refused("proxy", "off", "proxy mode is not supported: connect clients directly to the members"),
     no_effect("proxy-failure-wait", "5000", "proxy mode is not supported"),
     no_effect("proxy-refresh-interval", "30000", "proxy mode is not supported"),

@@ -9,7 +9,7 @@ use crate::engine::handle::Handle;
 use crate::engine::stages::WriteStages;
 use crate::system::clock;
 
-/// A write that takes less than this is not examined.
+/// A write that takes less than this is examined only if it is traced.
 const EXAMINED_AFTER: Duration = Duration::from_millis(5);
 
 /// The stages of the last log entry that a request proposed.
@@ -55,7 +55,8 @@ impl Requester {
     pub(crate) fn note_stages(&self, handle: &Handle, index: Index, proposed: Time) {
         let Some(open) = &self.record else { return };
         let elapsed = open.began.elapsed();
-        if elapsed < EXAMINED_AFTER || !open.recorder.logs.is_slow_after(elapsed) {
+        let is_slow = elapsed >= EXAMINED_AFTER && open.recorder.logs.is_slow_after(elapsed);
+        if !is_slow && !open.is_traced() {
             return;
         }
         let now = clock::now();

@@ -1,0 +1,67 @@
+//! Tests the export of OpenTelemetry spans to a collector.
+#![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
+use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
+use opentelemetry_proto::tonic::trace::v1::Span;
+use quorate_proto::etcdserverpb as pb;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::{Request, Response, Status};
+
+use crate::common::{Cluster, Member};
+
+struct Collector(mpsc::UnboundedSender<ExportTraceServiceRequest>);
+
+#[tonic::async_trait]
+impl TraceService for Collector {
+    async fn export(
+        &self,
+        request: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        self.0.send(request.into_inner()).unwrap();
+        Ok(Response::default())
+    }
+}
+
+async fn traced_put(member: &Member, trace: &str, flags: &str) {
+    let put = pb::PutRequest { key: "secret-key".into(), value: "secret-value".into(), ..Default::default() };
+    let mut request = Request::new(put);
+    let header = format!("00-{}-{}-{flags}", trace.repeat(16), "07".repeat(8));
+    request.metadata_mut().insert("traceparent", header.parse().unwrap());
+    member.kv().put(request).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_stages_of_a_sampled_write_continue_the_trace_of_the_caller() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("--distributed-tracing-address={}", listener.local_addr().unwrap());
+    let cluster = Cluster::start(1, &["--experimental-enable-distributed-tracing=true", &address]);
+    let member = &cluster.members[0];
+    let (sender, mut exports) = mpsc::unbounded_channel();
+    let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
+    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    member.put_surely("untraced", "").await;
+    traced_put(member, "01", "00").await;
+    traced_put(member, "02", "01").await;
+
+    let mut spans: Vec<Span> = Vec::new();
+    while spans.len() < 5 {
+        let export = tokio::time::timeout(std::time::Duration::from_secs(30), exports.recv()).await.unwrap().unwrap();
+        let text = format!("{export:?}");
+        assert!(text.contains("service.instance.id") && !text.contains("secret"), "{text}");
+        spans.extend(export.resource_spans.into_iter().flat_map(|one| one.scope_spans).flat_map(|scope| scope.spans));
+    }
+    let names: Vec<&str> = spans.iter().map(|span| span.name.as_str()).collect();
+    assert_eq!(names, ["queue", "flush", "replication", "apply", "etcdserverpb.KV/Put"]);
+    assert!(spans.iter().all(|span| span.trace_id == [2; 16]));
+    let request = spans.pop().unwrap();
+    assert_eq!(request.parent_span_id, [7; 8]);
+    let mut time = request.start_time_unix_nano;
+    for stage in spans {
+        assert_eq!((&stage.parent_span_id, stage.start_time_unix_nano), (&request.span_id, time));
+        time = stage.end_time_unix_nano;
+    }
+    assert!(request.start_time_unix_nano < time && time <= request.end_time_unix_nano);
+}
