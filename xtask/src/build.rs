@@ -2,6 +2,24 @@
 //!
 //! Every build selects the whole workspace and then names its targets. Cargo therefore resolves the same features each time, and
 //! compiles each dependency only once for `cargo xtask up`, the tests and the builds of earlier releases.
+//!
+//! There are three kinds of build:
+//!
+//! - The quick build serves `up` and the earlier releases in upgrade tests. It is unoptimized, and
+//!   for `up` it lacks the Cargo features `jemalloc`, `jwt`, `kubernetes` and `backups`.
+//! - The test build serves `test`, `e2e`, `chaos`, `conformance` and `up --kubernetes`. It
+//!   optimizes the simulator and the crates that it runs. Clippy is the compiler driver, so linting
+//!   needs no second pass.
+//! - The release build serves `--release`, `bench`, `sim`, `plugin` and `release`. It is fully
+//!   optimized and statically linked.
+//!
+//! The packaged Rust client is built separately, so that it cannot rely on a feature that it does
+//! not declare.
+//!
+//! The simulated disk, the fuzz targets and other test code in the member's crates need the Cargo
+//! feature `test-support`. The simulator and the fuzzer enable it, so every build of the whole
+//! workspace has it. The image's build selects only the shipped packages, and does not compile that
+//! code.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,37 @@
 //! Runs the compatibility suites against earlier versions, and records the fixtures that they read.
+//!
+//! - `cargo xtask e2e fixtures`: The current build opens the fixtures of `c8fc396`, 0.1, 0.3 and
+//!   0.4 with the recorded state, and has every public name of those releases.
+//! - `cargo xtask e2e upgrade`: Each mix of old and current members under either leader, snapshots
+//!   and learners in both directions, rollback, and the hold. Clients use every pattern, and audits
+//!   must reach every member. From 0.3 or later, it also covers logins, permissions, restores, the
+//!   `CORRUPT` alarm, and a log archive that spans the upgrade.
+//! - `cargo xtask e2e release`: actionlint and chart values. On kind: `install.yaml`, then upgrade
+//!   and rollback of the old chart under a writer. `--all` adds a fresh chart installation, a
+//!   denied rollback, the hold and a refused image.
+//!
+//! The last two read earlier commits, so they need a full clone. xtask builds each release once,
+//! without optimization, and keeps it in `~/.cache/quorate/baselines`.
+//!
+//! To use built programs instead, name their directory in `QUORATE_PROGRAMS` for the checkout, or
+//! in a variable such as `QUORATE_PROGRAMS_30add8e` for that commit.
+//!
+//! # Fixtures
+//!
+//! `cargo xtask fixtures RELEASE` builds one release, such as `0.4`, and regenerates its directory
+//! in `e2e/fixtures`. Do not edit these files.
+//!
+//! - `data.tar.gz`, `state.txt` (since `c8fc396`): The data directories of three killed members that used
+//!   each feature of the release, and what they reported.
+//! - `backup.db`, `backup.txt` (since 0.1): A backup and its contents.
+//! - `public-names.txt` (since 0.1): Commands, flags, variables, routes, metrics, RPCs, fields, chart
+//!   values, headers, labels and annotations.
+//! - `repositories.tar.gz`, `repositories.txt` (since 0.3): A plain and an encrypted repository, whose
+//!   archives span a rise of the cluster version.
+//! - `ledger.sql`, `ledger-prepared.sql`, `ledger.txt` (since 0.3): The tables of `quorate-postgres`, a
+//!   prepared transaction, and the adapter's responses.
+//! - `roles.tar.gz`, `roles.txt` (since 0.4): Clusters after a switchover, a migration, a move back and a
+//!   demotion.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,4 +1,12 @@
 //! Runs cargo-mutants over the permission checks and backup retention. `.cargo/mutants.toml` selects the mutants.
+//!
+//! Each package has one test program without servers that must detect its mutants. A mutant that
+//! makes a test hang counts as detected. The part fails if a mutant survives, and leaves each
+//! mutant's diff and log in `target/reports/mutants-PACKAGE`.
+//!
+//! cargo-mutants replaces operators, match guards and whole function bodies, but it does not delete
+//! a single call. When you add a check, also add a case that only this check refuses. Token
+//! signatures, password hashing and the calls of the checks in `node/src` are not mutated.
 
 use std::fs;
 use std::path::{Path, PathBuf};

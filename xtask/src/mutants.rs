@@ -2,6 +2,9 @@
 //!
 //! All edits are applied to one copy of the source tree, which is built once. The environment variable `MUTANT` selects
 //! the active bug at run time.
+//!
+//! The listed checks must first pass without a bug. Before the command reports a survivor, it tries
+//! the other tests of that test program and, except for the planner, up to 1,000 seeds.
 
 mod checks;
 mod edits;

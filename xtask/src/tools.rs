@@ -3,6 +3,13 @@
 //! A program is installed prebuilt from conda-forge if a recent version is published there and a conda client is available. Otherwise
 //! it is built from its Go module, which `e2e/rig/go/` pins. Each program is installed only once: a stamp file in the cache records its
 //! origin.
+//!
+//! On x86-64, if micromamba, mamba or conda is in `PATH`, Kubernetes 1.34, Helm, MinIO and
+//! actionlint are installed prebuilt from conda-forge. Otherwise, or with
+//! `QUORATE_TOOLS_FROM_SOURCE=1`, they are built from the Go modules in `e2e/rig/go`, which pin
+//! Kubernetes 1.36. etcd, kind and CoreDNS are always built. kind uses its published node image if
+//! it can be pulled, and then needs no Kubernetes servers from either source. The chart's mutating
+//! admission policy is exercised only on Kubernetes 1.36.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,8 @@
 //! A write with an idempotency key runs only if a marker key is absent, and it creates that marker in the same transaction. The marker
 //! is an ordinary key, so it stays consistent with the write across a backup and restore. The marker is attached to a lease, which
 //! deletes it after the retention period.
+//!
+//! A table in the member would instead need its own expiry, permissions and backup format.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Decides whether to retry a call, and combines the outcomes of its attempts.
+//!
+//! `REPLICA` is treated like a member without a leader. The client tries the next endpoint until
+//! the call's timeout, because a replica cannot know that a switchover is in progress.
 
 use std::time::Duration;
 

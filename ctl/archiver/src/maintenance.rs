@@ -1,5 +1,8 @@
 //! The archiver's periodic tasks: scanning the repository, storing base snapshots, copying the quorum registers, and deleting expired
 //! objects.
+//!
+//! The archiver summarizes its listing instead of keeping an index in the bucket. Objects then stay
+//! immutable, and archives of earlier releases need no conversion.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -3,6 +3,9 @@
 //! A reader fetches entries from the source into a buffer while an applier sends them to the replica, so a slow link adds latency but
 //! does not limit throughput. Each task retries its own failures and keeps the buffer, because the buffer of a delayed follower can
 //! hold entries that the source has already discarded.
+//!
+//! The reader polls `ReadLog`. Each call is a linearizable read, which bounds the lag without
+//! trusting the source's clock.
 
 use std::ops::ControlFlow;
 use std::sync::Mutex;

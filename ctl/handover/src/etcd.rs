@@ -2,6 +2,10 @@
 //!
 //! From its cutover until a move back, the primary's site has at least one mark on etcd. No cluster begins to follow a marked etcd, and
 //! no cluster takes over from an etcd with another cluster's mark. Each mark is unique, so a late request cannot remove a newer one.
+//!
+//! The fence is a CORRUPT alarm, because NOSPACE allows deletions and lease expiry, and changing
+//! users could lock the owner out. Its member ID encodes the target and the attempt, so a process
+//! lifts only its own fence.
 
 use serde::{Deserialize, Serialize};
 

@@ -3,6 +3,8 @@
 //! The command starts the guard by running its own command line a second time, so the guard has the same connections, including the port
 //! forwards of the kubectl plugin. Before each action, the command writes its attempt to the guard's standard input. In between, it
 //! writes empty lines as a heartbeat.
+//!
+//! The guard is needed because etcd's alarms have no time limit.
 
 use std::process::Stdio;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Runs the user's command that points the clients' address at the new primary.
+//!
+//! The command runs after the commit. Running it earlier would need a second command to undo it,
+//! which could fail too.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! A manifest gives the number and the total size of its parts. The parts are written before the manifest and never change. A part that
 //! is newer than its manifest was therefore overwritten or copied, and the scan reads it. Damage that changes neither a size nor a time
 //! is found only by verification.
+//!
+//! An unreadable object is not damaged. Cold storage, a lost key and a denied read can all end, so
+//! they are never recorded in the repository.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

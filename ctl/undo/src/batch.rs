@@ -1,4 +1,7 @@
 //! Packs the writes of an undo into guarded transactions. This module does no I/O.
+//!
+//! Each key has its own nested guard. With one guard for a whole batch, a single busy key could
+//! block the others indefinitely.
 
 use std::collections::VecDeque;
 

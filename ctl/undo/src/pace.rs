@@ -3,6 +3,9 @@
 //! A member admits a transaction of any size if the quota's burst is unused, and then refuses all other writes until the excess is paid
 //! off. The undo therefore has to know the limits before its first transaction. The *cost* of a write is the time that a limit needs to
 //! earn it.
+//!
+//! An undo is not exempt from rate limits. A member would have to trust a client's claim that a
+//! write is an undo, and other tenants would lose their protection.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -6,6 +6,11 @@
 //! each step of the core against the specification. At the end, faults are
 //! healed and a quorum must serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), one in
 //! ten uses registers (`registers`), and one in twenty moves the primary role between replica clusters (`switchover`).
+//!
+//! Old messages are delivered again at random, and also around elections, truncations, restarts and
+//! reads, when they are most dangerous. A run of 1,000 seeds or more also fails if a fault class
+//! never occurred. `--transactions` and `--switchovers` use that scenario for every seed.
+//! `--ledger FILE` records totals; only runs of the same code can be added up.
 
 mod bounds;
 mod clients;

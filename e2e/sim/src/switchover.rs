@@ -5,6 +5,11 @@
 //! replica) and administrators keep no state between their steps, as if each were killed after every call. Several followers and
 //! administrators act at the same time. Their proposals can be lost, repeated, reordered, or delayed across several switchovers.
 //! Clusters crash, change leaders and truncate their logs.
+//!
+//! After every entry, the scenario checks that at most one cluster is the primary, that each
+//! replica has its source's hash and events, and that no renewed lease expires early. After every
+//! promotion, it checks that each acknowledged write exists exactly once. The state machine's tests
+//! cover failover and etcd sources instead.
 
 mod actors;
 mod cluster;

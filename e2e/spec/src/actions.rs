@@ -2,6 +2,29 @@
 //!
 //! A member reads only its own state and the messages that were sent. No action depends on time, except that a leader must stop
 //! relying on a promise no later than the promise expires.
+//!
+//! # Departures from the Raft paper
+//!
+//! - Disk: Only votes, vote requests and acknowledgements wait for a flush. A leader can commit,
+//!   and a follower can apply, before its own flush. Heartbeats are answered in a term that is not
+//!   durable. The commit index is not stored.
+//! - Messages: Commit indexes arrive without a log check. Heartbeat responses acknowledge entries.
+//!   Committed entries are acknowledged unchecked. A follower can take part of an append. A
+//!   response to an earlier term names no round.
+//! - Elections: A promise prevents votes, also after a restart, unless a transfer forces them. A
+//!   candidate's own vote counts once it is durable.
+//! - Reads: Reads share rounds. A later read index serves earlier reads and advances the commit
+//!   index. A lease rests on promises and ends with a transfer. Rounds rise across terms.
+//! - Membership: Single changes and joint swaps take effect when appended. A leader can withdraw
+//!   its own change. A voter campaigns until its removal commits. Removal is permanent, and is
+//!   reported in any term.
+//! - Lost data: A member is halted, in any term, only below its sealed index.
+//! - Snapshots: Installation is asynchronous, and can be acknowledged to a later leader. A
+//!   checkpoint can be ahead of the log and of the durable term.
+//!
+//! Only liveness depends on the following, so the specification allows them at any time: flow
+//! control and retransmission; pre-votes, refusals without a promise, check-quorum, stalled disks
+//! and held proposals; the barrier entry, and sending learners only committed entries.
 
 use std::collections::BTreeMap;
 

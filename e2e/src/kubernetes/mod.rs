@@ -4,6 +4,13 @@
 //! The writer runs as a pod, so the suite works with any cluster that KUBECONFIG names. The members' complete logs are saved. At the
 //! end, those logs are compared with the API server's audit log, if available, to check that no leader was disrupted before it
 //! transferred leadership.
+//!
+//! The audit log must also show that the operator never stopped two voters at once and, in a full
+//! run, that it used every permission that it was granted.
+//!
+//! Every scenario fails if a writer's puts fail for 15 seconds while a running operator reports the
+//! cluster as writable. Scenarios with a bucket also keep restoring each backup and window that a
+//! status reports, and fail if one stays unrestorable for longer than a scan takes to notice.
 
 pub mod api;
 mod audit;

@@ -3,6 +3,9 @@
 //! Without batching, a busy member starts the next heartbeat round as soon as the previous round ends. Each round then confirms only
 //! the few reads that arrived in the meantime. Reads can safely share a read index request, because the request is sent only after all
 //! reads in the batch have arrived. Read batches are sized by the same rule as write batches, so a single client never waits.
+//!
+//! The simulator passes each read to the `Member` separately, so it does not run these batches. A
+//! unit test of the driver checks that a later read does not get the result of a closed batch.
 
 use quorate_raft::types::Time;
 

@@ -1,6 +1,9 @@
 //! The in-memory log, from the last compaction onward.
 //!
 //! [`crate::durable`] tracks durability, and [`crate::node`] decides what is committed.
+//!
+//! The tail of the log stays in memory, so a leader never waits for a disk read on behalf of a
+//! follower. A follower that needs older entries gets a snapshot.
 
 use std::collections::VecDeque;
 

@@ -3,6 +3,9 @@
 //! The leader holds the expiry timers ([`quorate_member::Lessor`]) and proposes expiries through the log. The leader responds to a
 //! request only if a majority has confirmed its leadership after the request arrived. Any later leader therefore starts its timers
 //! after the request was made.
+//!
+//! An expiry is valid only in the term that decided it. Lease traffic has its own connection, so
+//! keep-alives cannot delay votes.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

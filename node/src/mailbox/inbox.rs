@@ -3,6 +3,8 @@
 //! However many requests are queued, the driver sees a received heartbeat before it concludes that the leader is gone,
 //! and a completed flush before it concludes that the disk has stalled. The driver is woken only when it has work to
 //! do, because a wakeup per write adds about a tenth to the cost of a write.
+//!
+//! The driver reads the clock for each input, so that load cannot make a late message look timely.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

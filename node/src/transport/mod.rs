@@ -6,6 +6,9 @@
 //! connection ends, because the appends in flight are then lost. The core retries all other messages by itself.
 //!
 //! This module must not make consensus decisions, and must not block the driver.
+//!
+//! Loss is not inferred from heartbeats. They use the other connection, so that would flood a
+//! recovering follower with duplicates.
 
 mod checks;
 pub mod frame;

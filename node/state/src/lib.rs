@@ -160,7 +160,7 @@ pub mod quota {
     pub use crate::storage::catalog::tenants::{QuotaIndex, Tenant};
 }
 
-/// Replica clusters, demotion and promotion. `docs/internals/replicas.md` describes the design.
+/// Replica clusters, demotion and promotion. The modules of `rules/replica` describe the design.
 pub mod replica {
     pub use crate::model::command::replica::{EtcdChange, EtcdEvent, FollowRequest, FollowerReport, ReplicaCommand};
     pub use crate::model::replica::{

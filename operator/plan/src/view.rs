@@ -2,6 +2,9 @@
 //!
 //! The planner decides whether a disruption is safe only from the leader's replication progress and from recent member reports, never
 //! from pod readiness. A member whose state is unknown does not count as available.
+//!
+//! A terminating pod never counts toward a quorum, even if it responds, because it will be gone
+//! before the next step finishes.
 
 use std::collections::BTreeMap;
 

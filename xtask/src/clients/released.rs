@@ -1,4 +1,11 @@
 //! Checks that programs written for the client libraries of earlier releases work with the current libraries.
+//!
+//! The part `client-api` checks that `apidiff` reports no incompatible change in the Go library,
+//! and that every Python name that `clients/public_api.py` lists still exists. The part
+//! `client-releases` checks that every Rust item that rustdoc lists still exists, and runs the
+//! release's Rust integration tests and those of its Python tests that use no private name. The
+//! release's examples must compile or pass mypy. Its Go tests are not run, because they are part of
+//! the package and use its private names.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,6 +1,36 @@
 //! `cargo xtask conformance`: runs third-party suites against etcd and Quorate and compares the results.
 //!
 //! Every suite is a Go test program that starts whatever server is named `etcd` in its `-bin-dir`.
+//!
+//! - `common`: etcd's `tests/common` through etcdctl, in plain text, with TLS, and with automatic
+//!   TLS.
+//! - `robustness`: Five of etcd's traffic mixes with watches and compactions, while three members
+//!   are killed in turn. etcd's validator checks linearizability, watches and historical reads.
+//! - `etcd-client`: Each test of the Rust crate, against a new member.
+//! - `kubernetes`: kube-apiserver on three members that are killed in turn, and then all at once.
+//!   Acknowledged creations, updates and deletions must persist, and one watch must stay complete.
+//! - `kubernetes-e2e`: Those of Kubernetes's conformance tests that start no container, on a
+//!   control plane whose three members are killed in turn.
+//!
+//! The command fails if a case fails on etcd, if it fails on Quorate without an entry in
+//! `differences.rs`, or if an entry no longer applies. An entry includes the expected failure text.
+//!
+//! # Saved results and retries
+//!
+//! Logs and results are kept per suite and server in `~/.cache/quorate/conformance`, and are reused
+//! until a program changes or `--fresh` is given. A failed case of `common` is retried twice,
+//! because its deadlines are short. Another run repeats only the failures of `common` and
+//! `etcd-client`. The report counts passes that needed a retry. The other suites are never retried.
+//!
+//! # Setup
+//!
+//! The suites come unmodified from the Go module proxy and the crate registry. Our Go module pins
+//! etcd's tests and contains the drivers. Both servers use etcd's default election timing.
+//!
+//! The validator replays each member's log, which `export_log` translates. Logs are therefore never
+//! truncated in that suite, and it does not cover snapshot transfer. The request timeout is raised
+//! from 200 ms to 1 s, a minimum of 100 revisions replaces the minimum request rate, and etcd's
+//! failpoints are not used.
 
 mod differences;
 mod outcomes;

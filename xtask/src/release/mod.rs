@@ -1,4 +1,34 @@
 //! `cargo xtask release`: builds the files of a release. It publishes nothing.
+//!
+//! The files of a release:
+//!
+//! - `quorate-VERSION-PLATFORM.tar.gz`: For Linux, all programs, statically linked;
+//!   `quorate-backup` and `quorate-tx` are links to `quoratectl`. For macOS, `quoratectl` and
+//!   `kubectl-quorate`.
+//! - `kubectl-quorate-VERSION-PLATFORM.tar.gz`: The kubectl plugin.
+//! - `quorate-image-VERSION-linux-ARCH.tar`: The image `REPOSITORY:VERSION` as an OCI archive,
+//!   which `docker load` also reads.
+//! - `quorate-kubeadm-image-VERSION-linux-ARCH.tar`: The image `REPOSITORY/etcd:VERSION` for
+//!   kubeadm.
+//! - `quorate-VERSION-PLATFORM.cdx.json`: A CycloneDX SBOM of the linked crates. It omits the Rust
+//!   standard library and the C library.
+//! - `quorate-VERSION.tgz`: The Helm chart, with `REPOSITORY` as its default.
+//! - `install.yaml`: The namespace and the chart rendered with its defaults.
+//! - `krew.yaml`: The krew manifest, which points at the plugin archive of each platform under
+//!   `URL`.
+//! - `quorate-VERSION-py3-none-any.whl`, `quorate-VERSION.tar.gz`: The Python client's wheel and
+//!   source distribution.
+//! - `quorate-client-VERSION.crate`, `quorate-proto-VERSION.crate`, `quorate-trust-VERSION.crate`:
+//!   The Rust client.
+//! - `quorate-client-go-VERSION.tar.gz`: The Go client's module zip, in a directory that `GOPROXY`
+//!   can name.
+//! - `SHA256SUMS`: Checksums of the files above.
+//! - `SHA256SUMS.sig`: The SSH signature of the checksums, if `--signing-key` or
+//!   `QUORATE_SIGNING_KEY` names a private key.
+//!
+//! Packaging is reproducible: the same commit, programs, CA bundle, tools and arguments give the
+//! same bytes. The programs themselves depend on the toolchain and on the path of Cargo's home
+//! directory.
 
 mod archive;
 pub mod check;

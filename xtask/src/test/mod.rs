@@ -1,4 +1,9 @@
 //! `cargo xtask test`: selects the test parts, runs them in parallel lanes, and reports their results.
+//!
+//! Once the programs and tools are built, the parts with real processes run one at a time.
+//! Meanwhile, the tests are compiled and the parts that only compute run at the lowest CPU
+//! priority. Each part writes `target/reports/PART.log`, which is printed when the part ends. The
+//! parts that only `--full` selects run last.
 
 mod cargo;
 mod parts;

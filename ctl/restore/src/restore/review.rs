@@ -1,4 +1,7 @@
 //! Decides which users, roles and settings of a backup are restored into a running cluster, and describes the effects. It does no I/O.
+//!
+//! The restoring program makes this decision, so that it also holds for members of release 0.3 and
+//! needs no cluster version.
 
 use std::collections::BTreeMap;
 

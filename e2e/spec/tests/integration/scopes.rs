@@ -1,4 +1,4 @@
-//! Explores every state of each scope. `docs/internals/specification.md` lists the scopes.
+//! Explores every state of each scope.
 
 use quorate_spec::state::OlderReleases;
 use stateright::{Checker, HasDiscoveries, Model};

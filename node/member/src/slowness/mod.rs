@@ -7,6 +7,11 @@
 //! - If the members are slow together, none is marked. They wait longer for each other and for their requests instead.
 //!
 //! These decisions affect only who leads and how long a member waits, never what is committed or read.
+//!
+//! A fixed threshold would make every leader step down when all disks are slow. Voters probe each
+//! other, because the leader's round trips alone cannot distinguish its own slow link from a slow
+//! network. A slow member leaves open connections alone, because a client that lists members
+//! individually would dial the same member again.
 
 mod verdict;
 mod window;

@@ -5,6 +5,9 @@
 //! be stale.
 //!
 //! Source: Ongaro, thesis §4.2.3 (disruptive servers) and §9.6 (pre-vote).
+//!
+//! A candidate keeps counting votes after it times out, and one of two simultaneous pre-candidates
+//! gives way. A vote waits for a flush, so a slow disk would otherwise start term after term.
 
 use std::collections::BTreeMap;
 

@@ -7,6 +7,9 @@
 //! The leader tracks the sealed indexes. The core's caller sends them to the other members, so that they remain known after the leader
 //! fails. The leader checks each heartbeat response against them, and candidates and voters check them in an election. Sealed indexes
 //! are kept only in memory.
+//!
+//! Storing them would take a flush for each heartbeat. It would help only if a member had heard of
+//! a write without receiving it, and had then restarted.
 
 use crate::io::{Effect, RaftEvent, StepDown};
 use crate::types::{Index, MemberId, WriteSeq};

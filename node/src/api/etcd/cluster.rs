@@ -1,4 +1,7 @@
 //! `etcdserverpb.Cluster`.
+//!
+//! A member that is added as a voter joins as a learner. Its ID encodes that intent, in that one
+//! half derives from the other, so the log format needs no flag.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! The connection polls the stream, and responses are built only when they can be sent. If a client stops reading, only its event queue
 //! uses memory.
+//!
+//! A response joins the events that are already queued for a watcher, but never waits for more.
+//! Pausing would add latency, and does not reduce the CPU time of etcd's Go client.
 
 mod batching;
 mod permissions;

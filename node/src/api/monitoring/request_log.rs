@@ -1,6 +1,9 @@
 //! Decides which requests the audit log and the slow-request log record, and in which queue each log record waits.
 //!
 //! These logs are unrelated to the consistency auditor, which compares the data of members.
+//!
+//! The logs are local to each member, and drop records instead of blocking. Replicating the records
+//! would double the cost of a write, and a blocked output must not stop a quorum.
 
 mod line;
 mod parameters;

@@ -1,5 +1,9 @@
 //! Counts the requests that this member serves by prefix, key, user and client address, and collects the counts and states of all
 //! members.
+//!
+//! Every request is counted, because sampling would miss the single list that visits a million
+//! keys. The member merges the counts, because a client behind a load balancer or a port-forward
+//! cannot reach each member.
 
 mod report;
 mod table;

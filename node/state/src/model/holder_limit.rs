@@ -5,6 +5,10 @@
 //! limit of every counted key. Keys join only at the end of the queue, so a holder remains a holder until its own key is deleted.
 //!
 //! The same rule is used to grant a lock and to check the lock fence of a write.
+//!
+//! Because the limit is part of the name, fences and log entries need no new format, and etcd's
+//! clients treat such keys as ordinary predecessors. The member does the waiting, so the client
+//! libraries cannot disagree about the rule.
 
 use bytes::Bytes;
 

@@ -6,6 +6,12 @@
 //! The limits on the size of current key versions and on replicated tables are checked when an entry is applied, so they are exact. The
 //! other limits depend on time or on one member's state, and are checked by the member that receives a request; see
 //! [`crate::request::quota`].
+//!
+//! Sizes belong to prefixes and counts to users, because keys have no owner and roles are shared.
+//! The key tree measures a prefix, so no usage counter can drift.
+//!
+//! A share is three times the free space instead of a fixed fraction. This needs no count of users,
+//! and always leaves space for a user that holds nothing.
 
 use std::fmt::{self, Write};
 

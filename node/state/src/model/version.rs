@@ -10,6 +10,11 @@
 //! | the rest | the key, and then the value unless the value is large |
 //!
 //! Records are never written to a file or sent to another member, so this layout can change freely.
+//!
+//! A struct with separate key and value buffers would take 128 bytes before the buffers, and three
+//! cache misses to read. The price of the record is that accessors decode its fields, and that each
+//! version of a key has its own copy of the key. Versions do not share larger blocks, because one
+//! live version would keep a compacted block in memory.
 
 use std::fmt;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! Neither the author nor the time is part of the replicated state. A member records both as it applies entries, and a replay of the
 //! log archive derives them from the archived entries and timestamps.
+//!
+//! Storing them with each version would add memory to every key and change the state hash.
 
 use bytes::Bytes;
 

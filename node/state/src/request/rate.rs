@@ -3,6 +3,10 @@
 //! A rate limit allows a burst of one second's worth of writes. Further writes are delayed, and are rejected if the delay would exceed
 //! [`QUEUE_US`]. Puts, lease grants and deletes have separate allowances. A flood of puts therefore delays neither a delete nor the
 //! lease grant that a client library needs to give the delete a request ID. A delete is never rejected.
+//!
+//! Dividing a limit among the members would give a client with one connection only a part of it,
+//! and exchanging counts would add messages to every write. A refusal is delayed, because that is
+//! the only way to slow an application that retries at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,9 @@
 //! Schedules a pass for each cluster when one of its objects changes, and every few seconds to keep the status current.
 //!
 //! Clusters in a steady state are checked against the watch cache, so they put almost no load on the API server.
+//!
+//! The operator reads live before each step, after edits and every 25 s. It does not watch Secrets,
+//! because that permission would expose all of them.
 
 mod handover;
 pub(super) mod lease;

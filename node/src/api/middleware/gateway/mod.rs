@@ -2,6 +2,8 @@
 //!
 //! Each request is translated to its gRPC call and passes the same access checks with the same certificate. Field names are
 //! etcd's, bytes are Base64, and 64-bit integers are strings. Streaming calls return one line per response.
+//!
+//! Types come from the protobuf descriptors, so a new field needs no code here.
 
 mod fields;
 pub(crate) mod from_json;

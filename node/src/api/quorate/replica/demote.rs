@@ -1,5 +1,24 @@
 //! `Replica.Demote`: first makes the registers refuse client calls, and then commits the demotion. The demotion takes effect only if
 //! the registers have not been reopened in the meantime.
+//!
+//! Register calls bypass the log, so a member that has not applied the demotion could keep serving
+//! them. The `Demote` call therefore takes three steps:
+//!
+//! 1. It commits a *closed* register epoch. A client's call that ends in a closed epoch is not
+//!    acknowledged.
+//! 2. It lists the keys in that epoch on a set of members that intersects every majority. No call
+//!    can complete in an earlier epoch afterwards, and the list has every acknowledged write. If it
+//!    is not empty and the caller has not agreed to leave the registers, the call reopens them and
+//!    fails.
+//! 3. It proposes the demotion, which takes effect only if the closed epoch is still the latest,
+//!    and which renumbers that epoch.
+//!
+//! A duplicate of the log entry and a late proposal to reopen both name the old number, so they
+//! have no effect. A duplicate of the call names the index at which the cluster became the primary,
+//! and is refused after a `Resume` or a promotion.
+//!
+//! The registers reopen when the cluster becomes the primary again, or after 5 s on a primary whose
+//! demotion was never committed.
 
 use quorate_register::{Epoch, Unreached};
 use quorate_state::StateError;

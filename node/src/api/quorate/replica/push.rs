@@ -1,4 +1,8 @@
 //! `Replica.Apply`: proposes one log entry for each change in the source cluster. Many entries are proposed concurrently.
+//!
+//! These entries bypass the storage quota. The service instead refuses them once the replica
+//! exceeds its quota by an eighth. With an exact limit, a replica could not follow a source that
+//! has filled the same quota, and would never reach the compaction that frees the space.
 
 use quorate_member::PushPlan;
 use quorate_proto::quorate::v1 as pb;

@@ -6,6 +6,14 @@
 //!
 //! A replica of a Quorate cluster applies each entry of the source's log as the source did, with the source's index, term and
 //! [`ApplyConditions`]. Both clusters then have the same data hash. A replica of etcd stores etcd's revisions unchanged.
+//!
+//! The *data hash* is the state hash without the site's part. Members record it in the marks of the
+//! log archive, and a replica compares it at every mark that its follower sends. A mismatch halts
+//! the replica until it gets a new seed.
+//!
+//! A rule must not let the site's part affect the data. The exceptions are the cluster version and
+//! the alarms, which decide whether a write succeeds, and the number of the register epoch, which
+//! decides whether a demotion succeeds. A replica tracks those of its source as `ApplyConditions`.
 
 mod token;
 

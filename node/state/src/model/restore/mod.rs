@@ -3,6 +3,17 @@
 //! A new member starts from [`crate::Machine::restored`]. A running cluster instead receives the backup in parts through the log. The
 //! parts are stored in the catalog and stay invisible until one entry installs them all. They are attached to a lease, so an
 //! interrupted upload changes nothing and disappears when the lease expires.
+//!
+//! A restore installs a state instead of replaying puts, because a replay would change the create
+//! revisions that order lock queues. It continues far above the backup's revision and marks older
+//! revisions as compacted, or watchers would wait for revisions of the lost cluster.
+//!
+//! A restore also ends the target's own leases. A lock holder whose lease stayed alive would
+//! continue on data that has changed, and a lease does not show whether it guards a lock.
+//!
+//! Participants are renamed instead of flagged, so that a member of any release finds no
+//! participant in a copy. Each is confirmed separately, because pointing one name at a copy says
+//! nothing about the others.
 
 mod codec;
 

@@ -1,6 +1,12 @@
 //! Stores the history and the changes of an etcd source with their original revisions, versions and lease IDs.
 //!
 //! etcd can change a key twice in one revision, but this store cannot. In that case only the last change of the key is kept.
+//!
+//! A change holds one revision of etcd, with lease grants and ends, a compaction, and the users.
+//! The replica checks that each event's version and create revision continue its own history before
+//! it stores any of them. Lease and user changes have no revision, so the position is a counter.
+//! Its `term` is a random number for each request, which keeps the requests of two followers from
+//! interleaving.
 
 use std::collections::BTreeMap;
 

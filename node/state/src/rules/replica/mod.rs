@@ -1,4 +1,25 @@
 //! Applies the commands of [`crate::replica`].
+//!
+//! `model::replica` describes the division of the state into data and site. In this directory,
+//! `roles` describes the switchover, `replay` and `etcd` the two kinds of source, and `seed` the
+//! first copy.
+//!
+//! On a cluster that is not the primary:
+//!
+//! - Lease expiry, automatic compaction and transaction coordination stop.
+//! - Decisions on pending writes are refused on a fenced cluster, and are not made on a replica.
+//! - Audits, membership changes, readiness probes, backups and archiving continue, because they
+//!   concern the cluster's own log.
+//! - A read with a session token of the source is served once the replica has reached that token.
+//!   With a token of any other cluster, the read must be linearizable.
+//! - Linearizable reads are refused. Confirming them with the primary would need a client in the
+//!   member, and would cost as much as reading from the primary.
+//! - Register calls are refused by the role that the member has applied, and after a demotion also
+//!   by the closed epoch.
+//!
+//! Each cluster keeps its own cluster ID and settings. Some clients reject a lower Raft term under
+//! the same ID, and settings name the members and addresses of one site. Sources below cluster
+//! version 0.4 are refused, because they record no data hash and cannot be demoted.
 
 mod etcd;
 mod record;

@@ -1,4 +1,15 @@
 //! Applies the entries of a Quorate source's log to a replica.
+//!
+//! Each entry of the source's log becomes one entry of the replica's log, so an entry still makes
+//! at most one revision. While the replica applies the inner command, the source's index, term and
+//! conditions take the place of its own. Lease expiries, pending writes and transaction numbers
+//! refer to the log, and so have the same results as on the source.
+//!
+//! Compaction frees versions in steps, one after each entry, and the hash covers that progress. A
+//! replica takes these steps only for its source's entries, including the empty ones. A fenced
+//! cluster takes none.
+//!
+//! A replica halts when its source becomes a replica.
 
 use std::mem::{replace, swap};
 

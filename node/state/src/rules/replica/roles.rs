@@ -3,6 +3,40 @@
 //! Three rules ensure that two clusters are never both primaries of the same incarnation. First, a handover token exists only after its
 //! cluster has stopped accepting writes. Second, the token names a single successor. Third, that successor records in its own log
 //! whether it used or declined the token.
+//!
+//! # Switchover
+//!
+//! ```text
+//! Primary ── Demote ──> Fenced ── Follow with the ticket ──> Replica
+//!    ^                    │                                     │
+//!    ├────── Resume ──────┘                                     │
+//!    └────────────────────────── Promote ───────────────────────┘
+//! ```
+//!
+//! 1. `Demote` is an entry of the primary's log. Every later entry that would change the data is
+//!    refused when it is applied. A linearizable read or a lease renewal checks the role in the
+//!    state that a quorum has confirmed.
+//! 2. The token names the demotion, the final data hash and one successor. The replica derives the
+//!    same token when it applies that entry.
+//! 3. `Promote` succeeds only on that successor, at that data, and if its log has no record of
+//!    using or declining the token.
+//! 4. The promotion moves the data to the new log. Every lease counts as granted at the promotion,
+//!    so the leader starts it at its full TTL. Pending writes are discarded. The old cluster joins
+//!    the lineage of transaction IDs.
+//! 5. The new primary publishes a *ticket* with the token, the promotion's position and the
+//!    resulting hash. A cluster whose data stands at the token applies step 4 itself and follows
+//!    from there, without a copy. The members of a replica that has applied a demotion retain their
+//!    recent entries for this, as they do for an archiver.
+//!
+//! To cancel, the successor first commits `Decline`, and its receipt lets the fenced cluster
+//! `Resume`. The successor's log orders `Decline` and `Promote`, so only one of them succeeds.
+//!
+//! A cutover from etcd has no token, because etcd cannot commit a demotion. The caller registers a
+//! cutover number with the replica, fences etcd, and promotes with that number. Registering a new
+//! number cancels a promotion that is still in flight, after which the caller can lift the fence.
+//!
+//! A failover restores the replica's own data in place, with the rules of any restore: a new
+//! incarnation, a revision jump, and leases that cannot be renewed.
 
 use bytes::Bytes;
 

@@ -1,4 +1,12 @@
 //! Stores an uploaded checkpoint of the source cluster in the catalog, and then installs it as the replica's data in one atomic step.
+//!
+//! A seed is a checkpoint of the source. For etcd, the follower builds one with
+//! `Machine::from_etcd`, including the older versions. The parts are stored in the catalog, and one
+//! entry verifies and installs them while it keeps the site's part. Until then the old data is
+//! unchanged, so a reseed needs memory for the old data, the parts and the new data.
+//!
+//! A seed that continues the replica's history lets watchers catch up from the new history. Any
+//! other seed cancels them as compacted.
 
 use bytes::Bytes;
 

@@ -1,5 +1,7 @@
 //! The table that stores the cluster's role. This module also defines which catalog entries replicas copy and which entries are local
 //! to the cluster.
+//!
+//! A new catalog table is data, which replicas copy, unless `SITE_ENTRIES` lists it.
 
 use std::sync::Arc;
 

@@ -1,5 +1,12 @@
 //! Reports the size of a prefix and of its children from the sums in the key tree. The work depends on the size of the report, and only
 //! logarithmically on the number of keys.
+//!
+//! The sums are derived from the versions, so they are in neither checkpoints nor the state hash,
+//! and need no cluster version. They take under one byte per key, and eight more for a key with
+//! history.
+//!
+//! Permissions restrict the keys before a report is built. Filtering finished rows would reveal
+//! hidden keys through totals, shared prefixes and the positions of the samples.
 
 mod children;
 mod readable;

@@ -4,6 +4,9 @@
 //! The operator calls only the members of the cluster that it is reconciling. It learns the state of the source from the follower pod,
 //! so a follower pod runs for the primary too. The token that authorizes a switchover is passed through the replicated log, so it does
 //! not have to appear in any spec or status.
+//!
+//! The primary's follower also proves that the source is this cluster's current replica before a
+//! demotion, so a mistyped source never stops writes.
 
 pub(crate) mod follower;
 mod requests;

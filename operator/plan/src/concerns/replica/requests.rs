@@ -4,6 +4,9 @@
 //! A token is derived from the generation of the spec and from the state of the data. It therefore changes when the request is
 //! executed, and whenever the source responds. An annotation that is left behind no longer matches the token, so it has no effect and
 //! blocks nothing.
+//!
+//! These requests are not spec fields. A standing field would fire during a later short outage, or
+//! overwrite the only good copy when a source comes back empty.
 
 use quorate_api::replica::ReplicaRole;
 
