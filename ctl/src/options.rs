@@ -1,4 +1,7 @@
 //! Arguments that several commands share.
+//!
+//! If `ETCDCTL_WRITE_OUT` is empty or names a format that only etcdctl has, the format is `simple`.
+//! Passing such a value to `-w` is a usage error.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};

@@ -1,4 +1,12 @@
 //! Implements the gRPC service `quorate.v1.Participant` by translating its requests into calls of the `ledger` module.
+//!
+//! The adapter normally runs its statements while the other participants vote. It waits for their
+//! votes instead if the transaction has a `lock_wait_ms`, or if another transaction aborted within
+//! the last second. Rows are then locked only by transactions that already hold their keys, so keys
+//! and rows cannot deadlock.
+//!
+//! An abort releases its rows at once. If its statements are still running after 50 ms, the adapter
+//! terminates their backend, even if another adapter with the same login role started them.
 
 use std::sync::Arc;
 

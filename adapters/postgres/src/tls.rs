@@ -1,4 +1,11 @@
 //! TLS for the listener and the database. Files are read for each connection, so renewals need no restart.
+//!
+//! As in libpq, the modes `allow`, `prefer` and `require` verify the server's chain if a CA is
+//! given, and only `verify-full` checks the host name.
+//!
+//! The CA file may contain the server's own self-signed certificate. X.509 v1 certificates are
+//! accepted, and the common name is used if the certificate has no alternative name of the host's
+//! type.
 
 use std::path::Path;
 use std::sync::Arc;

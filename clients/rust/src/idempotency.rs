@@ -5,6 +5,11 @@
 //! deletes it after the retention period.
 //!
 //! A table in the member would instead need its own expiry, permissions and backup format.
+//!
+//! A client grants one lease for up to 1,000 markers, so a marker normally outlives the retention
+//! period by at most 10% and a minute. The marker of a cross-cluster transaction gets its lease
+//! after the commit. If the client stops in between, that marker stays until the key is used again
+//! or is deleted.
 
 use std::collections::HashMap;
 use std::time::Duration;

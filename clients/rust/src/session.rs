@@ -1,4 +1,9 @@
 //! Read consistency and session tokens.
+//!
+//! A primary and its replicas accept each other's tokens. Their tokens cannot be ordered, so after
+//! it receives a token of another cluster, a client keeps both and sends its next weak read once
+//! for each. Until that read or a write succeeds, `session_token` returns only the token that the
+//! client received.
 
 use std::fmt;
 use std::str::FromStr;

@@ -2,6 +2,10 @@
 //!
 //! Each attempt records the keys that the function reads and buffers its writes. The commit succeeds only if none of those keys has
 //! changed since it was read.
+//!
+//! `update` also runs again after a compaction. `update_across` reads each key with a read-only
+//! transaction, and also runs again after an abort that is retryable or has no stated cause.
+//! Attempts are at most 250 ms apart.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

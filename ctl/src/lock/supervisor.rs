@@ -1,4 +1,19 @@
 //! Runs a command under a lock, and ends all of the command's processes before the lock ends.
+//!
+//! quoratectl responds to these events:
+//!
+//! - The lock is lost: Sends SIGTERM to every process of the command, and SIGKILL after two
+//!   seconds. Exits with status 3.
+//! - The command exits and leaves processes running: Waits one second, stops them in the same way,
+//!   and then releases the lock.
+//! - It receives a signal that would end it: Forwards the signal, and keeps the lock until the
+//!   command exits. A real-time signal is forwarded as SIGTERM.
+//! - It is suspended, as with Ctrl-Z: Suspends the command too. The lock expires after its TTL.
+//!
+//! The command keeps running if `quoratectl` gets SIGKILL, SIGSTOP, SIGILL, SIGFPE or SIGSEGV, so
+//! fence its writes. `quoratectl` waits for processes of other users, which it cannot signal. On
+//! macOS, it does not find a process that has lost its parent, unless that process is in the
+//! command's own process group. The command has no such group on a terminal.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal;

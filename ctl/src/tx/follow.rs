@@ -1,4 +1,8 @@
 //! `tx watch`, which prints transaction states and resumes on another member after an interruption.
+//!
+//! If its member stops, `tx watch` prints a warning on standard error and resumes on the next
+//! member, beginning with the current states. Changes in between are not replayed, so a watch of
+//! all transactions omits those that finished meanwhile. `tx list --all` shows them.
 
 use std::time::Duration;
 

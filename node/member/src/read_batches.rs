@@ -6,6 +6,9 @@
 //!
 //! The simulator passes each read to the `Member` separately, so it does not run these batches. A
 //! unit test of the driver checks that a later read does not get the result of a closed batch.
+//!
+//! When four or more reads are outstanding, they wait up to 2 ms. `--max-batch-size=1` turns this
+//! off, and a shorter `--max-batch-delay` lowers the limit.
 
 use quorate_raft::types::Time;
 

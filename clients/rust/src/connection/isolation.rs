@@ -3,6 +3,12 @@
 //! Such a member may not detect its own isolation: if only its outgoing traffic is lost, it still receives the leader's messages. While
 //! calls are open, the client therefore probes the member with a read that needs a quorum. The client fails over only to a member that
 //! passes the same probe, so an election or a cluster-wide overload does not interrupt calls.
+//!
+//! While a call, watch or lock wait is open, the client sends its member a linearizable
+//! `MemberList` every 300 ms. If that takes 500 ms although the member answers a ping, the client
+//! probes the other members. It moves to one that answers at least 200 ms before the current
+//! member. Clients therefore stay where they are during an election, and an idle client sends no
+//! such probes. If the isolated member was the leader, the move also waits for the election.
 
 use std::time::Duration;
 

@@ -8,6 +8,18 @@
 //! Validation alone is linearizable, but on busy keys every round can fail. From the second round on, the read therefore [delays the
 //! votes on new transactions](super::holds). This cannot cause a deadlock, because a read waits only for transactions on which this
 //! cluster has already voted.
+//!
+//! A read first waits up to 50 ms for the transaction to end, and then asks the other clusters. The
+//! result depends on the state of the transaction:
+//!
+//! - Aborted; undecided (2PC); or still lacks the vote of a participant (3PC): Returns the
+//!   snapshot.
+//! - Committed, or has all its votes (3PC): Waits until the outcome is applied, and starts again
+//!   with a new snapshot.
+//! - Of unknown outcome, because those clusters are unreachable: Fails with
+//!   `key is locked by transaction` after the request timeout.
+//! - Of unknown outcome, because a restore lost the decision: Returns the snapshot, unless this
+//!   cluster can still decide with the other participants (3PC).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
