@@ -2,6 +2,13 @@
 //!
 //! The state machine does not read a clock or check a quota, so a replay never expires a lease or rejects a write unless a log entry
 //! says so.
+//!
+//! If several states have the requested revision, the last is used. Leases do not expire during the
+//! replay, and writes that await a rollback decision are left out. With a time as the target, a
+//! prepared transaction stays if this cluster had decided to commit it.
+//!
+//! A write's time is when the member that the archiver read from applied it. Members remember the
+//! exact times of their last 65,536 write batches.
 
 use std::collections::VecDeque;
 

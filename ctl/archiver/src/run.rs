@@ -2,6 +2,25 @@
 //! repository, or begins a new timeline.
 //!
 //! The archiver takes no lock. Objects are immutable and segments may overlap, so several archivers can run at once.
+//!
+//! The archiver responds to these events:
+//!
+//! - A member fails, or is silent for 2 seconds: The archiver continues on another member.
+//! - The storage fails or hangs: It buffers 32 MiB, stops reading, and catches up later.
+//! - No member has the next entry any more: It begins a new window. Points between the windows
+//!   cannot be restored.
+//! - The cluster is restored: It begins a window in the new history. Writes that it had not yet
+//!   read are not archived.
+//! - The cluster's volumes are rolled back: It begins a new window. If two windows have a revision,
+//!   the newer is used; `--to-time` reaches the older.
+//! - Its clock and the leader's differ by over 30 seconds: It continues, reports an error, and
+//!   replaces times in the future with its own.
+//! - A segment is missing or damaged: Points from there to the next base cannot be restored. Once
+//!   the damage is found, the window begins at a later or a new base.
+//! - A base is damaged: A restore replays from an earlier base. If there is none, the next scan
+//!   begins a new window.
+//! - The copy of the registers is damaged: Restoring the latest state fails until the next scan.
+//!   With a target, `fetch` warns and uses an older copy or none.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! A watch delivers only key changes, so the follower polls etcd for leases, users and compactions. All replication state is stored in
 //! the replica cluster. A follower process can therefore stop at any moment, and several followers can run at once.
+//!
+//! If one revision of etcd changes more than 14 MiB, the copy continues from a new snapshot. After
+//! a migration, a follower stays idle until a move back.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant, SystemTime};

@@ -1,4 +1,7 @@
 //! Opens a repository with the client of its storage service.
+//!
+//! Object Lock requires checksums. Quorate sends SHA-256 checksums to Amazon S3, and to another S3
+//! service once it has refused an upload without one or if `AWS_CHECKSUM_ALGORITHM=sha256` is set.
 
 use std::str::FromStr;
 use std::sync::Arc;

@@ -2,6 +2,18 @@
 //!
 //! The checksum covers the encrypted bytes, so a damaged object can be distinguished from a wrong key. The checksum and the encryption
 //! both cover the object's path, so objects cannot be swapped or reordered.
+//!
+//! ```text
+//! Bytes  Unencrypted  Encrypted
+//! 4      QRP1         QRE1
+//! 32     absent       random salt
+//! any    payload      AES-256-GCM ciphertext and its 16-byte tag
+//! 4      checksum     checksum
+//! ```
+//!
+//! The checksum is the little-endian CRC-32C of the object's path below the prefix, followed by all
+//! preceding bytes. An object's key is HKDF-SHA-256 of the trimmed line of the key file, with the
+//! salt and the info `QRE1`. The nonce is zero, and the associated data is the path.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,4 +1,22 @@
 //! The names of backups and backup histories, and the manifest that marks a backup as complete.
+//!
+//! A backup exists only if its manifest does. Its objects are never overwritten, so concurrent
+//! commands need no lock. The dataset ID in a history's name is chosen at the first backup and
+//! survives restores.
+//!
+//! The manifest is JSON with the following fields. Readers ignore unknown fields and refuse a
+//! higher `format`.
+//!
+//! - `format`: 1.
+//! - `name`, `history`: as in the path.
+//! - `createdAt`: when the backup began, by the clock of the command.
+//! - `revision`, `keys`, `registers`, `empty`: the revision, the numbers of keys and registers, and
+//!   whether there is nothing to restore.
+//! - `keyHash`: a hash of all current keys with their values, leases, revisions and versions.
+//! - `encrypted`: whether the objects are encrypted.
+//! - `cut`: the neighbouring prefixes that belong to the same consistent cut, if any.
+//! - `data`: the `folder`, `count` and total `bytes` of the parts.
+//! - `warnings`: what is missing from the backup or needs attention after a restore.
 
 use std::str::FromStr;
 

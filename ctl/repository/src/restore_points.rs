@@ -1,4 +1,7 @@
 //! Lists the restore points in backups and in the log archive, and selects one.
+//!
+//! The latest state takes its registers from the newest backup instead of the archiver's copy, if
+//! that backup has no warnings, and began after the copy and within the archive's last minute.
 
 use std::collections::BTreeMap;
 

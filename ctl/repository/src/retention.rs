@@ -1,4 +1,19 @@
 //! Decides which backups and unfinished uploads to remove.
+//!
+//! Besides the last verified backup, the last with keys, the last with registers, the last from a
+//! cut and the last complete cut are always kept. Retention runs after a backup is stored. If the
+//! storage is full, it runs first, provided that this frees enough space for the new backup. If the
+//! storage refuses a deletion, the other backups are still removed.
+//!
+//! `--keep-histories-for` removes an earlier history once these conditions have held for that
+//! period, counted from the first command with the flag that found them met to the newest backup.
+//! `delete --all` checks them without a period, unless you add `--force`.
+//!
+//! - The current history follows it by restores of the same dataset, and has a verified backup with
+//!   data, or a verified cut if the earlier one has a cut.
+//! - It has not changed since five minutes after the restore, so a copy cannot remove the backups
+//!   of a live original.
+//! - None of its backups is unreadable.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! The flags that select the writes to undo.
+//!
+//! A time is refused if the next write may have happened more than 10 seconds before it. A duration
+//! is refused with `--yes`, because a repeated command would select other writes.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,16 @@
 //! Counts changes by the user who made them. This module does no I/O.
+//!
+//! These names stand for special authors:
+//!
+//! - `k8s_NAME`: All logins of a `ConsistentUser`.
+//! - `(admin port)`: All writes through the admin port.
+//! - `(no user)`: All writes without authentication.
+//! - `(transaction)`: A cross-cluster transaction. With authentication, each such write counts as
+//!   another user.
+//! - `(unknown)`: A user that is no longer known. Each write counts in the same way, and
+//!   `--by-user` refuses a range that contains one.
+//! - `(lease expiry)`: No user. `--by-user` includes the expiry of a key that the selected user
+//!   wrote last.
 
 use std::collections::BTreeMap;
 

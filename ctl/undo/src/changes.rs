@@ -1,4 +1,8 @@
 //! Reads the past changes of keys or prefixes as one sequence, from the cluster and from its log archive.
+//!
+//! If a compacted revision is not archived yet, the commands wait up to 12 seconds. An undo refuses
+//! a mistake in revisions that neither source has. If only later revisions are missing, it warns,
+//! and finds conflicts by reading the current keys.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -1,6 +1,9 @@
 //! Asks the other members for the times and users that the connected member does not have.
 //!
 //! Each member records them in its own memory, so a member that has restarted or fallen behind knows less than the others.
+//!
+//! The other members are called with the same credentials. An advertised URL is skipped if it is
+//! plain text while the user's endpoints use TLS, or loopback while they are remote.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -2,6 +2,9 @@
 //!
 //! No message announces this. Each follower lengthens its election timeout once its log has been unchanged for some time, and the leader
 //! slows down only well after every follower has reached that point.
+//!
+//! If the machine of a resting leader fails silently, the election begins up to two heartbeat
+//! intervals later than usual.
 
 use quorate_raft::types::{Index, Term, Time};
 use quorate_state::ClusterVersion;

@@ -3,6 +3,9 @@
 //! A failed login costs a full bcrypt computation, and clients with revoked credentials keep retrying. Such clients must not delay
 //! other users or a credential rotation. Logins are therefore scheduled round-robin by user name, and the hashing of new passwords has
 //! priority over logins.
+//!
+//! A login fails with `too many requests` if 2,048 logins are waiting on this member, or 1,024 of
+//! which at least 16 have its name.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -1,6 +1,12 @@
 //! The apply thread. It applies committed entries to the state machine, answers waiting callers and publishes watch events.
 //!
 //! The apply thread rarely blocks reads; see [`StateTurn`].
+//!
+//! Above 1 GiB of data, a checkpoint waits for writes of 1/64 of the excess, regardless of
+//! `--snapshot-count`. The leader limits writes if they outrun a checkpoint by a sixth of the data
+//! and at least 256 MiB. Above 256 MiB of data, it keeps log entries of up to an eighth of the data
+//! for an absent member, so that the member needs no snapshot. During a snapshot transfer, it keeps
+//! entries of up to an eighth of its memory.
 
 use std::collections::BinaryHeap;
 use std::iter::Peekable;

@@ -2,6 +2,9 @@
 //!
 //! A member accepts a connection before it knows the user, so the connection counts against a user from its first authenticated call.
 //! Users cannot take the last sixteenth of the connections, which remains for root and for clients that are logging in.
+//!
+//! When less than an eighth is free, the member also closes connections that make no authenticated
+//! call within 5 s. The admin port has connections of its own.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

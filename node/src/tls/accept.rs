@@ -1,4 +1,7 @@
 //! Accepts connections and detects TLS from their first bytes. Handshakes are limited in duration and in number.
+//!
+//! Each client or admin port allows 256 pending handshakes of up to 10 s. Members log why they
+//! reject a connection, at most 20 times in 10 s.
 
 use std::io;
 use std::sync::Arc;

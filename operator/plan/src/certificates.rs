@@ -4,6 +4,8 @@
 //! A CA is rotated in three phases, so that every certificate in use is always trusted: add the new CA to the trust bundle, reissue the
 //! certificates with it, and remove the old CA. A phase ends when every running member reports that it has loaded the change and the grace
 //! period for clients has passed.
+//!
+//! A faulty Secret delays CA rotation but not other renewals.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -31,6 +31,9 @@
 //! truncated in that suite, and it does not cover snapshot transfer. The request timeout is raised
 //! from 200 ms to 1 s, a minimum of 100 revisions replaces the minimum request rate, and etcd's
 //! failpoints are not used.
+//!
+//! `TestAuthority` is not run, because it reads the debug output of Go's HTTP/2 server. The skipped
+//! `etcd-client` test needs its Docker network.
 
 mod differences;
 mod outcomes;

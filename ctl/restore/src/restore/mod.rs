@@ -1,4 +1,9 @@
 //! Restores a backup into a running cluster: uploads it in parts, then installs it with one log entry.
+//!
+//! A dry run uploads the backup too, and ends any other upload. Registers arrive just before the
+//! keys. A cluster that has no keys, and was either never written to or never backed up, takes
+//! everything from the backup. Only the member that receives the request checks that both states
+//! fit in memory.
 
 mod replay;
 mod retry;

@@ -12,6 +12,10 @@
 //! other, because the leader's round trips alone cannot distinguish its own slow link from a slow
 //! network. A slow member leaves open connections alone, because a client that lists members
 //! individually would dial the same member again.
+//!
+//! The request timeout grows by three times the recent flush delay of a majority, and the election
+//! timeout by three times the longest recent delay of a round trip. Neither changes for how long a
+//! member refuses to vote, on which lease reads depend.
 
 mod verdict;
 mod window;

@@ -1,4 +1,15 @@
 //! Compares a member with its peers, and decides how long the consequences last.
+//!
+//! A member is slow if its mean delay in three of the last six seconds is four times that of the
+//! worst second of a majority. Delays below 10 ms are ignored, and for the disk below 25 ms. A link
+//! that was already slow when it connected counts as distance.
+//!
+//! - A member becomes ready again 10 s after it was last slow, or as soon as the other members no
+//!   longer form a healthy majority. Each early relapse doubles that time, up to about ten minutes.
+//! - A member that has handed over neither accepts nor starts another such handover for a minute.
+//!   Each repetition doubles that time, up to about an hour. If its successor is slow too, as when
+//!   all members have the same CPU limit, the successor stays for ten minutes, which doubles in the
+//!   same way.
 
 use quorate_raft::quorum::majority;
 use quorate_raft::types::Time;

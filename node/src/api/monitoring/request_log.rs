@@ -4,6 +4,15 @@
 //!
 //! The logs are local to each member, and drop records instead of blocking. Replicating the records
 //! would double the cost of a write, and a blocked output must not stop a quorum.
+//!
+//! A backup or archive stream is also recorded when it starts. Streams, `Lock` and `Campaign` can
+//! wait indefinitely, so they never count as slow; `RangeStream` does. Archivers and replica
+//! clusters poll `Archive/ReadLog`, so its successful calls are recorded once a minute for each
+//! user and IP address.
+//!
+//! The queues hold 8,192 records for `admin`, 4,096 for `denial` (including failed logins), 16,384
+//! for `data`, and 2,048 each for `login`, `quota` and `slow`. A record above 512 bytes counts as
+//! several.
 
 mod line;
 mod parameters;

@@ -1,4 +1,7 @@
 //! `quorate.v1.Quotas`.
+//!
+//! A user can list the quotas that name it, and the quotas without users whose prefixes it may
+//! read. Of other quotas, it sees only the rate limits on prefixes that it may write to.
 
 use std::collections::BTreeMap;
 

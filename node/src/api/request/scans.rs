@@ -2,6 +2,13 @@
 //!
 //! A scan first takes a permit of its user, and then waits for a thread. A user therefore has few scans in the queue for the threads,
 //! however many it sends. There is one more thread than a user has permits, so one user cannot occupy them all.
+//!
+//! Every member applies a writing transaction while later writes wait, so that work is bounded:
+//!
+//! - Its range reads visit up to 4,096 keys. The member that answers the client evaluates longer
+//!   reads afterwards as long scans, with the same results.
+//! - Its range compares cost at most four scans of the keys that they cover, however many compares
+//!   there are.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! Turns the result of a KV call into a response within the client's memory budget.
+//!
+//! KV responses above 16 KiB and gRPC watch responses are encoded while the client reads them. They
+//! share their keys and values with the store, so a large list needs little memory. KV responses
+//! above 4 MiB and watch responses above 64 KiB are never compressed.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;

@@ -1,4 +1,15 @@
 //! The load of one time period, counted by prefix, key, user and client address.
+//!
+//! - Refused calls count as requests, and so does each new watcher and lease renewal. Each watch
+//!   event counts as one key.
+//! - Prefixes end with `/`, and members count the first four levels.
+//! - A range counts under the longest prefix that contains it, and is marked with `*`. So is a key
+//!   longer than 128 bytes.
+//! - A transaction counts under the first key that it writes, or else under its first key. Locks,
+//!   elections and registers count under their names.
+//!
+//! Totals are exact. If a member sees more than 112 names of one kind in five seconds, it keeps the
+//! busiest, and the figures become lower bounds. The counts take at most 16 MiB.
 
 use std::borrow::Cow;
 use std::net::IpAddr;

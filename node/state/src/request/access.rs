@@ -3,6 +3,10 @@
 //! A member's state can lag behind a login that the caller has just made or a permission that it has just been granted. A call may
 //! therefore be admitted based on the local state, but it is rejected only based on the latest state. If no later step checks the call
 //! again, admitting it also requires a recent state.
+//!
+//! If users or roles changed or a backup was restored after a member's last checkpoint, a restart
+//! makes it answer logins and requests for data with `UNAVAILABLE` until it has a leader.
+//! Meanwhile, the users of the checkpoint govern `Status`, `MemberList` and hashes.
 
 use bytes::Bytes;
 

@@ -5,6 +5,10 @@
 //! - The tenant's writes in progress on one member have a total [`WriteWeight`] of at most [`WEIGHT_IN_PROGRESS_MAX`].
 //! - Writes that scan the store get a tenth of the apply thread's time. Every member applies every entry and measures it in its own
 //!   [`ApplyTimeLedger`], so this share holds for the whole cluster without any messages.
+//!
+//! Writes that scan are range compares, range reads and deletes, revocations of leases with many
+//! keys, and fences on long queues. One delay is at most 2 s. A write of up to 16 small keys is
+//! never delayed, and neither is the expiry of a lease.
 
 use std::collections::BTreeMap;
 

@@ -7,6 +7,11 @@
 //! [`QuotaMeter::assess`] is called for every write and needs only the state without its keys. It requests a [`SizeCheck`] on a full
 //! view in two cases: if a limit is nearly reached, or if the state machine has just rejected a similar write. The second case keeps a
 //! flood of rejected writes out of the log.
+//!
+//! A user's part of the store consists of its leases and the keys that it may write, with their
+//! history. Once that is a quarter of the store, the user may not fill the last tenth. The same
+//! applies to the history of a quota that limits `bytes`. A user's shares of the store and of the
+//! registers apply only if another user, not counting root, may write other keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,6 +7,12 @@
 //! Dividing a limit among the members would give a client with one connection only a part of it,
 //! and exchanging counts would add messages to every write. A refusal is delayed, because that is
 //! the only way to slow an application that retries at once.
+//!
+//! A `Txn` counts the puts of its larger branch. A write that is larger than the burst passes when
+//! the burst is unused, and later writes are refused until its excess is paid off. A register write
+//! counts as a put. A transaction across clusters counts as one put with the size of its operations
+//! for the user that begins it, even if it only deletes. For a quota without users, its puts count
+//! when they are prepared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! Only the puts in the executed branches of a write are checked. A write that does not increase the live bytes under a quota is
 //! accepted even if the quota is already exceeded.
+//!
+//! The deletes of a `Txn` free space for its puts. A transaction across clusters reserves its bytes
+//! when it is prepared: it is either aborted then, with the cause `NO_SPACE`, or it can commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

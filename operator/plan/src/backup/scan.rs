@@ -3,6 +3,13 @@
 //! The operator cannot access the backup storage itself. An archiver pod scans the backups that belong to the backup history to which
 //! it writes. For all other backups, a short-lived pod runs `quorate-backup scan`. Exactly one resource starts the scans of each
 //! repository folder: a schedule if the folder has one, and otherwise the newest completed ConsistentBackup.
+//!
+//! The scans run at least this often:
+//!
+//! - The archiver scans the backups of its history every minute, and the archive once a minute for
+//!   each 1,000 objects, up to 10 minutes.
+//! - A pod scans the newest backup of a schedule without a working archiver every 5 minutes.
+//! - One pod for each folder scans the other backups every hour, even if their cluster is gone.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,16 @@
 //! An existing voter has priority. No learner starts while a voter's pod is unscheduled, and a learner that may have taken the voter's
 //! node or quota is removed. The exception is a voter that is being replaced: if there is no spare node, that voter is stopped to free
 //! its node for the learner. The voter is restarted if the learner still cannot run.
+//!
+//! - With required anti-affinity and no spare node, the operator stops the outgoing member after 15
+//!   s to free its node. This needs at least three voters, with all others caught up. If the
+//!   learner cannot run within two minutes, the operator starts an intact outgoing member again,
+//!   and retries after ten minutes.
+//! - An unscheduled voter has priority over a learner for nodes and pod quota, for ten minutes or a
+//!   shorter `replaceUnhealthyAfter`.
+//! - A replacement never gives one zone or node a new majority. It waits with `DomainMajority`, and
+//!   the operator retries placement after ten minutes. While a cluster has fewer voters than
+//!   `replicas`, an existing majority may move to another zone or node.
 
 use quorate_api::PodAntiAffinity;
 

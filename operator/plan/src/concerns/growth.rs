@@ -2,6 +2,10 @@
 //! catches up, and promote it. The operator observes the cluster again after each stage.
 //!
 //! A replacement member catches up as a learner. One joint-consensus change then makes it a voter and removes the old member.
+//!
+//! A learner is removed if it makes no progress for ten minutes, or cannot be scheduled with its
+//! existing volume. Total catch-up time is unlimited. A learner that waits for a node does not
+//! block rolling updates or volume expansion.
 
 use super::capacity::{await_unscheduled_voter, lasting_displacement, vacate_node, yield_to_voter};
 use super::health::{LEARNER_DEADLINE_MS, is_bound_to_nodes, is_unplaced, is_up, runs};

@@ -1,6 +1,11 @@
 //! Formats the record of a request as one line of JSON. `docs/operate/audit-logging.md` lists the fields.
 //!
 //! Error messages are left out, because they can quote stored values.
+//!
+//! The list of a transaction's keys has the writes first, and ends when the line reaches 256 KiB,
+//! or 2 KiB for a denial. A nested `Txn` lists both of its branches. A failed login omits an
+//! unknown user name, because it may be a password. A call that is denied before its request is
+//! read has no key.
 
 use std::fmt::Display;
 use std::io::Write;

@@ -1,4 +1,8 @@
 //! Finds the children of a key prefix, or the largest children, in a bounded number of tree searches.
+//!
+//! The ranking of a first level with up to 1,024 children is exact. Otherwise it covers at least
+//! every child with more than 0.1% of the total. A report has at most 2,000 rows, and names are cut
+//! to 1,024 bytes.
 
 use bytes::Bytes;
 
