@@ -21,17 +21,17 @@
 //! `cargo xtask fixtures RELEASE` builds one release, such as `0.4`, and regenerates its directory
 //! in `e2e/fixtures`. Do not edit these files.
 //!
-//! - `data.tar.gz`, `state.txt` (since `c8fc396`): The data directories of three killed members that used
-//!   each feature of the release, and what they reported.
+//! - `data.tar.gz`, `state.txt` (since `c8fc396`): The data directories of three killed members
+//!   that used each feature of the release, and what they reported.
 //! - `backup.db`, `backup.txt` (since 0.1): A backup and its contents.
-//! - `public-names.txt` (since 0.1): Commands, flags, variables, routes, metrics, RPCs, fields, chart
-//!   values, headers, labels and annotations.
-//! - `repositories.tar.gz`, `repositories.txt` (since 0.3): A plain and an encrypted repository, whose
-//!   archives span a rise of the cluster version.
-//! - `ledger.sql`, `ledger-prepared.sql`, `ledger.txt` (since 0.3): The tables of `quorate-postgres`, a
-//!   prepared transaction, and the adapter's responses.
-//! - `roles.tar.gz`, `roles.txt` (since 0.4): Clusters after a switchover, a migration, a move back and a
-//!   demotion.
+//! - `public-names.txt` (since 0.1): Commands, flags, variables, routes, metrics, RPCs, fields,
+//!   chart values, headers, labels and annotations.
+//! - `repositories.tar.gz`, `repositories.txt` (since 0.3): A plain and an encrypted repository,
+//!   whose archives span a rise of the cluster version.
+//! - `ledger.sql`, `ledger-prepared.sql`, `ledger.txt` (since 0.3): The tables of
+//!   `quorate-postgres`, a prepared transaction, and the adapter's responses.
+//! - `roles.tar.gz`, `roles.txt` (since 0.4): Clusters after a switchover, a migration, a move back
+//!   and a demotion.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,7 +1,7 @@
 //! The result of a repository command. The operator and scripts read its JSON form.
 //!
-//! `--result-file` writes the result to a file such as `/dev/termination-log`, shortened to 2 kB and marked
-//! `truncated` if necessary. The backups of a cut may use 4 kB.
+//! `--result-file` writes the result to a file such as `/dev/termination-log`, shortened to 2 kB
+//! and marked `truncated` if necessary. The backups of a cut may use 4 kB.
 
 use jiff::Timestamp;
 use quorate_repository::{
