@@ -110,6 +110,7 @@ fn with_status(intent: &Intent, mut pass: PassResult, previous: Option<&Consiste
         now_ms: clock::now_ms(),
         failure: pass.failure().as_deref(),
     });
+    pass.status.findings.clone_from(&pass.seen.findings);
     pass
 }
 

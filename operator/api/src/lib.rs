@@ -42,9 +42,9 @@ pub use spec::{
     SecretRef, Storage, Timing, TimingProfile, Tls, TlsListener, TlsMode, Topology,
 };
 pub use status::{
-    AwaitedVoterStatus, Condition, ConditionStatus, ConsistentClusterStatus, FailoverStatus, LeaderStatus,
-    MemberStatus, MembershipStatus, OperationStatus, OperatorStatus, ParticipantStatus, PlannedStepStatus,
-    QuorumStatus, RaftStatus, SurvivesStatus, status_differs,
+    AwaitedVoterStatus, Condition, ConditionStatus, ConsistentClusterStatus, FailoverStatus, FindingStatus,
+    LeaderStatus, MemberStatus, MembershipStatus, OperationStatus, OperatorStatus, ParticipantStatus,
+    PlannedStepStatus, QuorumStatus, RaftStatus, SurvivesStatus, status_differs,
 };
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 pub use vocabulary::{ConditionReason, ConditionType, EventReason};

@@ -106,10 +106,28 @@ pub struct ConsistentClusterStatus {
     /// The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or unsafe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_valid_spec: Option<String>,
+    /// The warnings and critical findings that the members report, as `quoratectl status` shows them. The most severe come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 15))]
+    pub findings: Vec<FindingStatus>,
     /// The health and progress of the cluster. Ready summarizes the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 24), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct FindingStatus {
+    /// The kind of problem, such as MemberSlow.
+    pub reason: String,
+    /// Name of the affected member. Not set if the problem concerns the whole cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub member: String,
+    /// What was observed.
+    pub message: String,
+    /// What to do about it.
+    pub remedy: String,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
@@ -401,6 +419,9 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     }
     for step in &mut status.plan {
         step.have = None;
+    }
+    for finding in &mut status.findings {
+        finding.message = without_digits(&finding.message);
     }
     for condition in &mut status.conditions {
         condition.message = without_digits(&condition.message);

@@ -110,10 +110,11 @@ fn line(out: &mut String, label: &str, text: &str) {
     let _ = writeln!(out, "{label:<LABEL$} {text}");
 }
 
-/// Returns the status lines for recoveries, backups and users. Only the first line of each group has a label.
+/// Returns the status lines for findings, recoveries, backups and users. Only the first line of each group has a label.
 fn related_lines(status: &ConsistentClusterStatus, related: &RelatedResources, now_ms: i64, colors: Colors) -> String {
     let mut out = String::new();
     for (label, lines) in [
+        ("FINDINGS", status.findings.iter().map(|found| format!("{}; {}", found.message, found.remedy)).collect()),
         ("RECOVERY", related.recovery_lines(colors)),
         ("BACKUPS", related.backup_lines(now_ms, colors)),
         ("USERS", related.user_lines(status.authentication_enabled, colors)),

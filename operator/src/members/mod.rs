@@ -4,6 +4,7 @@
 //! This module never retries a call.
 
 mod alarms;
+mod findings;
 mod largest_prefixes;
 mod replica;
 mod stalls;
@@ -22,6 +23,7 @@ use quorate_plan::{
 };
 use quorate_proto::admin::v1 as wire;
 use quorate_proto::admin::v1::admin_client::AdminClient;
+use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_trust::{ServerCheck, ServerVerifier, TrustStore, parse_certificates};
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
@@ -186,6 +188,13 @@ fn config_at(at: ConfigId) -> wire::ConfigId {
     wire::ConfigId { incarnation, term, index }
 }
 
+struct MemberAnswer {
+    report: MemberReport,
+    since: Instant,
+    tls_listeners: Vec<wire::TlsPlane>,
+    findings: Vec<ClusterFinding>,
+}
+
 impl MemberClients {
     /// Queries the members, and adds the results to the observation: each member's report and alarms, the outcome of a linearizable
     /// read, and the authentication status.
@@ -200,9 +209,11 @@ impl MemberClients {
         });
         let (mut reported, mut listeners, mut out_of_reach) =
             (Vec::<(MemberReport, Instant)>::new(), Vec::new(), BTreeMap::new());
+        let mut all_findings = Vec::new();
         for (name, answer) in join_all(answers).await {
             match answer {
-                Ok((report, since, tls_listeners)) => {
+                Ok(MemberAnswer { report, since, tls_listeners, findings }) => {
+                    all_findings.extend(findings);
                     reported.push((report, since));
                     listeners.push((name, tls_listeners));
                 }
@@ -214,6 +225,7 @@ impl MemberClients {
                 pod.out_of_reach = out_of_reach.remove(&record.name).flatten();
             }
         }
+        seen.findings = findings::for_status(all_findings);
         seen.tls = listeners.into_iter().collect();
         let alarms = join_all(reported.iter().map(|(report, _)| self.alarms(&report.record, seen)));
         let (probe, authentication, alarms) =
@@ -234,7 +246,7 @@ impl MemberClients {
         pod_uid: String,
         url: &str,
         tls: Option<&AdminTls>,
-    ) -> Result<(MemberReport, Instant, Vec<wire::TlsPlane>), Option<String>> {
+    ) -> Result<MemberAnswer, Option<String>> {
         // Measure the report's age from the time of the request, so that it is never understated.
         let asked = Instant::now();
         let mut client = self.client(url, tls).map_err(|error| Some(error.to_string()))?;
@@ -242,7 +254,8 @@ impl MemberClients {
         match answer {
             Ok(Ok(response)) => {
                 let mut response = response.into_inner();
-                let listeners = std::mem::take(&mut response.tls);
+                let tls_listeners = std::mem::take(&mut response.tls);
+                let findings = std::mem::take(&mut response.findings);
                 let positions = stalls::LogPositions::of(&response);
                 let mut report = member_report(response, record, pod_uid).ok_or(None)?;
                 let mut timers = self.stalls.lock().expect("the lock is not poisoned");
@@ -251,7 +264,7 @@ impl MemberClients {
                     flush_ms: report.flush_wait_ms,
                     commit_ms: report.commit_wait_ms,
                 } = timers.observe(&report.pod_uid, positions, asked);
-                Ok((report, asked, listeners))
+                Ok(MemberAnswer { report, since: asked, tls_listeners, findings })
             }
             Ok(Err(status)) => {
                 tracing::debug!(member = record.name, "no report: {}", describe_status(&status));

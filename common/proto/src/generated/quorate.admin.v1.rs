@@ -192,6 +192,9 @@ pub struct StatusResponse {
     /// absent unless this member is much slower than its peers
     #[prost(message, optional, tag = "81")]
     pub slow: ::core::option::Option<Slowness>,
+    /// those that this member contributes to Diagnostics.Diagnose
+    #[prost(message, repeated, tag = "82")]
+    pub findings: ::prost::alloc::vec::Vec<super::super::v1::ClusterFinding>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Slowness {

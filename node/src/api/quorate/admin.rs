@@ -3,16 +3,20 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use quorate_member::slowness::SlowCause;
 use quorate_proto::admin::v1 as pb;
 use quorate_proto::admin::v1::admin_server::Admin;
+use quorate_proto::etcdserverpb::AlarmType;
 use quorate_raft::RoleName;
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership};
 use quorate_state::{Command, Feature, Overview, SettingChange};
 use tonic::{Request, Response, Status};
 
+use crate::api::etcd::alarms;
 use crate::api::monitoring::health::Readiness;
 use crate::api::monitoring::replication::policy_status;
+use crate::api::quorate::findings::OwnFacts;
 use crate::api::quorate::register::register_status;
 use crate::api::quorate::replica::replica_status;
 use crate::api::request::{Call, WritePath, status};
@@ -24,7 +28,7 @@ use crate::config::synchronous::OVERRIDES;
 use crate::engine::handle::NodeStatus;
 use crate::features::registers::Registers;
 use crate::features::registers::change_members;
-use crate::features::transactions::Transactions;
+use crate::features::transactions::{Transactions, unix_ms};
 use crate::system::clock;
 use crate::tls::ListenerGroup;
 use crate::tls::Tls;
@@ -161,6 +165,21 @@ pub(crate) struct AdminApi {
 }
 
 impl Call<AdminApi> {
+    pub(super) fn own_facts<'a>(&self, status: &'a pb::StatusResponse) -> OwnFacts<'a> {
+        let handle = self.handle();
+        let delays = handle.status().delays;
+        OwnFacts {
+            status,
+            quota_bytes: handle.memory().quota_bytes(),
+            is_full: !alarms::active(handle, AlarmType::Nospace).is_empty(),
+            is_corrupt: alarms::is_corrupt(handle),
+            flush_us: delays.of(SlowCause::Disk).typical_us,
+            lateness_us: delays.of(SlowCause::Cpu).typical_us,
+            now_ms: unix_ms(),
+        }
+    }
+
+    /// Returns the status without its findings.
     pub(super) fn own_status(&self) -> pb::StatusResponse {
         let (status, overview, now_us) = (self.handle().status(), self.handle().overview(), clock::now().0);
         let (raft, identity) = (&status.raft, self.handle().identity());
@@ -254,7 +273,8 @@ impl Call<AdminApi> {
 #[tonic::async_trait]
 impl Admin for Call<AdminApi> {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        Ok(Response::new(self.own_status()))
+        let status = self.own_status();
+        Ok(Response::new(pb::StatusResponse { findings: self.own_facts(&status).findings(), ..status }))
     }
 
     async fn probe(&self, _: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {

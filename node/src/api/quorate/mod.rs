@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod archive;
 pub(super) mod diagnostics;
 pub(crate) mod fault_admin;
+mod findings;
 pub(crate) mod history;
 pub(crate) mod quota;
 pub(crate) mod register;

@@ -103,6 +103,8 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
             .or_else(|| Some(previous?.participant_hashes.clone()))
             .unwrap_or_default(),
         last_valid_spec: cluster.map(|cluster| accepted(cluster, &facts.view).to_owned()),
+        // The members derive the findings, and the caller adds them.
+        findings: Vec::new(),
         conditions: conditions::conditions(&facts),
     }
 }

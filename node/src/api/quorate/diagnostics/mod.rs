@@ -1,14 +1,11 @@
 //! `quorate.v1.Diagnostics`: collects the state of every member, and answers the same question from other members.
 
-mod findings;
 mod history;
 mod locks;
 
 use std::sync::{Arc, Mutex};
 
-use quorate_member::slowness::SlowCause;
 use quorate_process::locked;
-use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::quorate::v1::diagnostics_server::Diagnostics;
 use quorate_proto::quorate::v1::top_request::Order;
 use quorate_proto::quorate::v1::{DiagnoseRequest, Diagnosis, ListLocksRequest, ListLocksResponse, MemberState};
@@ -16,15 +13,13 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::admin::AdminApi;
+use super::findings;
 use crate::api::ForLearner;
-use crate::api::etcd::alarms;
 use crate::api::monitoring::{MonitoringApi, metrics};
 use crate::api::request::freshness::recent_overview;
 use crate::api::request::{Call, Scans};
 use crate::features::leases::LeaseService;
 use crate::features::load::{LoadService, TopQuery};
-use crate::features::transactions::unix_ms;
-use findings::OwnFacts;
 use history::MemberHistory;
 
 /// The optional parts of a member's state, as bits of the request to that member.
@@ -55,17 +50,8 @@ impl DiagnosticsApi {
     }
 
     fn own_state(&self, parts: u32) -> MemberState {
-        let (handle, status) = (self.admin.handle(), self.admin.own_status());
-        let delays = handle.status().delays;
-        let facts = OwnFacts {
-            status: &status,
-            quota_bytes: handle.memory().quota_bytes(),
-            is_full: !alarms::active(handle, AlarmType::Nospace).is_empty(),
-            is_corrupt: alarms::is_corrupt(handle),
-            flush_us: delays.of(SlowCause::Disk).typical_us,
-            lateness_us: delays.of(SlowCause::Cpu).typical_us,
-            now_ms: unix_ms(),
-        };
+        let status = self.admin.own_status();
+        let facts = self.admin.own_facts(&status);
         let mut state = MemberState {
             id: status.member_id,
             name: status.name.clone(),
