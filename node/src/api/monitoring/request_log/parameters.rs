@@ -13,8 +13,8 @@ use crate::api::request::wire_fields::{WireValue, bytes_of, fields};
 #[rustfmt::skip]
 const SAFE_TEXT: &[&str] = &[
     "name", "user", "users", "role", "key", "range_end", "prefix", "prefixes", "resource", "id", "gone", "source", "source_name", "version",
-    "peerURLs", "peer_urls", "client_urls",
 ];
+const URLS: &[&str] = &["peerURLs", "peer_urls", "client_urls"];
 /// The only repeated message fields that are logged. Other repeated fields contain user data.
 const SAFE_LISTS: &[&str] = &["limits"];
 const ITEMS_MAX: usize = 64;
@@ -92,6 +92,8 @@ fn text_or_message(field: &FieldDescriptor, bytes: &[u8], depth: usize) -> Optio
         Kind::Message(nested) if depth < DEPTH_MAX && (!field.is_list() || SAFE_LISTS.contains(&field.name())) => {
             Some(Value::Object(object(&nested, bytes, false, depth + 1)))
         }
+        // A URL with credentials is refused, but the refusal is logged too.
+        Kind::String if URLS.contains(&field.name()) => bytes.rsplit(|byte| *byte == b'@').next().map(text),
         Kind::String | Kind::Bytes if SAFE_TEXT.contains(&field.name()) => Some(text(bytes)),
         _ => None,
     }

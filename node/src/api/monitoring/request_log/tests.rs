@@ -70,6 +70,11 @@ fn no_request_log_line_contains_a_value_or_a_secret() {
     for (operation, request, shown) in [
         ("etcdserverpb.Auth/Authenticate", json!({"name": secret, "password": secret}), Value::Null),
         (
+            "etcdserverpb.Cluster/MemberAdd",
+            json!({"peerURLs": [format!("http://a:{secret}@b:2380"), "http://c:2380"]}),
+            json!({"peerURLs": ["b:2380", "http://c:2380"]}),
+        ),
+        (
             "etcdserverpb.Auth/UserAdd",
             json!({"name": "a", "password": secret, "hashedPassword": secret}),
             json!({"name": "a"}),
