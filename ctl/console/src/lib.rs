@@ -35,7 +35,7 @@ pub async fn start(port: u16, source: Arc<dyn ConsoleSource>) -> io::Result<watc
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
     let access = access::BrowserAccess::new(format!("http://{}/", listener.local_addr()?))?;
     let links = access.links();
-    let router = routes::router(routes::ConsoleServer { access, source });
+    let router = routes::router(routes::ConsoleServer { access, source, silent: relay::SilentEndpoints::default() });
     // axum retries a failed accept, so this task never ends.
     tokio::spawn(async move { axum::serve(listener, router).await });
     Ok(links)

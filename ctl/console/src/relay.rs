@@ -1,10 +1,13 @@
 //! Sends the page's requests to a member. The browser supplies only the name of a listed method and one request message.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Bytes, to_bytes};
 use axum::http::{Request, header};
 use futures::future::poll_fn;
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::codegen::Body as _;
 use tonic::{Code, Status};
@@ -35,6 +38,26 @@ const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The size of the gRPC message prefix, which holds a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 
+/// The endpoints, by cluster, whose last reading timed out. Only one request at a time waits for such an endpoint, because all tabs of a
+/// browser share six connections to the console.
+#[derive(Default)]
+pub(crate) struct SilentEndpoints(Mutex<BTreeMap<(String, String), Arc<Semaphore>>>);
+
+impl SilentEndpoints {
+    async fn read<T>(&self, key: (String, String), reading: impl Future<Output = T>) -> Result<T, Status> {
+        let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = all().get(&key).cloned().map(Semaphore::try_acquire_owned);
+        let _turn = turn.transpose().map_err(|_| timed_out())?;
+        let result = tokio::time::timeout(TIME_LIMIT, reading).await.map_err(|_| timed_out());
+        if result.is_ok() {
+            all().remove(&key);
+        } else {
+            all().entry(key).or_insert_with(|| Arc::new(Semaphore::new(1)));
+        }
+        result
+    }
+}
+
 /// Relays requests to one member of a [`ConsoleSource`].
 pub(crate) struct MemberRelay<'a> {
     pub source: &'a dyn ConsoleSource,
@@ -44,13 +67,13 @@ pub(crate) struct MemberRelay<'a> {
 
 impl MemberRelay<'_> {
     /// Returns the member's metrics in the Prometheus text format.
-    pub async fn metrics(&self) -> Result<Bytes, Status> {
+    pub async fn metrics(&self, silent: &SilentEndpoints) -> Result<Bytes, Status> {
         let reading = async {
             let response = self.send(Request::get("/metrics").body(Body::empty())).await?;
             let body = axum::body::Body::new(response.into_body());
             to_bytes(body, RESPONSE_BYTES_MAX).await.map_err(|error| Status::unavailable(error.to_string()))
         };
-        tokio::time::timeout(TIME_LIMIT, reading).await.map_err(|_| timed_out())?
+        silent.read((self.cluster.to_owned(), self.endpoint.to_owned()), reading).await?
     }
 
     /// Makes a unary call with an encoded message, and returns the encoded response.
@@ -98,5 +121,27 @@ async fn read_message(response: MemberResponse) -> Result<Bytes, Status> {
         Some(status) if status.code() != Code::Ok => Err(status),
         Some(_) if framed.len() >= PREFIX_BYTES => Ok(Bytes::from(framed).slice(PREFIX_BYTES..)),
         _ => Err(Status::unavailable("the member's response is incomplete")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_one_request_waits_for_an_endpoint_that_timed_out() {
+        let (silent, key) = (SilentEndpoints::default(), |endpoint: &str| (String::new(), endpoint.to_owned()));
+        assert!(silent.read(key("frozen"), pending::<()>()).await.is_err());
+        let mut waiting = Box::pin(silent.read(key("frozen"), pending::<()>()));
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(matches!(silent.read(key("frozen"), pending::<()>()).now_or_never(), Some(Err(_))));
+        assert!(silent.read(key("healthy"), ready(())).await.is_ok());
+        drop(waiting);
+        assert!(silent.read(key("frozen"), ready(())).await.is_ok());
+        assert!(silent.0.lock().expect("not poisoned").is_empty());
     }
 }

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::access::{BrowserAccess, check_host_and_origin};
 use crate::assets;
-use crate::relay::MemberRelay;
+use crate::relay::{MemberRelay, SilentEndpoints};
 use crate::source::{ConsoleSource, Document};
 
 /// The headers that are sent with every response. The content security policy allows only the console's own files and forbids the DOM
@@ -42,6 +42,7 @@ const DOCUMENT_TIME_LIMIT: Duration = Duration::from_secs(30);
 pub(crate) struct ConsoleServer {
     pub access: BrowserAccess,
     pub source: Arc<dyn ConsoleSource>,
+    pub silent: SilentEndpoints,
 }
 
 pub(crate) fn router(server: ConsoleServer) -> Router {
@@ -84,7 +85,9 @@ impl ConsoleServer {
             (&Method::GET, "cluster") => self.document(Document::Cluster, cluster).await,
             (&Method::GET, "events") => self.document(Document::Events, cluster).await,
             (&Method::GET, "backups") => self.document(Document::Backups, cluster).await,
-            (&Method::GET, "metrics") => member.metrics().await.map(|text| content("text/plain; charset=utf-8", text)),
+            (&Method::GET, "metrics") => {
+                member.metrics(&self.silent).await.map(|text| content("text/plain; charset=utf-8", text))
+            }
             (&Method::POST, _) if let Some(method) = name.strip_prefix("call/") => call(&member, method, body).await,
             _ => return not_found(),
         };

@@ -33,7 +33,7 @@ impl ConsoleSource for RecordingSource {
 fn server() -> (ConsoleServer, Arc<RecordingSource>) {
     let source = Arc::new(RecordingSource::default());
     let access = BrowserAccess::new("http://127.0.0.1:4000/".to_owned()).unwrap();
-    (ConsoleServer { access, source: source.clone() }, source)
+    (ConsoleServer { access, source: source.clone(), silent: Default::default() }, source)
 }
 
 fn current_token(server: &ConsoleServer) -> String {

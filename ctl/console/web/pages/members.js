@@ -35,8 +35,12 @@ const CHARTS = [
 /** The moment that the user points at. @type {number | undefined} */
 let cursorMs;
 
-/** One line for each member. A point is the highest sample of its step. @param {PageContext} context @param {MemberState[]} members */
-function memberCharts({ refresh }, members) {
+/**
+ * One line for each member. A point is the highest sample of its step.
+ * @param {PageContext} context
+ * @param {MemberState[]} members
+ */
+function memberCharts({ refresh }, members, charts = CHARTS) {
   /** @type {Map<number, (Sample & { id: string })[]>} */
   const steps = new Map();
   for (const { id, samples } of members) {
@@ -61,7 +65,7 @@ function memberCharts({ refresh }, members) {
       refresh();
     },
   };
-  const drawn = CHARTS.map(([title, value, format, lowestTop]) => {
+  const drawn = charts.map(([title, value, format, lowestTop]) => {
     const lines = members.map(({ id, name }, at) => ({
       label: name,
       style: STYLES[at % STYLES.length] ?? "",
@@ -73,6 +77,20 @@ function memberCharts({ refresh }, members) {
     return chart(title, axis, lines, format, lowestTop);
   });
   return h("div.charts", {}, drawn);
+}
+
+/** The overview's part of the history, which also covers the time before the page was opened. @param {PageContext} context */
+export function lastHour(context) {
+  const members = context.monitor.diagnosis.value?.members;
+  if (!members) return undefined;
+  /** @type {typeof CHARTS} */
+  const charts = CHARTS.slice(0, 3).map(([title, ...rest]) => [`${title}, by member`, ...rest]);
+  return h(
+    "section",
+    { "aria-label": "Last hour" },
+    h("header.section", {}, h("h2", {}, "Last hour"), h("a", { href: context.link({}, "members") }, "Members")),
+    memberCharts(context, members, charts),
+  );
 }
 
 /** @param {Diagnosis["findings"]} findings */

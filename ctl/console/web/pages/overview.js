@@ -4,6 +4,7 @@ import { quorumOf } from "../data/health.js";
 import { h } from "../ui/dom.js";
 import { count, duration, integer, percent, size } from "../ui/format.js";
 import { badge, bar, card, code, figure, muted, notice } from "../ui/widgets.js";
+import { lastHour } from "./members.js";
 import { charts } from "./overview_charts.js";
 import { memberZones } from "./overview_members.js";
 import { operatorCard } from "./overview_operator.js";
@@ -90,6 +91,7 @@ export function overview(context) {
     replicaCard(context),
     memberZones(context.monitor.view().members),
     charts(context),
+    lastHour(context),
     h("div.columns", {}, context.platform !== "standalone" && operatorCard(context.monitor), events),
   ];
 }
