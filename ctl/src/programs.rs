@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use clap::error::{ContextKind, ContextValue};
 
 use crate::backup::{self, BackupCommand};
 use crate::tx::program::QuorateTx;
@@ -53,5 +54,17 @@ pub async fn tx_main() -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn ctl_main() -> ExitCode {
-    Quoratectl::parse().run().await
+    Quoratectl::try_parse().unwrap_or_else(|error| with_equivalent(error).exit()).run().await
+}
+
+/// Commands of etcdctl that have another name here.
+const EQUIVALENTS: [(&str, &str); 4] =
+    [("endpoint", "status"), ("snapshot", "backup"), ("version", "--version"), ("make-mirror", "replica")];
+
+fn with_equivalent(mut error: clap::Error) -> clap::Error {
+    let given = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+    if let Some((_, ours)) = EQUIVALENTS.iter().find(|(theirs, _)| given.as_deref() == Some(theirs)) {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String((*ours).to_owned()));
+    }
+    error
 }

@@ -11,6 +11,7 @@ use quorate_proto::quorate::v1::quotas_client::QuotasClient;
 use quorate_state::quota::{QuotaName, Resource};
 use serde_json::{Value, json};
 
+use crate::changes::text::printable;
 use crate::invocation::Invocation;
 use crate::output::{base64, hex};
 use crate::usage::UsageError;
@@ -212,7 +213,7 @@ async fn holders(client: &Client, leases_of: Option<String>, invocation: &Invoca
         return invocation.print(&leases, json!({"leases": leases, "more": held.has_more_leases}));
     }
     let line = |holder: &pb::QuotaHolder| {
-        let user = if holder.user.is_empty() { "(no owner)".to_owned() } else { shown(&holder.user) };
+        let user = if holder.user.is_empty() { "(no owner)".to_owned() } else { printable(&holder.user) };
         let amounts: Vec<_> = holder.held.iter().map(|held| format!("{}={}", held.resource, held.amount)).collect();
         format!("{user}: {}", amounts.join(" "))
     };
@@ -223,11 +224,6 @@ async fn holders(client: &Client, leases_of: Option<String>, invocation: &Invoca
 
 fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Escapes control characters, which could otherwise change the terminal.
-fn shown(bytes: &Bytes) -> String {
-    text(bytes).escape_debug().to_string()
 }
 
 fn amounts_json(amounts: &[pb::QuotaAmount]) -> Value {
@@ -246,8 +242,8 @@ fn status_json(status: &pb::QuotaStatus) -> Value {
 /// A heading, and a row for each resource that is limited or in use.
 fn status_lines(status: &pb::QuotaStatus) -> Vec<String> {
     let quota = status.quota.clone().unwrap_or_default();
-    let users = quota.users.iter().map(|user| format!("user {}", shown(user)));
-    let prefixes = quota.prefixes.iter().map(|prefix| format!("prefix \"{}\"", shown(prefix)));
+    let users = quota.users.iter().map(|user| format!("user {}", printable(user)));
+    let prefixes = quota.prefixes.iter().map(|prefix| format!("prefix \"{}\"", printable(prefix)));
     let subjects: Vec<_> = users.chain(prefixes).collect();
     let mode = if quota.report_only { " (report only)" } else { "" };
     let row = |resource: &str, [used, limit, breaches]: [&str; 3]| {
@@ -260,7 +256,12 @@ fn status_lines(status: &pb::QuotaStatus) -> Vec<String> {
         let amounts @ [used, limit, _] = [&status.used, &quota.limits, &status.breaches].map(find);
         if limit.is_some() || used > Some(0) {
             let cells = amounts.map(|amount| amount.map_or("-".to_owned(), |amount| amount.to_string()));
-            lines.push(row(resource, cells.each_ref().map(String::as_str)));
+            let mut line = row(resource, cells.each_ref().map(String::as_str));
+            if resource.contains("bytes") && used.max(limit) >= Some(1_024) {
+                let sizes: Vec<String> = [used, limit].into_iter().flatten().map(quorate_process::size).collect();
+                line += &format!("  ({})", sizes.join(" of "));
+            }
+            lines.push(line);
         }
     }
     lines

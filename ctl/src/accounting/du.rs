@@ -259,7 +259,10 @@ fn store_lines(prefix: &[u8], response: &SizesResponse) -> Vec<String> {
     let part = |bytes, name: String| vec![String::new(), size(bytes), share(bytes, store), name];
     let mut parts = vec![
         part(total.live_bytes, format!("keys ({})", total.keys)),
-        part(total.history_bytes, format!("history, which `quoratectl compact {}` would discard", response.revision)),
+        part(
+            total.history_bytes,
+            format!("history, which `quoratectl compact {}` would discard; undo needs it", response.revision),
+        ),
     ];
     let tables = response.tables.iter();
     parts.extend(
@@ -305,7 +308,7 @@ mod tests {
     #[test]
     fn the_row_for_omitted_children_follows_its_siblings_and_control_characters_are_escaped() {
         let found = names(&[], &[(b"a/", 1, Some(1)), (b"a/\x1b[2J\n\xff/", 2, None), (b"b/", 1, Some(0))]);
-        assert_eq!(found, ["PREFIX", "a/", r"  a/\u{1b}[2J\n\xff/", "  (others)", "b/", "(others)", "(total)"]);
+        assert_eq!(found, ["PREFIX", "a/", r"  a/\x1b[2J\n\xff/", "  (others)", "b/", "(others)", "(total)"]);
     }
 
     #[test]

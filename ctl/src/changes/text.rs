@@ -62,6 +62,10 @@ pub(crate) fn printable(bytes: &[u8]) -> String {
         for character in chunk.valid().chars() {
             match character {
                 '"' | '\'' => text.push(character),
+                // Invisible characters appear as their bytes, as in the console.
+                _ if character.escape_debug().nth(1) == Some('u') => {
+                    text.extend(character.to_string().bytes().map(|byte| format!("\\x{byte:02x}")));
+                }
                 _ => text.extend(character.escape_debug()),
             }
         }
@@ -94,7 +98,7 @@ mod tests {
 
     #[test]
     fn keys_and_values_are_escaped_and_shortened_for_display() {
-        assert_eq!(printable(b"a\n\x1b[2J\xff\xc3\xa9\""), r#"a\n\u{1b}[2J\xffé""#);
+        assert_eq!(printable(b"a\n\x1b[2J\xff\xc3\xa9\""), r#"a\n\x1b[2J\xffé""#);
         assert_eq!(value(&[b'x'; 1000]), format!("\"{}...\" (1000 bytes)", "x".repeat(48)));
         assert_eq!(["deploy", "it's $(x)"].map(|name| shell_word(name.as_bytes())), ["deploy", r"'it'\''s $(x)'"]);
     }

@@ -16,8 +16,13 @@ const NODE_MIN: (u32, u32) = (20, 0);
 const BUILD_PROGRAMS: [(&str, &str); 6] =
     [("cc", "gcc"), ("make", "make"), ("strip", "binutils"), ("tar", "tar"), ("bash", "bash"), ("git", "git")];
 /// Programs that the tests install with apt-get if they are missing.
-const SERVER_PROGRAMS: [(&str, &str); 4] =
-    [("curl", "curl"), ("openssl", "openssl"), ("ssh-keygen", "openssh-client"), ("pg_createcluster", "postgresql")];
+const SERVER_PROGRAMS: [(&str, &str); 5] = [
+    ("curl", "curl"),
+    ("openssl", "openssl"),
+    ("ssh-keygen", "openssh-client"),
+    ("pg_createcluster", "postgresql"),
+    ("strace", "strace"),
+];
 
 /// The tools and permissions that were found on this machine.
 #[derive(Debug, Default)]

@@ -52,6 +52,22 @@ fn one_endpoint_shows_a_dead_member_and_then_a_lost_quorum() {
 }
 
 #[test]
+fn a_member_with_a_slow_disk_is_named() {
+    let mut cluster = Testbed::configure(3, "http", &[]);
+    let delay = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_exit=400000";
+    cluster.members[2].wrapper = delay.split(' ').map(str::to_owned).collect();
+    let cluster = cluster.launch();
+    let script = format!("quoratectl put k v; quoratectl --endpoints {} status", cluster.members[0].client_url);
+    finds(
+        &cluster,
+        &script,
+        1,
+        &["WARNING MemberSlow", &format!("{} is slow: its log writes", cluster.members[2].name)],
+    );
+    check(&cluster, &[("quoratectl endpoint health", 2, "similar subcommand exists: 'status'")]);
+}
+
+#[test]
 fn a_starved_member_is_named() {
     let cluster = Testbed::start(3, &[]);
     let victim = &cluster.members[cluster.leader()];

@@ -86,8 +86,8 @@ async fn du_and_top_cover_all_members_obey_permissions_and_need_no_quorum() {
     enable_authentication(&client).await;
     let steps = [
         ("quoratectl --user root:p put secret/1 v && quoratectl --user ann:p put a/1 v", 0, "OK\nOK\n"),
-        ("quoratectl --user ann:p du --depth 2", 0, r"  a/\u{1b}[2J\n\xff"),
-        ("quoratectl --user ann:p top --window 5m", 0, r"a/\u{1b}[2J\n\xff"),
+        ("quoratectl --user ann:p du --depth 2", 0, r"  a/\x1b[2J\n\xff"),
+        ("quoratectl --user ann:p top --window 5m", 0, r"a/\x1b[2J\n\xff"),
         ("quoratectl --user root:p top --window 5m", 0, "127.0.0.1 (ann, root)"),
         (
             "(quoratectl --user ann:p du; quoratectl --user ann:p top) 2>&1 | grep -cE 'root|secret|churn|leases'",
