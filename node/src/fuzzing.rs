@@ -24,7 +24,7 @@ pub fn frame(data: &[u8]) {
 
 /// Reads frames from a byte stream until the first error.
 pub fn frame_stream(mut data: &[u8]) {
-    futures::executor::block_on(async { while transport::read_frame(&mut data).await.is_ok() {} });
+    futures_executor::block_on(async { while transport::read_frame(&mut data).await.is_ok() {} });
 }
 
 /// Parses the file in which a member records its peers' identities.

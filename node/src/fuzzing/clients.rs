@@ -37,7 +37,7 @@ fn json_messages(method: &MethodDescriptor, body: &[u8], part_bytes: usize) -> V
     let parts: Vec<_> =
         body.chunks(part_bytes).map(|part| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)))).collect();
     let body = Body::new(StreamBody::new(futures::stream::iter(parts)));
-    let mut frames = match futures::executor::block_on(from_json::asked(body, method, usize::MAX, &Arc::default())) {
+    let mut frames = match futures_executor::block_on(from_json::asked(body, method, usize::MAX, &Arc::default())) {
         Ok(frames) => frames.boxed(),
         Err(refused) => return vec![Err(refused.code())],
     };
