@@ -41,8 +41,10 @@ pub(crate) fn judged(edit: &ValidatedCluster, observed: &Observation) -> Validat
 pub(crate) fn accepted<'a>(cluster: &'a ValidatedCluster, view: &ClusterView<'_>) -> &'a str {
     let may_be_unsafe = |before: &&ValidatedCluster| {
         let is_running = before.replicas > 0 && cluster.replicas > 0 && view.observed.objects.bootstrapped.is_some();
-        is_running
-            && (lowered_bounds(before, cluster, view.observed).next().is_some() || before.settings != cluster.settings)
+        let affects_policy = before.settings != cluster.settings
+            || before.domains != cluster.domains
+            || cluster.replicas < before.replicas;
+        is_running && (affects_policy || lowered_bounds(before, cluster, view.observed).next().is_some())
     };
     let is_judged = view.leader.is_some_and(|leader| leader.report.alarms.is_some());
     &cluster.previous.as_deref().filter(|_| !is_judged).filter(may_be_unsafe).unwrap_or(cluster).json
@@ -78,7 +80,10 @@ fn lowered_bounds(
 
 fn outgrown_bound(before: &ValidatedCluster, edit: &ValidatedCluster, observed: &Observation) -> Option<String> {
     let size = observed.reports.iter().filter_map(|report| Some(report.alarms.as_ref()?.size_bytes)).max()?;
-    let mut lowered = lowered_bounds(before, edit, observed);
+    // An increase that has not reached every member can be withdrawn. The margin covers the members' rounding.
+    let quotas = observed.reports.iter().filter_map(|report| Some(report.alarms.as_ref()?.quota_bytes));
+    let in_force = quotas.filter(|bytes| *bytes > 0).min().map_or(u64::MAX, |bytes| bytes - bytes / 100);
+    let mut lowered = lowered_bounds(before, edit, observed).filter(|(.., bytes)| *bytes < in_force);
     let (field, value, bytes) = lowered.find(|(.., bytes)| size > bytes / 100 * FILL_PERCENT_MAX)?;
     Some(format!(
         "{field} of {value} allows {} Mi of data, and the data uses {} Mi; raise it, or delete keys and compact until the data uses at \

@@ -15,6 +15,7 @@ mod transactions;
 mod warnings;
 
 use quorate_api::spec::{DEFAULT_IMAGE, NAME_BYTES_MAX, REPLICAS_MAX, REPLICAS_MIN};
+use quorate_api::user::NamespaceGrant;
 use quorate_api::{
     AutoCompactionMode, ConsistentCluster, ConsistentClusterSpec, DataOrigin, FailureDomainKey, Options,
     PodAntiAffinity, ReclaimPolicy, Requests, ResourceAmounts, Resources, SecretRef, TimingProfile, Topology, names,
@@ -111,7 +112,8 @@ fn with_requests(valid: ValidatedCluster, resource: &ConsistentCluster) -> Valid
 }
 
 /// Copies the fields that take effect even if the rest of an edit does not. A mistake elsewhere must not keep a user from pausing the
-/// operator, keeping volumes or withdrawing a grant. An invalid grant keeps its previous value.
+/// operator, keeping volumes or withdrawing a grant. A grant with an invalid quota keeps its previous quota, and one with
+/// invalid permissions keeps its previous value.
 fn with_urgent_fields(mut previous: ValidatedCluster, edit: &ConsistentClusterSpec) -> ValidatedCluster {
     (previous.paused, previous.approval) = (edit.paused, edit.approval);
     previous.storage.removed_member = edit.storage.removed_member;
@@ -119,10 +121,19 @@ fn with_urgent_fields(mut previous: ValidatedCluster, edit: &ConsistentClusterSp
     if let Some(authentication) = &mut previous.authentication {
         let before = std::mem::take(&mut authentication.grants);
         for grant in edit.authentication.iter().flat_map(|edited| &edited.grants) {
-            let mut problems = Vec::new();
-            check_grant("", grant, &mut problems);
+            let is_valid = |grant: &NamespaceGrant| {
+                let mut problems = Vec::new();
+                check_grant("", grant, &mut problems);
+                problems.is_empty()
+            };
             let earlier = before.iter().find(|earlier| earlier.namespace == grant.namespace);
-            authentication.grants.extend(if problems.is_empty() { Some(grant) } else { earlier }.cloned());
+            authentication.grants.extend(if is_valid(grant) {
+                Some(grant.clone())
+            } else if is_valid(&NamespaceGrant { quota: None, ..grant.clone() }) {
+                earlier.map(|earlier| NamespaceGrant { quota: earlier.quota.clone(), ..grant.clone() })
+            } else {
+                earlier.cloned()
+            });
         }
     }
     previous

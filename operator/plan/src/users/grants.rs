@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_api::user::{ConsistentUser, DeclaredAccess, DeclaredPermission, NamespaceGrant};
+use quorate_api::user::{ConsistentUser, DeclaredAccess, NamespaceGrant};
 
 use super::catalog::{CatalogChange, UserCatalog, user_of};
 use super::names::{PREFIX, namespace_of, qualified, role_name};
@@ -108,12 +108,33 @@ impl ClusterUsers {
         Some(shared_quota_name(namespace_of(user)?)).filter(|name| self.shared_quotas.contains_key(name))
     }
 
-    /// Whether `quota` is the shared quota of a namespace that no longer has a grant with a quota, or no longer has users.
-    pub fn is_unused_shared_quota(&self, quota: &str) -> bool {
-        let namespace = quota.strip_prefix(PREFIX).and_then(namespace_of);
-        namespace.is_some_and(|namespace| quota == shared_quota_name(namespace))
-            && !self.shared_quotas.contains_key(quota)
+    /// Whether the ConsistentUsers of a granted namespace could not be listed.
+    pub fn has_unlisted(&self) -> bool {
+        self.shared_quotas.values().any(Option::is_none)
     }
+
+    /// Whether `quota` is the shared quota of a namespace that no longer has a grant with a quota, or no longer has users. Logins that
+    /// came with restored data count as users.
+    pub fn is_unused_shared_quota(&self, quota: &str, catalog: &UserCatalog, all_grants: &[NamespaceGrant]) -> bool {
+        let Some(namespace) = quota.strip_prefix(PREFIX).and_then(namespace_of) else { return false };
+        let is_granted = all_grants.iter().any(|grant| grant.namespace == namespace && grant.quota.is_some());
+        let has_logins = catalog.logins.keys().any(|login| user_of(login).and_then(namespace_of) == Some(namespace));
+        quota == shared_quota_name(namespace) && !self.shared_quotas.contains_key(quota) && !(is_granted && has_logins)
+    }
+}
+
+/// Whether `name` is the quota of one user from another namespace, and limits a prefix that the grant no longer lets it write.
+pub fn exceeds_grant(name: &str, quota: &QuotaLimits, all_grants: &[NamespaceGrant]) -> bool {
+    let user =
+        name.strip_prefix(PREFIX).filter(|user| namespace_of(user).is_some() && quota.users == [name.as_bytes()]);
+    user.is_some_and(|user| !grant_of(all_grants, user).is_some_and(|grant| may_limit(grant, quota)))
+}
+
+/// A quota limits every writer of its prefixes, so a prefix outside the grant would let a user block others.
+fn may_limit(grant: &NamespaceGrant, quota: &QuotaLimits) -> bool {
+    let writable = grant.permissions.iter().filter(|permission| permission.access != DeclaredAccess::Read);
+    let writable = writable.filter_map(|permission| permission.prefix.as_ref());
+    quota.prefixes.iter().all(|prefix| writable.clone().any(|own| prefix.starts_with(own.as_bytes())))
 }
 
 fn shared_quota_name(namespace: &str) -> String {
@@ -134,14 +155,7 @@ fn within_grant(mut user: ValidatedUser, grant: &NamespaceGrant) -> ValidatedUse
         user.grants = allowed;
         excess.push("spec.permissions");
     }
-    // A quota limits every writer of its prefixes, so a prefix outside the grant would let this user block others.
-    let writable = grant.permissions.iter().filter(|permission| permission.access != DeclaredAccess::Read);
-    let is_writable = |prefix: &Vec<u8>| {
-        writable.clone().any(|DeclaredPermission { prefix: own, .. }| {
-            own.as_ref().is_some_and(|own| prefix.starts_with(own.as_bytes()))
-        })
-    };
-    if user.quota.as_ref().is_some_and(|quota| !quota.prefixes.iter().all(is_writable)) {
+    if user.quota.as_ref().is_some_and(|quota| !may_limit(grant, quota)) {
         user.quota = None;
         excess.push("spec.quota");
     }
@@ -194,6 +208,14 @@ impl UserCatalog {
                 changes.extend(self.set_role(&role, &reduced));
                 self.roles.insert(role, reduced);
             }
+        }
+        // `prune` keeps restored logins, because their ConsistentUsers may still appear. Without a grant, none would be admitted.
+        let lacks_grant = |user: &str| namespace_of(user).is_some() && grant_of(all_grants, user).is_none();
+        let revoked =
+            self.logins.keys().filter(|login| self.is_inherited(login) && user_of(login).is_some_and(lacks_grant));
+        for login in revoked.cloned().collect::<Vec<_>>() {
+            self.logins.remove(&login);
+            changes.push(CatalogChange::DeleteLogin(login));
         }
         changes
     }

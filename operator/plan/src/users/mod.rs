@@ -13,7 +13,7 @@ mod spec;
 mod status;
 
 pub use catalog::{CatalogChange, UserCatalog, login_name, user_of};
-pub use grants::{ClusterUsers, cluster_of, is_foreign};
+pub use grants::{ClusterUsers, cluster_of, exceeds_grant, is_foreign};
 pub use quota::{ObservedQuota, quota_name};
 pub use rotation::{CredentialRecord, RetiredLogin, RotationCause};
 pub use spec::{RoleGrants, UserProblem, ValidatedUser};

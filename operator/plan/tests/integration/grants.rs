@@ -4,7 +4,10 @@
 
 use quorate_api::ConsistentCluster;
 use quorate_api::user::{ConsistentUser, DeclaredAccess};
-use quorate_plan::users::{ClusterUsers, RoleGrants, UserCatalog, UserProblem, ValidatedUser, login_name};
+use quorate_plan::users::{
+    CatalogChange, ClusterUsers, QuotaLimits, RoleGrants, UserCatalog, UserProblem, ValidatedUser, exceeds_grant,
+    login_name,
+};
 use quorate_plan::{Intent, ValidatedCluster};
 use serde_json::{Value, from_value, json};
 
@@ -107,7 +110,35 @@ fn users_of_a_namespace_share_its_quota_and_cannot_limit_other_prefixes() {
         (shared.users.len(), &shared.prefixes[..], shared.limits["bytes"]),
         (2, &[b"shop/".to_vec()][..], 1 << 20)
     );
-    assert!(listed.is_unused_shared_quota("k8s_stock..") && !listed.is_unused_shared_quota("k8s_shop..a"));
+    let is_unused = |name| listed.is_unused_shared_quota(name, &UserCatalog::default(), cluster.grants());
+    assert!(is_unused("k8s_stock..") && !is_unused("k8s_shop..a"));
+    let limiting = |prefix: &str| QuotaLimits {
+        users: vec!["k8s_shop..a".into()],
+        prefixes: vec![prefix.into()],
+        ..shared.clone()
+    };
+    assert!(exceeds_grant("k8s_shop..a", &limiting("stock/"), cluster.grants()));
+    assert!(!exceeds_grant("k8s_shop..a", &limiting("shop/a/"), cluster.grants()));
+    assert!(!exceeds_grant("k8s_shop..", shared, &[]));
+}
+
+#[test]
+fn restored_logins_keep_the_quota_of_their_grant_and_end_with_it() {
+    let own = json!([{"prefix": "shop/", "access": "ReadWrite"}]);
+    let cluster = granting(&json!({"namespace": "shop", "permissions": own, "quota": {"bytes": "1Mi"}}));
+    let login = (login_name("shop..app", 1), ["k8s_namespace_other".to_owned()].into());
+    let mut catalog = UserCatalog { logins: [login].into(), ..UserCatalog::default() };
+    assert_eq!(catalog.confine(cluster.grants()), []);
+    assert!(!ClusterUsers::default().is_unused_shared_quota("k8s_shop..", &catalog, cluster.grants()));
+    assert_eq!(catalog.confine(&[]), [CatalogChange::DeleteLogin(login_name("shop..app", 1))]);
+}
+
+#[test]
+fn write_access_ends_although_the_quota_then_has_no_prefix() {
+    let grant = |access| json!({"namespace": "shop", "permissions": [{"prefix": "a/", "access": access}], "quota": {"bytes": "1Mi"}});
+    let edit = json!({"authentication": {"enabled": true, "grants": [grant("Read")]}});
+    let after = cluster_with(&edit, Some(&granting(&grant("ReadWrite"))));
+    assert_eq!(after.grants()[0].permissions[0].access, DeclaredAccess::Read);
 }
 
 #[test]
@@ -125,4 +156,5 @@ fn a_grant_is_withdrawn_even_by_an_invalid_edit() {
     assert_eq!(catalog.prune(&listed.declared).0.len(), 1);
     listed.keep_unlisted("shop", &catalog);
     assert_eq!(catalog.prune(&listed.declared).0, []);
+    assert!(listed.has_unlisted());
 }

@@ -1,6 +1,6 @@
 //! One pass over the users of a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
@@ -13,7 +13,7 @@ use quorate_api::user::ConsistentUser;
 use quorate_plan::ClusterKey;
 use quorate_plan::users::{
     CatalogChange, ClusterUsers, CredentialRecord, ObservedQuota, RotationCause, UserCatalog, UserProblem,
-    ValidatedUser, cluster_of, is_foreign, login_name, quota_name,
+    ValidatedUser, cluster_of, exceeds_grant, is_foreign, login_name, quota_name,
 };
 
 use super::publish::cluster_reference;
@@ -86,6 +86,10 @@ impl UserController {
         };
         if !listed.users.is_empty() {
             self.reconcile_users(target, session, &listed).await;
+        }
+        if listed.has_unlisted() {
+            // The error schedules another pass, which revokes the logins of users that were deleted meanwhile.
+            return maintained.and(Err(UserProblem::Failed("cannot list the users of a granted namespace".to_owned())));
         }
         maintained
     }
@@ -232,8 +236,13 @@ impl UserController {
             }
         }
         let orphaned = declared.map(|declared| session.catalog.orphaned_quotas(&session.quotas.observed, declared));
-        let is_unused = |name: &&String| listed.is_some_and(|listed| listed.is_unused_shared_quota(name));
-        for name in orphaned.into_iter().flatten().chain(session.quotas.observed.keys().filter(is_unused).cloned()) {
+        let mut obsolete: BTreeSet<String> = orphaned.into_iter().flatten().collect();
+        for (name, quota) in &session.quotas.observed {
+            let grants = target.cluster.grants();
+            let is_unused = listed.is_some_and(|listed| listed.is_unused_shared_quota(name, &session.catalog, grants));
+            obsolete.extend((is_unused || exceeds_grant(name, &quota.limits, grants)).then(|| name.clone()));
+        }
+        for name in obsolete {
             session.quotas.delete(name).await?;
         }
         self.warn_of_inherited(&cluster, inherited).await;

@@ -18,13 +18,13 @@ impl Stage {
                 }
                 self.stored.get_or_insert_default().last_valid_spec = Some(cluster.json);
             }
-            ["data-size", mebibytes] => {
-                let bytes = mebibytes.parse::<u64>().ok()? << 20;
+            ["data-size", size, "of", quota] => {
+                let (size, quota) = (size.parse::<u64>().ok()? << 20, quota.parse::<u64>().ok()? << 20);
                 self.observed
                     .reports
                     .iter_mut()
                     .flat_map(|report| &mut report.alarms)
-                    .for_each(|alarms| alarms.size_bytes = bytes);
+                    .for_each(|alarms| (alarms.size_bytes, alarms.quota_bytes) = (size, quota));
             }
             ["resizing", name] => self.get(&full(name))?.pod.as_mut()?.resizable.as_mut()?.is_pending = true,
             ["node-lost", name, node] => {

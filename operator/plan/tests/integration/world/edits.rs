@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::{ChangePolicy, ConsistentClusterSpec, ConsistentClusterStatus, EndpointServices, names, units};
-use quorate_plan::{AlarmReport, Decision, MemberId, MemberRecord, StatusInput, ValidatedCluster, plan, status};
+use quorate_plan::{
+    AlarmReport, Decision, MemberId, MemberRecord, Observation, StatusInput, ValidatedCluster, plan, status,
+};
 
 use super::World;
 
@@ -53,22 +55,25 @@ impl World {
         full.map(|report| format!("{} is full", report.record)).or(unmet.cloned())
     }
 
+    fn record_status(&mut self, observed: &Observation) {
+        let (intent, now_ms) = (&self.intent(), self.now_ms);
+        let plan = &plan(intent, observed, now_ms, names::seed("c1"));
+        let input = StatusInput { intent, observed, plan, previous: None, now_ms, failure: None };
+        self.load.as_mut().unwrap().status = status(input);
+    }
+
     /// Runs the operator until it has nothing to do, or holds the edit. Returns whether it holds the edit.
     fn converge(&mut self, keeps_status: bool) -> Result<bool, String> {
+        if keeps_status {
+            // The first pass after an edit may reach no member.
+            self.record_status(&Observation { reports: Vec::new(), ..self.observe() });
+        }
         let mut last = None;
         for _ in 0..900 {
             let (intent, observed, now_ms) = (self.intent(), self.observe(), self.now_ms);
             let plan = plan(&intent, &observed, now_ms, names::seed("c1"));
             if keeps_status {
-                let input = StatusInput {
-                    intent: &intent,
-                    observed: &observed,
-                    plan: &plan,
-                    previous: None,
-                    now_ms,
-                    failure: None,
-                };
-                self.load.as_mut().unwrap().status = status(input);
+                self.record_status(&observed);
             }
             match &plan.next {
                 Decision::Act(step) => drop(self.apply(step)),
