@@ -188,6 +188,7 @@ impl Call<AdminApi> {
         let commit = raft.commit.max(overview.applied_index());
         let reason = self.readiness.reason();
         pb::StatusResponse {
+            findings: Vec::new(),
             cluster_id: identity.cluster_id,
             member_id: identity.member_id.0,
             name: identity.name.clone(),

@@ -29,8 +29,7 @@ const FLOOD_KEYS: u64 = 50_000;
 
 const REPLACE: &str =
     "replace the member: `kubectl quorate replace`, or `quoratectl member remove` and then `member add`";
-const FREE_SPACE: &str =
-    "find the largest prefixes with `quoratectl du`, delete keys, and run `quoratectl compact`; or raise the quota";
+const FREE_SPACE: &str = "find the largest prefixes with `quoratectl du`, delete keys, and run `quoratectl compact REVISION`; or raise the quota";
 
 fn finding(severity: Severity, reason: &str, member: &str, message: String, remedy: &str) -> ClusterFinding {
     let (reason, member, remedy) = (reason.to_owned(), member.to_owned(), remedy.to_owned());
@@ -81,7 +80,13 @@ impl OwnFacts<'_> {
                 "run `quoratectl alarm list`, and follow docs/operate/corruption.md",
             ),
             (!violation.is_empty(), Warning, "Inconsistent", violation.clone(), "follow docs/operate/corruption.md"),
-            (status.rot_open > 0, Warning, "LogDamaged", "its log is damaged".to_owned(), "restart the member"),
+            (
+                status.rot_open > 0,
+                Warning,
+                "LogDamaged",
+                "its log is damaged".to_owned(),
+                "take a backup, and replace the member; do not restart the only member",
+            ),
             (
                 status.disk_low,
                 Warning,
@@ -107,7 +112,7 @@ impl OwnFacts<'_> {
         let name = &self.status.name;
         if let Some(slow) = &self.status.slow {
             let remedy = match self.status.role.as_str() {
-                "Leader" => "move leadership with `quoratectl move-leader`, and repair the cause".to_owned(),
+                "Leader" => "move leadership with `quoratectl move-leader MEMBER`, and repair the cause".to_owned(),
                 _ => format!("repair the cause, or {REPLACE}"),
             };
             let message = format!("{name} is slow: {}", slow.description);
@@ -235,8 +240,13 @@ pub(super) fn of_cluster(members: &mut [MemberState], top: &TopResponse) -> Vec<
     if !answered.iter().any(|member| member.is_ready) && silent.iter().all(|member| member.error != OLDER_RELEASE) {
         let is_symptom = |found: &ClusterFinding| found.reason == "MemberNotReady";
         let since_ms = all.iter().filter(|found| is_symptom(found)).map(|found| found.since_ms).max().unwrap_or(0);
-        let message = format!("{} of {} members respond, and none can serve requests", answered.len(), members.len());
-        let remedy = "bring a majority back, and keep every data directory. If that is impossible, follow docs/operate/recovery.md";
+        let message = format!(
+            "{} of {} members can be reached from here, and none of them can serve requests",
+            answered.len(),
+            members.len()
+        );
+        let remedy = "run `quoratectl status` against the other members, which may have a quorum. Otherwise bring a majority back, and \
+                      keep every data directory. If their machines are lost, follow docs/operate/recovery.md";
         all.push(ClusterFinding { since_ms, ..finding(Critical, "NoQuorum", "", message, remedy) });
     }
     all.extend(flood(top));
