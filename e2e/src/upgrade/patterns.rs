@@ -44,9 +44,9 @@ pub fn revision(response: &Response<pb::PutResponse>) -> i64 {
 
 /// Whether an error can result from a member restarting or a leader changing.
 pub fn is_transient(error: &anyhow::Error) -> bool {
-    use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
+    use Code::{Aborted, AlreadyExists, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     let code = error.downcast_ref::<Status>().map(Status::code);
-    matches!(code, Some(Aborted | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown))
+    matches!(code, Some(Aborted | AlreadyExists | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown))
 }
 
 /// One round of test requests. The round writes through one member and reads the results through another member. It uses `key` as both

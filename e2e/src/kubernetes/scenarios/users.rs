@@ -208,7 +208,7 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
         fixture.start_application(user, prefix).await?;
     }
     let keys: Vec<String> = fixture.secret("checkout-credentials").await?.into_keys().collect();
-    ensure!(keys == ["ca.crt", "endpoints", "tls.crt", "tls.key"], "{keys:?}");
+    ensure!(keys == ["ca.crt", "endpoints", "member-endpoints", "tls.crt", "tls.key"], "{keys:?}");
     fixture.expect("checkout", "put prices/tea 1", "OK").await?;
     let enforced = json!({"authentication": {"enabled": true}, "replication": {"clientOverrides": "Stricter"}});
     edit(cluster, fixture.name, enforced).await?;
@@ -254,7 +254,7 @@ pub async fn secret_mishaps(cluster: &Cluster) -> Result<String> {
     }
     let secret = "app-credentials";
     let keys: Vec<String> = fixture.secret(secret).await?.into_keys().collect();
-    ensure!(keys == ["endpoints", "password", "username"], "{keys:?}");
+    ensure!(keys == ["endpoints", "member-endpoints", "password", "username"], "{keys:?}");
     fixture.start_application("app", "a/").await?;
     let first = fixture.login("app").await?;
     let label =

@@ -132,7 +132,9 @@ fn check_keys(field: &str, map: &BTreeMap<String, String>, problems: &mut Vec<St
 
 fn check_env(env: &[EnvVar], problems: &mut Vec<String>) {
     for (index, EnvVar { name, value, value_from }) in env.iter().enumerate() {
-        let is_flag = ["QUORATE_", "ETCD_"].iter().any(|prefix| name.starts_with(prefix));
+        // The tracing flags have no field in the spec, and do not affect the cluster's behavior.
+        let is_flag = ["QUORATE_", "ETCD_"].iter().any(|prefix| name.starts_with(prefix))
+            && !name.contains("_DISTRIBUTED_TRACING");
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_graphic() && c != '=') {
             problems.push(format!("spec.podTemplate.env has the name {name:?}; write one such as TZ"));
         } else if is_flag {
