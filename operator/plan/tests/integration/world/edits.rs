@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::{ChangePolicy, ConsistentClusterSpec, ConsistentClusterStatus, EndpointServices, names, units};
 use quorate_plan::{
-    AlarmReport, Decision, MemberId, MemberRecord, Observation, StatusInput, ValidatedCluster, plan, status,
+    AlarmReport, Decision, MemberId, MemberRecord, Observation, RecordFor, StatusInput, ValidatedCluster, plan, status,
 };
 
 use super::World;
@@ -41,6 +41,14 @@ impl World {
         let is_full = load.bytes > quota_bytes || load.bytes > memory / 4 * 3 || load.bytes > volume / 2;
         let no_space = Vec::from_iter(is_full.then_some(id));
         Some(AlarmReport { no_space, size_bytes: load.bytes, quota_bytes, ..AlarmReport::default() })
+    }
+
+    /// Models the affinity of a successor's pod for the zone of its predecessor. The other tests use a scheduler that ignores it.
+    pub(super) fn place_successor(&mut self, name: &str, purpose: RecordFor) {
+        let (RecordFor::Successor(id), Some(_)) = (purpose, &self.load) else { return };
+        let predecessor = self.records.values().find(|record| record.member_id == Some(id));
+        let zone = predecessor.and_then(|record| self.placed.get(&record.name)).cloned();
+        self.placed.extend(zone.map(|zone| (name.to_owned(), zone)));
     }
 
     /// Explains why writes fail. The policies of this test have the form `ANY n (zone, ...)` with one-letter zones.

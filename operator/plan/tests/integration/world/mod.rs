@@ -369,7 +369,9 @@ impl World {
 
     fn place(&mut self, name: &str) -> Option<String> {
         let runs = |n: &String| {
-            self.records.get(n).and_then(|r| r.pod.as_ref()).is_some_and(|pod| pod.phase == PodPhase::Running)
+            // The spread constraints ignore members that are marked for removal. Only the test of edits relies on that.
+            let record = self.records.get(n).filter(|r| self.load.is_none() || r.retirement.is_none());
+            record.and_then(|r| r.pod.as_ref()).is_some_and(|pod| pod.phase == PodPhase::Running)
         };
         let crowd = |zone: &&String| self.placed.iter().filter(|(n, z)| runs(n) && z == zone).count();
         let freest = self.zones.iter().min_by_key(crowd)?.clone();
@@ -832,6 +834,7 @@ impl World {
             RecordFor::Returning(id) => Some(id),
             RecordFor::Seed | RecordFor::Joiner | RecordFor::Successor(_) | RecordFor::Remembered => None,
         };
+        self.place_successor(name, purpose);
         let is_back = matches!(purpose, RecordFor::Returning(_) | RecordFor::Remembered);
         if purpose == RecordFor::Seed && self.raft.activated {
             self.violate("a second bootstrap");
