@@ -100,7 +100,7 @@ pub(crate) struct Gated {
 impl Gated {
     /// Opens the audit record of a call to `method`, and makes the record available to the later middleware layers.
     fn open_record(&self, method: Option<&'static RecordedMethod>, request: &mut Request<Body>) -> Option<RecordGuard> {
-        let actor = self.is_admin_port.then(|| request.headers().get("quorate-actor").cloned()).flatten();
+        let actor = self.is_admin_port.then(|| request.headers().get("x-quorate-actor").cloned()).flatten();
         let (method, extensions) = (method?, request.extensions());
         let protocol = extensions.get::<PlainHttp>().map_or("grpc", |plain| plain.protocol);
         let client = extensions.get::<ClientContext>()?;
