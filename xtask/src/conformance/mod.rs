@@ -20,7 +20,8 @@
 //! Logs and results are kept per suite and server in `~/.cache/quorate/conformance`, and are reused
 //! until a program changes or `--fresh` is given. A failed case of `common` is retried twice,
 //! because its deadlines are short. Another run repeats only the failures of `common` and
-//! `etcd-client`. The report counts passes that needed a retry. The other suites are never retried.
+//! `etcd-client`. The report counts passes that needed a retry. A case of `kubernetes-e2e` is tried up
+//! to three times within its run. The other suites are never retried.
 //!
 //! # Setup
 //!
