@@ -88,7 +88,7 @@ impl KubeadmTest {
             self.sh(
                 node,
                 "mkdir -p /etc/kubernetes/audit
-                 echo '{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}' > /etc/kubernetes/audit/policy.yaml
+                 printf 'apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: None}]' > /etc/kubernetes/audit/policy.yaml
                  [ ! -e /kind/images/control-plane.tar ] || ctr -n k8s.io images import /kind/images/control-plane.tar",
             )?;
             let (join, key) = (join.trim(), key.trim());
@@ -125,7 +125,7 @@ impl KubeadmTest {
 
     fn upgrade_node(&self, node: &str, timeout: &str) -> Result<String> {
         let config = format!(
-            "{{apiVersion: kubeadm.k8s.io/v1beta4, kind: UpgradeConfiguration, timeouts: {{upgradeManifests: {timeout}}}}}"
+            "apiVersion: kubeadm.k8s.io/v1beta4\nkind: UpgradeConfiguration\ntimeouts: {{upgradeManifests: {timeout}}}"
         );
         let upgrade =
             "kubeadm upgrade node phase control-plane --certificate-renewal=false --config /root/upgrade.yaml";
