@@ -165,7 +165,11 @@ impl OwnFacts<'_> {
             let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
             let silent_ms = peer.last_ack_age_ms.min(self.status.led_ms);
             if !peer.active && silent_ms >= FOLLOWER_SILENT_MS_MAX {
-                all.push(self.lasting(silent_ms, member_down(&name, "it does not respond to the leader")));
+                all.push(if member.name.is_empty() {
+                    member_down(&name, "it was added, but has never started")
+                } else {
+                    self.lasting(silent_ms, member_down(&name, "it does not respond to the leader"))
+                });
             } else if let Some(behind_ms) = peer.behind_ms.filter(|ms| *ms >= FOLLOWER_BEHIND_MS_MAX) {
                 let message = format!("{name} is {} s behind the leader", behind_ms / 1_000);
                 all.push(finding(Warning, "MemberBehind", &name, message, "wait, or check its disk and network"));
