@@ -25,7 +25,7 @@ Benchmarks:
   control-plane    Large lists, sorted scans, many watchers and memory per key, compared with etcd
   kwok             API latency and the store's cost under a real control plane with simulated nodes, compared with etcd
   large-store      Put latency, elections and memory during the maintenance of a store of many gigabytes
-  request-records  The cost of load accounting, limits and the audit log
+  request-records  The cost of load accounting, limits, the audit log and tracing
   auth             The cost of authentication and of concurrent logins
   quota            The cost of quotas, and one user's latency while another exceeds its limits or sends expensive requests
   backup           Put latency and member memory during a backup; with --compare, snapshots compared with etcd

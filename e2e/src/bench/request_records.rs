@@ -1,4 +1,4 @@
-//! `cargo xtask bench request-records`: the cost of load accounting, limits and the audit log.
+//! `cargo xtask bench request-records`: the cost of load accounting, limits, the audit log and tracing.
 
 use std::io::{BufRead, BufReader};
 
@@ -26,11 +26,14 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
     Administrator::connect(&accounted[0]).await?.set_quota("k", &[], &limits).await?;
     compare("Accounting and limits", &accounted).await?;
     drop(accounted);
+    // No request is sampled, so the members never connect to this address.
+    let traced = ["--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:1"];
+    compare("Tracing, nothing sampled", &[start(&traced).await?, start(&[]).await?]).await?;
     let logged = [start(&["--audit-log-level=writes"]).await?, start(&[]).await?];
     compare("Every write logged", &logged).await?;
     println!("\nThe audit log received {} records and dropped none.", count_records(&logged[0])?);
     println!(
-        "Targets: a rate ratio of at least 0.97 with accounting and limits, and of at least 0.90 with the audit log."
+        "Targets: a rate ratio of at least 0.97 with accounting and limits, 0.98 with tracing, and 0.90 with the audit log."
     );
     Ok(())
 }
