@@ -15,6 +15,9 @@ import { badge, card, choice, chosen, empty, figure, muted, notice, polled, tabl
 /** Twice the interval between samples, so that no step is empty. */
 const STEP_MS = 20_000;
 const HOUR_MS = 3_600_000;
+/** Sizes are drawn in MiB, so that the ticks are round numbers. */
+const MIB = 1 << 20;
+const mebibytes = (/** @type {number} */ value) => size(value * MIB);
 const STYLES = ["first", "second", "history", "failed", "good", "warn", "idle"];
 /** By `ClusterFinding.Severity`. @type {[import("../data/health.js").Tone, string][]} */
 const SEVERITIES = [
@@ -28,8 +31,8 @@ const CHARTS = [
   ["Request latency", (sample) => sample.requestUs / 1e6, duration, 0.001],
   ["Log flush latency", (sample) => sample.flushUs / 1e6, duration, 0.001],
   ["CPU cores", (sample) => sample.cpuMillicores / 1000, compact, 0.1],
-  ["Memory", (sample) => sample.memoryBytes, size, 1 << 20],
-  ["Data", (sample) => sample.sizeBytes, size, 1 << 20],
+  ["Memory", (sample) => sample.memoryBytes / MIB, mebibytes, 1],
+  ["Data", (sample) => sample.sizeBytes / MIB, mebibytes, 1],
 ];
 
 /** The moment that the user points at. @type {number | undefined} */

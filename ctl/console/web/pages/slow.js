@@ -8,7 +8,7 @@ const ROWS_MAX = 100;
 
 /** @param {import("./members.js").MemberState["slowRequests"][number]} request */
 function cause({ queueUs, flushUs, replicationUs, applyUs, waitedFor, keysVisited }) {
-  if (!waitedFor) return muted(`${count(keysVisited, "key")} visited`);
+  if (!waitedFor) return muted(keysVisited > 0 ? `${count(keysVisited, "key")} visited` : "–");
   const stages = Object.entries({ queue: queueUs, flush: flushUs, replication: replicationUs, apply: applyUs });
   const text = stages.map(([name, us]) => `${name} ${duration(us / 1e6)}`).join(", ");
   return [`Waited for ${waitedFor}`, h("p.muted", {}, text)];
