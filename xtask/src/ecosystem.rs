@@ -13,7 +13,7 @@ pub fn suite() -> Result<()> {
     let examples = tempfile::tempdir()?;
     cmd::run(Command::new("cp").arg("-RT").arg(cmd::root().join("examples/clients")).arg(examples.path()))?;
     for (language, program, args) in [
-        ("java", "mvn", &["-qB", "compile"][..]),
+        ("java", "mvn", &["-q", "-B", "compile"][..]),
         ("typescript", "npm", &["ci", "--ignore-scripts", "--no-audit", "--no-fund"]),
         ("typescript", "npm", &["run", "lint"]),
     ] {

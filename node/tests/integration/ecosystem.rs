@@ -43,7 +43,7 @@ fn restart_after_kill(cluster: &mut Testbed) {
 #[ignore = "needs Java and Maven"]
 fn jetcd_gets_fences_request_ids_and_sessions() {
     run_example("java", "mvn", |endpoints| {
-        ["-qB", "exec:java", &format!("-Dexec.args={endpoints}")].map(String::from).into()
+        ["-q", "-B", "exec:java", &format!("-Dexec.args={endpoints}")].map(String::from).into()
     });
 }
 

@@ -27,7 +27,8 @@ var caseGroups = [][]string{
 	{"ResourceQuota should", "LimitRange should"},
 	{"Garbage collector should", "Servers with support for", "Watchers should"},
 	{
-		"API priority and fairness", "Discovery should", "CustomResourceDefinition ", "FieldValidation should",
+		"API priority and fairness", " (Aggregated)?Discovery should", "CustomResourceDefinition ",
+		"FieldValidation should",
 		"AdmissionPolicy .* should (support|allow|type check)", "server version", "StorageVersionMigration CRUD",
 		"Namespaces should (apply|patch|ensure that all services)",
 	},
