@@ -3148,6 +3148,29 @@ spec:
                 required:
                 - count
                 type: object
+              findings:
+                description: The warnings and critical findings that the members report, as `quoratectl status` shows them. The most severe come first.
+                items:
+                  properties:
+                    member:
+                      description: Name of the affected member. Not set if the problem concerns the whole cluster.
+                      type: string
+                    message:
+                      description: What was observed.
+                      type: string
+                    reason:
+                      description: The kind of problem, such as MemberSlow.
+                      type: string
+                    remedy:
+                      description: What to do about it.
+                      type: string
+                  required:
+                  - message
+                  - reason
+                  - remedy
+                  type: object
+                maxItems: 15
+                type: array
               incarnation:
                 description: Starts at 1 and rises when the cluster is recovered or restored.
                 format: int64

@@ -117,7 +117,7 @@ async fn serve_connection(
             request.extensions_mut().insert(guard.clone());
         }
         let span = tracing::debug_span!("request", path = request.uri().path());
-        // A client resumes its watchers before the connection is drained. A denial would end them for good.
+        // A client resumes its watchers before the connection is drained. A denial would end them permanently.
         let is_watch = request.uri().path() == "/etcdserverpb.Watch/Watch";
         if is_watch && login.is_some_and(ConnectionLogin::was_deleted) {
             return Either::Left(std::future::ready(Ok(status::deleted_login().into_http())));
