@@ -22,6 +22,12 @@ import (
 // The time between a kill and the restart of a member, and between that restart and the next kill.
 const killPause = 8 * time.Second
 
+// Some cases need a ready node, although they run nothing on it. It has no kubelet, so no controller may watch its health.
+const readyNode = `{
+	"metadata": {"name": "idle"},
+	"status": {"allocatable": {"pods": "110"}, "conditions": [{"type": "Ready", "status": "True"}]}
+}`
+
 // caseGroups selects the conformance cases that start no container. The groups run concurrently.
 var caseGroups = [][]string{
 	{"ResourceQuota should", "LimitRange should"},
@@ -70,6 +76,7 @@ func writeKubeconfig(t *testing.T, server *apiServer) string {
 func startControllerManager(t *testing.T, kubeconfig string) {
 	process := exec.CommandContext(t.Context(), program("kube-controller-manager"),
 		"--kubeconfig="+kubeconfig, "--leader-elect=false", "--secure-port=0", "--kube-api-qps=200",
+		"--controllers=*,-node-lifecycle-controller",
 		"--root-ca-file="+e2e.CaPath, "--service-account-private-key-file="+e2e.PrivateKeyPath)
 	process.Stderr = os.Stderr
 	require.NoError(t, process.Start())
@@ -115,7 +122,9 @@ func usesRangeStream(t *testing.T, cluster *e2e.EtcdProcessCluster) bool {
 
 func TestUpstreamConformance(t *testing.T) {
 	cluster := startCluster(t)
-	kubeconfig := writeKubeconfig(t, startAPIServer(t, cluster, "--authorization-mode=RBAC"))
+	server := startAPIServer(t, cluster, "--authorization-mode=RBAC")
+	require.NoError(t, server.call(t.Context(), http.MethodPost, "/api/v1/nodes", json.RawMessage(readyNode), nil))
+	kubeconfig := writeKubeconfig(t, server)
 	startControllerManager(t, kubeconfig)
 	t.Run("ListsUseRangeStream", func(t *testing.T) { require.True(t, usesRangeStream(t, cluster)) })
 
