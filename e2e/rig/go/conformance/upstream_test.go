@@ -122,7 +122,7 @@ func usesRangeStream(t *testing.T, cluster *e2e.EtcdProcessCluster) bool {
 
 func TestUpstreamConformance(t *testing.T) {
 	cluster := startCluster(t)
-	server := startAPIServer(t, cluster, "--authorization-mode=RBAC")
+	server := startAPIServer(t, cluster, "--authorization-mode=RBAC", "--disable-admission-plugins=TaintNodesByCondition")
 	require.NoError(t, server.call(t.Context(), http.MethodPost, "/api/v1/nodes", json.RawMessage(readyNode), nil))
 	kubeconfig := writeKubeconfig(t, server)
 	startControllerManager(t, kubeconfig)
