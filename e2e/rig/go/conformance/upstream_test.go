@@ -132,7 +132,13 @@ func TestUpstreamConformance(t *testing.T) {
 	var groups sync.WaitGroup
 	for at, patterns := range caseGroups {
 		report := filepath.Join(t.TempDir(), "report.json")
-		groups.Go(func() { reports[at], failures[at] = runGroup(t.Context(), kubeconfig, report, patterns) })
+		groups.Go(func() {
+			reports[at], failures[at] = runGroup(t.Context(), kubeconfig, report, patterns)
+			// Some cases assert in a goroutine, so a request that fails at a kill ends the program without a report.
+			if os.IsNotExist(failures[at]) {
+				reports[at], failures[at] = runGroup(t.Context(), kubeconfig, report, patterns)
+			}
+		})
 	}
 	running, finish := context.WithCancel(t.Context())
 	go func() { groups.Wait(); finish() }()
