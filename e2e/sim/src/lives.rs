@@ -29,7 +29,7 @@ const EDQUOT: i32 = 122;
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
 /// Request timeouts are shorter than the client timeout, so that most clients receive a response.
-const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
+pub(crate) const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
 
 impl SimMember {
     /// Marks the member as permanently failed if it runs on a stale copy of its volume or on a truncated log. If such a member

@@ -12,6 +12,7 @@ use quorate_member::{
 use quorate_raft::types::{Index, MemberId, Membership, Payload, Token};
 use quorate_state::{ClusterVersion, Command, PendingWrite, Response, StateError};
 
+use crate::lives::TIME_ALLOWED;
 use crate::machine::AppliedCommand;
 use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
@@ -23,8 +24,6 @@ const PENDING_EVERY: u64 = 5;
 const ASKED_EVERY: u64 = 4;
 /// The replication timeout. Many injected faults last longer than this timeout.
 const WITHIN_US: u64 = 400_000;
-/// How long a member waits for the decision to commit or roll back a pending write. The client's timeout is much shorter.
-const DECIDED_US: u64 = 8_000_000;
 
 /// Returns the replication policy for the request with this number.
 fn demand(number: u64) -> ReplicationDemand {
@@ -110,7 +109,10 @@ impl World {
             timeout_us: WITHIN_US,
             write: Box::new(command),
         };
-        self.request(target, MemberInput::AwaitDecision { token, kept, within_us: DECIDED_US })?;
+        self.request(
+            target,
+            MemberInput::AwaitDecision { token, kept, within_us: TIME_ALLOWED.decision_us(WITHIN_US) },
+        )?;
         let payload = encode_proposal(target, kept, &Command::KeepWrite(pending));
         self.request(target, MemberInput::Write { token: kept, payload })
     }

@@ -81,6 +81,11 @@ impl RequestTimeouts {
         let whole_us = 5_000_000 + 2 * election_us;
         RequestTimeouts { whole_us, leaderless_us: (3 * election_us).clamp(3_000_000, whole_us) }
     }
+
+    /// How long a pending write with a replication timeout of `timeout_us` waits for its decision. A new leader restarts that timeout.
+    pub fn decision_us(self, timeout_us: u64) -> u64 {
+        self.whole_us + 2 * timeout_us
+    }
 }
 
 /// The conditions under which the driver should next wake up to pass client requests to the member. Waking earlier would use CPU time

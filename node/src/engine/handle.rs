@@ -168,9 +168,8 @@ impl Handle {
         let (kept, token) = (self.next_token(), self.next_token());
         let decided = self.shared.waiters.expect(token)?;
         let _give_up = GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token };
-        // Wait for twice the timeout, because a new leader starts the timeout again.
-        let limit = self.request_timeout() + 2 * timeout;
-        self.inbox.send(MemberInput::AwaitDecision { token, kept, within_us: micros(limit) })?;
+        let within_us = self.shared.timeouts.decision_us(micros(timeout));
+        self.inbox.send(MemberInput::AwaitDecision { token, kept, within_us })?;
         let mut bytes = BytesMut::new();
         demand.encode(&mut bytes);
         let applied = self
@@ -189,7 +188,7 @@ impl Handle {
         if applied.outcome.is_err() {
             return Ok(applied);
         }
-        self.answer_within(limit, decided).await
+        self.answer_within(Duration::from_micros(within_us + TIMEOUT_EXTENSION_US_MAX), decided).await
     }
 
     fn next_token(&self) -> Token {

@@ -133,7 +133,13 @@ impl Member {
         while let Some((_, token)) = self.asking.due.first().copied().filter(|(due, _)| *due <= now) {
             let question = self.asking.take(token).expect("every token that is due belongs to a waiting request");
             let ReplicationQuestion { wanted: Wanted::Replication { index, demand }, until, .. } = &question else {
-                out.push(question.wanted.unanswered(token));
+                // The decision is a second log entry, so slow disks extend the wait as they do for the write.
+                let due = question.until.after(self.timeout_extension_us(now));
+                if due <= now {
+                    out.push(question.wanted.unanswered(token));
+                } else {
+                    self.asking.add(token, ReplicationQuestion { due, ..question });
+                }
                 continue;
             };
             let given_up = until.after(self.settings.election_us.max(ANSWER_GRACE_US));

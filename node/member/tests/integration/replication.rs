@@ -214,6 +214,17 @@ fn a_pending_write_is_executed_once_its_members_have_stored_it() {
 }
 
 #[test]
+fn slow_disks_extend_the_wait_for_a_decision() {
+    for (is_disk_stalled, seconds) in [(false, 5), (true, 15)] {
+        let (mut bench, term, index) = kept("ALL");
+        bench.is_disk_stalled = is_disk_stalled;
+        bench.acknowledge(LEADER, term, index);
+        assert_eq!(bench.pass(seconds * SECOND_US - 100_000).failed, []);
+        assert_eq!(bench.pass(200_000).failed, [(DECIDED, CallError::Unknown)]);
+    }
+}
+
+#[test]
 fn a_rollback_is_not_reported_before_it_is_committed() {
     let (mut bench, term, index) = kept("ALL");
     let mut output = StepOutput::default();

@@ -67,6 +67,8 @@ pub fn put(origin: MemberId, token: Token, key: &str, value_bytes: usize) -> Byt
 
 pub struct Bench {
     pub member: Member,
+    /// Whether log writes remain unflushed.
+    pub is_disk_stalled: bool,
     now: Time,
     state: StateWriter,
     /// The last entry that this member received or appended.
@@ -85,7 +87,15 @@ impl Bench {
         let node = Node::restart(Settings::lan(OWN), Recovered { snapshot, ..Recovered::default() }, Time(0), 1);
         let state = StateWriter::new(Machine::new());
         let member = Member::new(node, state.reader(), settings);
-        Bench { member, now: Time(1_000), state, last: LogPosition::ZERO, committed: Vec::new(), round: 1 }
+        Bench {
+            member,
+            is_disk_stalled: false,
+            now: Time(1_000),
+            state,
+            last: LogPosition::ZERO,
+            committed: Vec::new(),
+            round: 1,
+        }
     }
 
     /// Handles an input, completing writes and applying committed entries immediately.
@@ -138,6 +148,9 @@ impl Bench {
     }
 
     fn written(&self, upto: WriteSeq, inputs: &mut Vec<MemberInput>) {
+        if self.is_disk_stalled {
+            return;
+        }
         inputs.retain(|input| !matches!(input, MemberInput::Written { .. }));
         inputs.insert(0, MemberInput::Written { upto });
     }
