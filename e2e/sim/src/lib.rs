@@ -33,7 +33,7 @@ pub mod oracle;
 mod process;
 pub mod promises;
 mod recovery;
-mod refinement;
+pub mod refinement;
 mod registers;
 mod replication;
 pub mod rng;

@@ -31,13 +31,13 @@ use quorate_spec::{Id, ReadId, SpecAction, SpecState};
 use crate::oracle::SimViolation;
 
 /// Reads a member's clock.
-pub(crate) type Clocks<'a> = &'a dyn Fn(MemberId) -> Time;
+pub type Clocks<'a> = &'a dyn Fn(MemberId) -> Time;
 
 /// The error describes what the specification does not allow.
 type Refined = Result<(), String>;
 
 #[derive(Debug)]
-pub(crate) struct Refinement {
+pub struct Refinement {
     spec: SpecState,
     processes: BTreeMap<Id, TracedProcess>,
     /// The newest read that each read index request covers, by sender and `ctx`.
@@ -91,7 +91,7 @@ fn violation(member: MemberId, problem: &str) -> SimViolation {
 }
 
 impl Refinement {
-    pub(crate) fn new(bootstrap: &Membership) -> Refinement {
+    pub fn new(bootstrap: &Membership) -> Refinement {
         Refinement {
             spec: SpecState::new(NEVER_STARTED + 1, spec_config(bootstrap), OlderReleases::default()),
             processes: BTreeMap::new(),
@@ -101,7 +101,7 @@ impl Refinement {
         }
     }
 
-    pub(crate) fn step(&mut self, step: &CoreStep, clocks: Clocks) -> Result<(), SimViolation> {
+    pub fn step(&mut self, step: &CoreStep, clocks: Clocks) -> Result<(), SimViolation> {
         let id = number(step.after.id);
         let refined = self.input(id, step).and_then(|()| {
             step.effects.iter().try_for_each(|effect| self.effect(id, step, effect, clocks))?;
@@ -111,7 +111,7 @@ impl Refinement {
     }
 
     /// Flushes one write at a time, so that a message must be allowed as soon as the write that it names is durable.
-    pub(crate) fn flushed(&mut self, member: MemberId, upto: WriteSeq) -> Result<(), SimViolation> {
+    pub fn flushed(&mut self, member: MemberId, upto: WriteSeq) -> Result<(), SimViolation> {
         let id = number(member);
         while let Some((seq, count)) = self.process(id).writes.pop_front_if(|(seq, _)| *seq <= upto) {
             let process = self.process(id);
@@ -126,7 +126,7 @@ impl Refinement {
     }
 
     /// A member must start with its durable state and some of its unflushed writes.
-    pub(crate) fn restarted(&mut self, status: &Status) -> Result<(), SimViolation> {
+    pub fn restarted(&mut self, status: &Status) -> Result<(), SimViolation> {
         let id = number(status.id);
         assert!(id < NEVER_STARTED, "a run starts fewer than {NEVER_STARTED} members");
         self.processes.remove(&id);
@@ -141,7 +141,7 @@ impl Refinement {
 
     /// Replaces the disk of a member that starts on an old or empty volume. The specification has no such action, because Raft is not
     /// safe under it. The member's later steps are still validated.
-    pub(crate) fn lose_data(&mut self, status: &Status, checkpoint: Index) {
+    pub fn lose_data(&mut self, status: &Status, checkpoint: Index) {
         let id = number(status.id);
         let leader = self.spec.sent.leaders.get(&status.last_term);
         let log = leader.map_or(&self.spec.member(id).checkpoint, |sent| &sent.log).prefix(status.last_index);
@@ -176,7 +176,8 @@ impl Refinement {
             Input::Msg { from, msg: Msg::ReadIndex { ctx, .. } } => {
                 self.accept_read(id, self.read_requests[&(number(*from), *ctx)])
             }
-            Input::Persisted { meta } if meta.index > member.checkpoint.last_index() => {
+            // A snapshot can be reported as a checkpoint before it is reported as installed.
+            Input::Persisted { meta } if meta.index > member.checkpoint.last_index() && member.installing.is_none() => {
                 self.act(id, SpecAction::Checkpoint(meta.index))
             }
             Input::Installed { .. } => self.act(id, SpecAction::FinishInstall),

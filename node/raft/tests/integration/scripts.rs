@@ -18,3 +18,15 @@ fn every_script_matches_its_recorded_output() {
     }
     assert!(failed.is_empty(), "scripts with different output (UPDATE=1 rewrites them): {failed:#?}");
 }
+
+/// The scripts reach situations that are too rare for the simulator's seeds.
+#[test]
+fn the_specification_allows_every_step_of_every_script() {
+    let is_rejected = |(path, script): &(String, String)| {
+        println!("{path}");
+        std::panic::catch_unwind(|| crate::script::validate(script)).is_err()
+    };
+    let rejected: Vec<String> =
+        crate::script::scripts().into_iter().filter(is_rejected).map(|(path, _)| path).collect();
+    assert!(rejected.is_empty(), "scripts that depart from the specification: {rejected:#?}");
+}

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_member::trace::CoreStep;
 use quorate_raft::io::{Change, Effect, Input, RaftEvent, ReadMode, RequestOutcome};
 use quorate_raft::membership::ConfigEntry;
 use quorate_raft::types::{
@@ -14,6 +15,8 @@ use quorate_raft::types::{
 };
 use quorate_raft::wire::Msg;
 use quorate_raft::{Node, RoleName, Settings};
+use quorate_sim::oracle::SimViolation;
+use quorate_sim::refinement::Refinement;
 
 pub const INCARNATION: u64 = 1;
 
@@ -188,6 +191,8 @@ pub struct Net {
     /// The effects that the members have produced since the test last read and cleared this list.
     pub trace: Vec<(MemberId, Effect)>,
     pub seed: u64,
+    /// Compares each step with the specification, if the test asks for that.
+    pub refinement: Option<Refinement>,
     tokens: u64,
     /// The member that received each unresolved request. A crash discards that member's requests.
     asked: BTreeMap<Token, MemberId>,
@@ -203,6 +208,7 @@ impl Net {
             truth: Truth::default(),
             trace: Vec::new(),
             seed,
+            refinement: None,
             tokens: 0,
             asked: BTreeMap::new(),
         }
@@ -319,9 +325,23 @@ impl Net {
             disk.mark(meta.clone());
         }
         let seed = seed.wrapping_mul(31).wrapping_add(id.0 * 1_000_003 + member.boots * 7_919);
-        member.node = Some(Node::restart(member.settings.clone(), disk.clone(), now, seed));
+        let node = Node::restart(member.settings.clone(), disk.clone(), now, seed);
+        let (status, was_wiped) = (node.status(), member.was_wiped);
+        member.node = Some(node);
+        self.validate(|refinement| {
+            if was_wiped {
+                refinement.lose_data(&status, meta.index);
+            }
+            refinement.restarted(&status)
+        });
         if meta.index > 0 {
             self.step(id, Input::Persisted { meta });
+        }
+    }
+
+    fn validate(&mut self, check: impl FnOnce(&mut Refinement) -> Result<(), SimViolation>) {
+        if let Some(Err(SimViolation(problem))) = self.refinement.as_mut().map(check) {
+            panic!("{problem}");
         }
     }
 
@@ -333,7 +353,13 @@ impl Net {
         let Some(node) = &mut member.node else { return };
         let was_leader = node.is_leader();
         let mut out = Vec::new();
+        let validated = self.refinement.is_some().then(|| input.clone());
         node.step(now, input, &mut out);
+        if let Some(input) = validated {
+            let step = CoreStep { now, input, effects: out.clone(), after: node.status() };
+            let clocks: BTreeMap<MemberId, Time> = self.members.keys().map(|id| (*id, self.local(*id))).collect();
+            self.validate(|refinement| refinement.step(&step, &|id| clocks[&id]));
+        }
         for effect in out {
             self.trace.push((id, effect.clone()));
             self.take(id, was_leader, effect);
@@ -388,6 +414,7 @@ impl Net {
         let waiting = std::mem::take(&mut member.waiting);
         let (free, waiting): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(seq, ..)| *seq <= upto);
         self.member_mut(id).waiting = waiting;
+        self.validate(|refinement| refinement.flushed(id, upto));
         for (_, to, msg) in free {
             self.send(id, to, msg);
         }

@@ -46,6 +46,7 @@ use quorate_raft::types::{
     ConfigId, Entry, MemberId, MemberInfo, Membership, Payload, Record, SnapshotMeta, Time, Token,
 };
 use quorate_raft::wire::Msg;
+use quorate_sim::refinement::Refinement;
 
 use crate::net::{self, Flight, Net, Packet, bootstrap, id};
 
@@ -55,6 +56,7 @@ struct Script {
     /// Messages that the script command `hold` has taken off the network, so that they are delivered later.
     held: Vec<Flight>,
     is_traced: bool,
+    is_validated: bool,
     text: String,
 }
 
@@ -114,8 +116,15 @@ enum Fate {
 }
 
 impl Script {
-    fn new() -> Script {
-        Script { net: Net::new(1), cuts: Vec::new(), held: Vec::new(), is_traced: false, text: String::new() }
+    fn new(is_validated: bool) -> Script {
+        Script {
+            net: Net::new(1),
+            cuts: Vec::new(),
+            held: Vec::new(),
+            is_traced: false,
+            is_validated,
+            text: String::new(),
+        }
     }
 
     #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
@@ -243,6 +252,7 @@ impl Script {
     fn cluster(&mut self, words: &[&str]) {
         let (words, voters): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| word.contains('='));
         let numbers: Vec<u64> = voters.iter().map(|word| number(word)).collect();
+        self.net.refinement = self.is_validated.then(|| Refinement::new(&bootstrap(&numbers).config));
         for voter in voters {
             self.net.add(settings_of(voter, &words), bootstrap(&numbers));
         }
@@ -507,7 +517,15 @@ fn progress(net: &Net, id: MemberId) -> String {
 
 /// Runs a script, and returns the script's text with the actual output in place of the expected output.
 pub fn run(script: &str) -> String {
-    let mut state = Script::new();
+    run_in(Script::new(false), script)
+}
+
+/// Runs a script, and panics at the first step that the specification does not allow.
+pub fn validate(script: &str) {
+    run_in(Script::new(true), script);
+}
+
+fn run_in(mut state: Script, script: &str) -> String {
     let mut result = String::new();
     let mut is_output = false;
     for line in script.lines() {
