@@ -135,7 +135,9 @@ async fn status(invocation: &Invocation) -> Result<()> {
             usize::from(!result.as_ref().is_ok_and(|(_, status)| status.leader != 0 && status.errors.is_empty()));
         let (line, json) = match result {
             Ok((client, status)) => {
-                clients.push((status.leader != 0, client));
+                // Prefer the leader, because below cluster version 0.5 a member reports only its own findings.
+                let is_leader = status.header.is_some_and(|header| header.member_id == status.leader);
+                clients.push(((is_leader, status.leader != 0), client));
                 describe(&url, status)
             }
             Err(error) => (format!("{url} unknown: {error}"), json!({"endpoint": url, "errors": [error.to_string()]})),
@@ -143,7 +145,7 @@ async fn status(invocation: &Invocation) -> Result<()> {
         invocation.print([line.trim_end()], json)?;
     }
     let mut verdict = Verdict::Healthy;
-    if let Some((_, client)) = clients.iter().max_by_key(|(has_leader, _)| *has_leader) {
+    if let Some((_, client)) = clients.iter().max_by_key(|(rank, _)| *rank) {
         match diagnosis::diagnose(client, DiagnoseRequest::default()).await {
             Ok(found) => {
                 verdict = found.verdict();

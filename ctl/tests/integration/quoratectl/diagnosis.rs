@@ -52,6 +52,18 @@ fn one_endpoint_shows_a_dead_member_and_then_a_lost_quorum() {
 }
 
 #[test]
+fn no_peer_is_examined_below_cluster_version_0_5() {
+    let mut cluster = Testbed::configure(3, "http", &[]);
+    cluster.members[2].flags.push("--max-cluster-version=0.4".to_owned());
+    let mut cluster = cluster.launch();
+    let status = format!("quoratectl --endpoints {} status", cluster.members[0].client_url);
+    let [second, third] = [1, 2].map(|at| format!("{} was not examined", cluster.members[at].name));
+    finds(&cluster, &status, 0, &["healthy", &second, &third]);
+    cluster.members[2].kill();
+    finds(&cluster, &status, 1, &["WARNING MemberDown", &second]);
+}
+
+#[test]
 fn a_member_with_a_slow_disk_is_named() {
     let mut cluster = Testbed::configure(3, "http", &[]);
     let delay = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_exit=400000";
@@ -84,7 +96,7 @@ fn a_slow_write_and_a_full_store_are_explained_and_the_report_has_no_data() {
     let cluster = Testbed::start(1, &["--quota-backend-bytes=1048576", "--warning-unary-request-duration=1ms"]);
     let fill =
         "for i in 1 2 3; do yes hidden-value | head -c 600000 | quoratectl put hidden-key; done; quoratectl status";
-    finds(&cluster, fill, 1, &["CRITICAL StoreFull", "quoratectl du"]);
+    finds(&cluster, fill, 1, &["CRITICAL StoreFull", "quoratectl du", "undo"]);
     check(
         &cluster,
         &[

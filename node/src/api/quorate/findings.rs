@@ -29,7 +29,9 @@ const FLOOD_KEYS: u64 = 50_000;
 
 const REPLACE: &str =
     "replace the member: `kubectl quorate replace`, or `quoratectl member remove` and then `member add`";
-const FREE_SPACE: &str = "find the largest prefixes with `quoratectl du`, delete keys, and run `quoratectl compact REVISION`; or raise the quota";
+const FREE_SPACE: &str = "raise the quota and the memory limit if the data is near the quota; or find the largest prefixes with \
+                          `quoratectl du`, delete keys, and run `quoratectl compact REVISION`. Compaction ends undo for earlier \
+                          changes, unless the log archive already has them";
 
 fn finding(severity: Severity, reason: &str, member: &str, message: String, remedy: &str) -> ClusterFinding {
     let (reason, member, remedy) = (reason.to_owned(), member.to_owned(), remedy.to_owned());
@@ -236,7 +238,13 @@ pub(super) fn of_cluster(members: &mut [MemberState], top: &TopResponse) -> Vec<
     for member in &silent {
         all.push(if member.error == OLDER_RELEASE {
             let message = format!("{} was not examined: {OLDER_RELEASE}", member.name);
-            finding(Notice, "MemberOlder", &member.name, message, "finish the upgrade")
+            finding(
+                Notice,
+                "MemberOlder",
+                &member.name,
+                message,
+                "run `quoratectl status` against that member, or finish the upgrade",
+            )
         } else {
             member_down(&member.name, &member.error)
         });

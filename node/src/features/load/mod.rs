@@ -33,7 +33,7 @@ use window::LoadWindow;
 pub(crate) use window::WINDOW_SECONDS_MAX;
 
 /// Why the state of a running member can be missing.
-pub(crate) const OLDER_RELEASE: &str = "it runs a release before 0.5, or is limited to an older cluster version";
+pub(crate) const OLDER_RELEASE: &str = "it or the cluster is limited to a version below 0.5";
 
 #[derive(Debug)]
 pub struct LoadService {
@@ -108,13 +108,13 @@ impl LoadService {
 
     /// Returns `own` and the states of the other members, sorted by name. This needs no leader.
     pub(crate) async fn collect_states(&self, own: MemberState, parts: u32) -> Vec<MemberState> {
-        let mut asked = Vec::new();
+        let (mut asked, is_ready) = (Vec::new(), own.is_ready);
         for (id, name) in self.members().into_iter().filter(|(id, _)| id.0 != own.id) {
             let name = if name.is_empty() { format!("{:x}", id.0) } else { name };
             asked.push(async move {
                 let missing =
                     |why: &str| MemberState { id: id.0, name, error: why.to_owned(), ..MemberState::default() };
-                self.ask_state(id, parts).await.unwrap_or_else(missing)
+                self.ask_state(id, parts, is_ready).await.unwrap_or_else(missing)
             });
         }
         let mut states = join_all(asked).await;
@@ -123,33 +123,46 @@ impl LoadService {
         states
     }
 
-    async fn ask_state(&self, member: MemberId, parts: u32) -> Result<MemberState, &'static str> {
-        if self.local.versions.of(member).ok_or("it is not connected")? < ClusterVersion::V0_5 {
+    async fn ask_state(&self, member: MemberId, parts: u32, is_ready: bool) -> Result<MemberState, &'static str> {
+        let mut version = self.version_of(member)?;
+        // A member that is not ready may have an outdated cluster version, so it relies on the version that the peer has announced.
+        if is_ready {
+            version = version.min(self.handle.overview().cluster_version());
+        }
+        if version < ClusterVersion::V0_5 {
             return Err(OLDER_RELEASE);
         }
-        let encoded = self.peers.ask(member, LoadQuestion::State { parts }).await.ok_or("it did not respond")?;
-        MemberState::decode(encoded).map_err(|_| "its response is invalid")
+        self.ask(member, LoadQuestion::State { parts }).await
+    }
+
+    fn version_of(&self, member: MemberId) -> Result<ClusterVersion, &'static str> {
+        self.local.versions.of(member).ok_or("it is not connected")
+    }
+
+    async fn ask<T: Message + Default>(&self, member: MemberId, question: LoadQuestion) -> Result<T, &'static str> {
+        let encoded = self.peers.ask(member, question).await.ok_or("it did not respond")?;
+        T::decode(encoded).map_err(|_| "its response is invalid")
     }
 
     /// Asks every member for its load. This needs no leader.
     pub(crate) async fn collect(&self, window_seconds: u32) -> Vec<MemberLoad> {
         let mut loads = Vec::new();
         for (id, name) in self.members() {
-            loads.push(async move { MemberLoad { id: id.0, name, summary: self.ask(id, window_seconds).await } });
+            loads.push(
+                async move { MemberLoad { id: id.0, name, summary: self.ask_summary(id, window_seconds).await } },
+            );
         }
         join_all(loads).await
     }
 
-    async fn ask(&self, member: MemberId, window_seconds: u32) -> Result<TopResponse, &'static str> {
+    async fn ask_summary(&self, member: MemberId, window_seconds: u32) -> Result<TopResponse, &'static str> {
         let summary = if member == self.handle.identity().member_id {
             self.own.clone().summary(window_seconds).await
         } else {
-            if self.local.versions.of(member).ok_or("it is not connected")? < ClusterVersion::V0_4 {
+            if self.version_of(member)? < ClusterVersion::V0_4 {
                 return Err("it runs a release before 0.4");
             }
-            let encoded =
-                self.peers.ask(member, LoadQuestion::Summary { window_seconds }).await.ok_or("it did not respond")?;
-            TopResponse::decode(encoded).map_err(|_| "its response is invalid")?
+            self.ask(member, LoadQuestion::Summary { window_seconds }).await?
         };
         if summary.window_ms == 0 { Err("it runs with --disable-load-accounting") } else { Ok(summary) }
     }
