@@ -27,7 +27,7 @@ use crate::api::middleware::budgeted::{Budgeted, ClientContext};
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, code_in};
 use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
-use crate::api::middleware::{catch_up, gateway, quarantine};
+use crate::api::middleware::{catch_up, gateway, outdated_login, quarantine};
 use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
 use crate::api::request::{Call, headers, status};
 use crate::api::response::wire::PREFIX_BYTES;
@@ -195,8 +195,9 @@ impl Service<Request<Body>> for Gated {
             GateVerdict::Call => {}
         }
         let path = request.uri().path();
-        if let Some(refusal) =
-            headers::refusal(path, request.headers()).or_else(|| quarantine::refusal(&self.handle.shared, path))
+        if let Some(refusal) = outdated_login::refusal(&request)
+            .or_else(|| headers::refusal(path, request.headers()))
+            .or_else(|| quarantine::refusal(&self.handle.shared, path))
         {
             self.record_refusal(&mut request, &refusal);
             return Box::pin(std::future::ready(Ok(refusal.into_http())));

@@ -7,10 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::Request;
 use quorate_state::StateReader;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
 
+use crate::api::request::status;
 use crate::system::tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,10 +56,26 @@ pub(super) struct ConnectionLogin {
     has_existed: AtomicBool,
 }
 
+/// Marks a watch of a deleted login.
+#[derive(Clone, Copy)]
+struct DeletedLogin;
+
+/// A client resumes its watchers before its connection is drained. A denial would end them permanently, so they get an error that
+/// clients retry.
+pub(super) fn refusal<B>(request: &Request<B>) -> Option<Status> {
+    request.extensions().get::<DeletedLogin>().map(|_| status::deleted_login())
+}
+
 impl ConnectionLogin {
+    pub(super) fn mark<B>(&self, request: &mut Request<B>) {
+        if request.uri().path() == "/etcdserverpb.Watch/Watch" && self.was_deleted() {
+            request.extensions_mut().insert(DeletedLogin);
+        }
+    }
+
     /// A login that never existed on the connection does not count, so a client with a revoked certificate gets its errors without
     /// reconnecting.
-    pub(super) fn was_deleted(&self) -> bool {
+    fn was_deleted(&self) -> bool {
         let exists = self.logins.state.overview().catalog().auth().user(&self.login).is_some();
         self.has_existed.fetch_or(exists, Ordering::Relaxed) && !exists
     }

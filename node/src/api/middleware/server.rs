@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::Either;
 use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -23,10 +22,9 @@ use super::authority::Tolerant;
 use super::budgeted::{ClientContext, expose_rights};
 use super::gate::{Gated, is_grpc};
 use super::gateway;
-use super::outdated_login::{ConnectionLogin, LoginWatch};
+use super::outdated_login::LoginWatch;
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
-use crate::api::request::status;
 use crate::system::connection_shares::{ConnectionOwner, ConnectionShares};
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::system::tasks;
@@ -117,12 +115,10 @@ async fn serve_connection(
             request.extensions_mut().insert(guard.clone());
         }
         let span = tracing::debug_span!("request", path = request.uri().path());
-        // A client resumes its watchers before the connection is drained. A denial would end them permanently.
-        let is_watch = request.uri().path() == "/etcdserverpb.Watch/Watch";
-        if is_watch && login.is_some_and(ConnectionLogin::was_deleted) {
-            return Either::Left(std::future::ready(Ok(status::deleted_login().into_http())));
+        if let Some(login) = login {
+            login.mark(&mut request);
         }
-        Either::Right(Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span)))
+        Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span))
     });
     let mut builder = Builder::new(TokioExecutor::new());
     // The header read timeout also closes idle connections. With the default of 30 s, a connection could be closed just as a client
