@@ -7,8 +7,11 @@ use bytes::Bytes;
 use quorate_process::locked;
 use quorate_raft::types::{Index, Time};
 
+use crate::system::bounded::push_bounded;
+
 /// The number of batches that are remembered for each stage.
 const BATCHES_MAX: usize = 4_096;
+const COSTLY_MAX: usize = 64;
 /// An entry whose application took this long is remembered as a cause of delays.
 const COSTLY_US: u64 = 1_000;
 
@@ -43,10 +46,7 @@ fn push<T>(batches: &Mutex<VecDeque<(Index, T)>>, last: Index, times: T) {
     let mut batches = locked(batches);
     // The log was truncated if an index repeats.
     while batches.pop_back_if(|(index, _)| *index >= last).is_some() {}
-    if batches.len() == BATCHES_MAX {
-        batches.pop_front();
-    }
-    batches.push_back((last, times));
+    push_bounded(&mut batches, (last, times), BATCHES_MAX);
 }
 
 impl StageTimes {
@@ -61,11 +61,8 @@ impl StageTimes {
     pub fn note_applied(&self, index: Index, revision: i64, user: &[u8], began: Time, ended: Time) {
         let took_us = ended.since(began);
         if took_us >= COSTLY_US {
-            let mut costly = locked(&self.costly);
-            if costly.len() == 64 {
-                costly.pop_front();
-            }
-            costly.push_back(CostlyEntry { index, revision, user: Bytes::copy_from_slice(user), ended, took_us });
+            let entry = CostlyEntry { index, revision, user: Bytes::copy_from_slice(user), ended, took_us };
+            push_bounded(&mut locked(&self.costly), entry, COSTLY_MAX);
         }
     }
 

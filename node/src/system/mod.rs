@@ -1,5 +1,6 @@
 //! Interfaces to the operating system: the clock, threads, tasks, log files, and the limits on memory and file descriptors.
 
+pub(crate) mod bounded;
 pub(crate) mod clock;
 pub(crate) mod connection_shares;
 pub(crate) mod connections;

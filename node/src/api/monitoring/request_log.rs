@@ -34,6 +34,7 @@ use super::page::Page;
 use crate::api::request::record::{RequestClass, RequestRecord};
 use crate::config::logging::{AuditLogLevel, LoggingArgs};
 use crate::features::transactions::unix_ms;
+use crate::system::bounded::push_bounded;
 use line::LineContext;
 
 /// Each kind of log record has its own queue, so that a flood of one kind cannot displace records of another kind.
@@ -141,7 +142,11 @@ impl RequestLogPolicy {
     }
 
     fn is_slow(&self, record: &RequestRecord) -> bool {
-        !self.slow_after.is_zero() && record.duration >= self.slow_after && !record.method.is_open_ended
+        self.is_slow_after(record.duration) && !record.method.is_open_ended
+    }
+
+    fn is_slow_after(&self, duration: Duration) -> bool {
+        !self.slow_after.is_zero() && duration >= self.slow_after
     }
 }
 
@@ -211,17 +216,14 @@ impl RequestLogs {
         }
         if self.0.policy.is_slow(record) {
             self.enqueue(RecordQueue::Slow, record);
-            let (request, mut recent) = (slow_request(record), locked(&self.0.recent_slow));
-            if recent.len() == RECENT_SLOW_MAX {
-                recent.pop_front();
-            }
-            recent.push_back(request);
+            let request = slow_request(record);
+            push_bounded(&mut locked(&self.0.recent_slow), request, RECENT_SLOW_MAX);
         }
     }
 
     /// Whether a request that takes this long is recorded as slow.
     pub(crate) fn is_slow_after(&self, duration: Duration) -> bool {
-        !self.0.policy.slow_after.is_zero() && duration >= self.0.policy.slow_after
+        self.0.policy.is_slow_after(duration)
     }
 
     pub(crate) fn recent_slow(&self) -> Vec<SlowRequest> {

@@ -11,6 +11,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::DiagnosticsApi;
 use crate::features::transactions::unix_ms;
+use crate::system::bounded::push_bounded;
 use crate::system::clock;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
@@ -23,13 +24,6 @@ pub(crate) struct MemberHistory {
     events: VecDeque<MemberEvent>,
     /// When each current finding was first seen, by its reason and member.
     open: BTreeMap<(String, String), u64>,
-}
-
-fn push_bounded<T>(items: &mut VecDeque<T>, item: T, count_max: usize) {
-    if items.len() == count_max {
-        items.pop_front();
-    }
-    items.push_back(item);
 }
 
 impl MemberHistory {
