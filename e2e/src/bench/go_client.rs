@@ -23,8 +23,10 @@ use super::table::ResultTable;
 use crate::kube_apiserver;
 
 /// A wrapper command that adds 2 ms to each flush of a server. The seccomp filter lets all other system calls run at full speed.
-const SLOW_FLUSHES: &str =
-    "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync,fsync -e inject=fdatasync,fsync:delay_exit=2000";
+/// strace relies on the filter only after a thread's first traced call, so it also traces `sigaltstack`, which every Rust and Go thread
+/// calls when it starts.
+const SLOW_FLUSHES: &str = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync,fsync,sigaltstack \
+                            -e inject=fdatasync,fsync:delay_exit=2000";
 
 /// The server setup that a table row is measured on. Consecutive rows with the same setup use the same running servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
