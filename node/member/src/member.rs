@@ -231,7 +231,7 @@ impl Member {
             MemberInput::Stop => self.on_stop(now, out),
             MemberInput::ClientsGone => self.stopping.are_clients_gone = true,
         }
-        self.note_commit_position(now);
+        self.note_position(now);
         self.announce_commit(now, out);
         self.ask_leader(now, out);
         self.answer_awaited(now, out);

@@ -3,6 +3,8 @@
 //! No message announces this. Each follower lengthens its election timeout once its log has been unchanged for some time, and the leader
 //! slows down only well after every follower has reached that point.
 //!
+//! The probe writes of the consistency check do not count as changes, because they never stop.
+//!
 //! If the machine of a resting leader fails silently, the election begins up to two heartbeat
 //! intervals later than usual.
 
@@ -17,7 +19,7 @@ const HEARTBEATS_SLOW_AFTER_US: u64 = 15_000_000;
 /// Longer heartbeat intervals cost little, and doubling them would make the leader's status look outdated.
 const HEARTBEAT_US_MAX: u64 = 100_000;
 
-/// The term and the commit index, and since when they have been unchanged.
+/// The term and the applied index, and since when only probe writes have changed them.
 #[derive(Debug, Default)]
 pub(crate) struct Resting {
     position: (Term, Index),
@@ -36,12 +38,13 @@ impl Member {
         if self.is_resting() { 2 * self.node().settings().heartbeat_us } else { 0 }
     }
 
-    /// Returns to the usual heartbeat rate as soon as something is committed.
-    pub(crate) fn note_commit_position(&mut self, now: Time) {
-        let position = (self.node().term(), self.node().commit());
-        if position != self.resting.position {
-            self.resting = Resting { position, since: now, is_resting: false };
-            self.node_mut().set_heartbeat_margin(0);
+    /// Returns to the usual heartbeat rate as soon as the term changes, or an entry other than a probe write is applied.
+    pub(crate) fn note_position(&mut self, now: Time) {
+        let position = (self.node().term(), self.overview.applied_index());
+        let (term, index) = std::mem::replace(&mut self.resting.position, position);
+        let is_probe = || self.overview.catalog().check_mark().is_some_and(|mark| mark.index == index + 1);
+        if position != (term, index) && !(position == (term, index + 1) && is_probe()) {
+            self.stop_resting(now);
         }
     }
 
@@ -63,7 +66,7 @@ impl Member {
         });
     }
 
-    /// Returns to the usual heartbeat rate, because a peer may have restarted.
+    /// Returns to the usual heartbeat rate.
     pub(crate) fn stop_resting(&mut self, now: Time) {
         (self.resting.since, self.resting.is_resting) = (now, false);
         self.node_mut().set_heartbeat_margin(0);

@@ -3,3 +3,4 @@
 mod bench;
 mod replication;
 mod requests;
+mod resting;

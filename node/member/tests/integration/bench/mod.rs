@@ -75,7 +75,7 @@ pub struct Bench {
     last: LogPosition,
     committed: Vec<Entry>,
     /// The last heartbeat round that this member sent as a leader.
-    round: u64,
+    pub round: u64,
 }
 
 impl Bench {

@@ -1,0 +1,63 @@
+//! The heartbeats of a cluster without writes.
+
+use quorate_member::MemberSettings;
+use quorate_raft::types::{Term, Token};
+use quorate_state::{ClusterVersion, Command};
+
+use crate::bench::{Bench, LEADER, OTHER};
+
+const STEP_US: u64 = 10_000;
+
+fn acknowledge_all(bench: &mut Bench, term: Term) {
+    let last = bench.member.node().status().last_index;
+    for peer in [LEADER, OTHER] {
+        bench.acknowledge(peer, term, last);
+        bench.answer_heartbeat(peer, term, last);
+    }
+}
+
+/// Leads responsive peers for one second, and returns the number of heartbeat rounds.
+fn rounds_in_a_second(bench: &mut Bench, term: Term) -> u64 {
+    let before = bench.round;
+    for _ in 0..1_000_000 / STEP_US {
+        bench.pass(STEP_US);
+        acknowledge_all(bench, term);
+    }
+    bench.round - before
+}
+
+#[test]
+fn probe_writes_do_not_keep_a_leader_from_resting() {
+    for (version, idle_rounds) in [(ClusterVersion::V0_4, 20), (ClusterVersion::V0_5, 10)] {
+        let mut bench = Bench::new(MemberSettings::default());
+        let term = bench.lead();
+        bench.propose(Token(1), &Command::ClusterVersion(version));
+        for round in 0..20 {
+            bench.propose(Token(10 + round), &Command::ConsistencyCheck { round });
+            acknowledge_all(&mut bench, term);
+            rounds_in_a_second(&mut bench, term);
+        }
+        assert_eq!(rounds_in_a_second(&mut bench, term), idle_rounds, "{version:?}");
+
+        bench.write(Token(100), "key", 1);
+        acknowledge_all(&mut bench, term);
+        assert!(!bench.member.is_resting());
+        rounds_in_a_second(&mut bench, term);
+        assert_eq!(rounds_in_a_second(&mut bench, term), 20);
+    }
+}
+
+#[test]
+fn a_follower_rests_until_it_applies_more_than_a_probe_write() {
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.follow(LEADER, 1);
+    bench.commit_commands(LEADER, 1, &[Command::ClusterVersion(ClusterVersion::V0_5)]);
+    for round in 0..130 {
+        bench.commit_commands(LEADER, 1, &[Command::ConsistencyCheck { round }]);
+        bench.pass(100_000);
+    }
+    assert!(bench.member.is_resting());
+    let write = Command::LeaseGrant { id: 1, ttl: 60 };
+    bench.commit_commands(LEADER, 1, &[write, Command::ConsistencyCheck { round: 130 }]);
+    assert!(!bench.member.is_resting());
+}
