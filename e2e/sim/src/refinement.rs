@@ -3,11 +3,9 @@
 //! This module only translates. It derives the actions from a step's input and effects, and the specification decides whether they are
 //! allowed. Each message must then be one that the specification has sent, and both must agree on the member's state.
 //!
-//! Script tests detect the core's mutants that this check misses. Most of those affect only
-//! liveness or the use of resources. The exceptions are:
+//! The scripts of the core are validated too, because they reach situations that are too rare for a seed. The mutants that pass this
+//! check affect only liveness or the use of resources, with these exceptions:
 //!
-//! - `snapshot-drops-tail`, `joint-left-before-ready` and `checkpoint-contradicted` affect safety
-//!   or crash the member, but no seed that was tried reaches the situation.
 //! - `log-reversion-accepted`, `reversion-ignored` and `sealed-indexes-unchecked` matter only after
 //!   durable data is lost.
 //! - `no-compare` and `compare-index-only` concern the expected configuration of a change, which
