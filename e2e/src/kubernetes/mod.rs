@@ -169,8 +169,8 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
         },
     );
     let (mut failed, mut delays) = (None, Delays::default());
-    for (position, row) in scenarios::TABLE.iter().enumerate() {
-        if !(cluster.args.all || row.is_required) || !cluster.args.selection.includes(position, row.name) {
+    for row in cluster.args.selection.of(scenarios::TABLE) {
+        if !cluster.args.all && !row.is_required {
             continue;
         }
         if row.needs_plugin && cluster.args.plugin.is_none() {

@@ -2,6 +2,8 @@
 
 use clap::Args;
 
+use super::scenarios::Scenario;
+
 #[derive(Args, Debug, Clone)]
 pub struct ScenarioSelection {
     /// Run only scenarios whose name contains one of these comma-separated words, plus setup and teardown
@@ -18,9 +20,11 @@ impl ScenarioSelection {
     }
 
     /// Shards take scenarios in turn, because neighbors in the table have similar durations.
-    pub fn includes(&self, position: usize, name: &str) -> bool {
-        let is_named = self.only.is_empty() || self.only.iter().any(|word| name.contains(word.as_str()));
-        is_named && self.shard.is_none_or(|(number, count)| position % count == number - 1)
+    pub fn of<'a>(&self, table: &'a [Scenario]) -> Vec<&'a Scenario> {
+        let is_in_shard = |position: usize| self.shard.is_none_or(|(number, count)| position % count == number - 1);
+        let is_named = |row: &&Scenario| self.only.is_empty() || self.only.iter().any(|word| row.name.contains(word));
+        let series = table.chunk_by(|_, next| next.is_continuation).enumerate();
+        series.filter(|(position, _)| is_in_shard(*position)).flat_map(|(_, rows)| rows).filter(is_named).collect()
     }
 }
 
@@ -34,13 +38,20 @@ fn parse_shard(text: &str) -> Result<(usize, usize), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kubernetes::scenarios::TABLE;
 
     #[test]
-    fn every_scenario_is_in_exactly_one_shard() {
-        let shards = ["1/3", "2/3", "3/3"]
-            .map(|text| ScenarioSelection { only: Vec::new(), shard: Some(parse_shard(text).unwrap()) });
-        for position in 0..10 {
-            assert_eq!(shards.iter().filter(|shard| shard.includes(position, "name")).count(), 1, "{position}");
+    fn every_scenario_is_in_exactly_one_shard_and_a_scale_out_is_reverted_there() {
+        let shards = ["1/3", "2/3", "3/3"].map(|text| {
+            let selection = ScenarioSelection { only: Vec::new(), shard: Some(parse_shard(text).unwrap()) };
+            Vec::from_iter(selection.of(TABLE).iter().map(|row| row.name))
+        });
+        for row in TABLE {
+            assert_eq!(shards.iter().filter(|names| names.contains(&row.name)).count(), 1, "{}", row.name);
+        }
+        for names in shards {
+            let scales_out = names.contains(&"scale_to_five_with_the_operator_killed_midway");
+            assert_eq!(scales_out, names.contains(&"scale_back_to_three"));
         }
     }
 

@@ -53,6 +53,8 @@ pub struct Scenario {
     pub needs_helm: bool,
     /// Whether the status is expected to be stale for a while, because the operator or the API server is down.
     pub is_blind: bool,
+    /// Whether the scenario needs the cluster as the previous one left it, so that both must be in the same shard.
+    pub is_continuation: bool,
 }
 
 const fn more(name: &'static str, run: for<'a> fn(&'a Cluster) -> ScenarioRun<'a>) -> Scenario {
@@ -64,6 +66,7 @@ const fn more(name: &'static str, run: for<'a> fn(&'a Cluster) -> ScenarioRun<'a
         needs_plugin: false,
         needs_helm: false,
         is_blind: false,
+        is_continuation: false,
     }
 }
 
@@ -87,15 +90,19 @@ const fn blind(row: Scenario) -> Scenario {
     Scenario { is_blind: true, ..row }
 }
 
+const fn continued(row: Scenario) -> Scenario {
+    Scenario { is_continuation: true, ..row }
+}
+
 /// All scenarios, in the order in which they run.
 pub const TABLE: &[Scenario] = &[
     required("bad_input_is_refused_with_field_and_remedy", |c| Box::pin(basic::bad_input(c))),
     blind(required("scale_to_five_with_the_operator_killed_midway", |c| Box::pin(basic::scale_out(c)))),
-    required("leader_pod_deleted_a_new_leader_serves", |c| Box::pin(basic::leader_deleted(c))),
-    required("leader_record_deleted_it_hands_over_and_is_replaced", |c| {
+    continued(required("leader_pod_deleted_a_new_leader_serves", |c| Box::pin(basic::leader_deleted(c)))),
+    continued(required("leader_record_deleted_it_hands_over_and_is_replaced", |c| {
         Box::pin(manual_requests::leader_record_deleted(c))
-    }),
-    required("scale_back_to_three", |c| Box::pin(basic::scale_in(c))),
+    })),
+    continued(required("scale_back_to_three", |c| Box::pin(basic::scale_in(c)))),
     required("config_roll_takes_the_leader_last", |c| Box::pin(edits::config_roll(c))),
     required("cpu_and_memory_change_without_a_restart", |c| Box::pin(held_edits::resized(c))),
     by_plugin(more("edit_that_would_stop_writes_is_held", |c| Box::pin(held_edits::memory_lowered(c)))),
