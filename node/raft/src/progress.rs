@@ -200,16 +200,16 @@ impl Progress {
         }
     }
 
-    /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection at or below `matched` is ignored.
-    /// If the peer has really lost those entries, its next heartbeat response reveals the loss.
-    pub(crate) fn is_rejected_by(&self, prev: Index) -> bool {
+    /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection that contradicts `matched` is
+    /// ignored. If the peer has really lost those entries, its next heartbeat response reveals the loss, which a snapshot would hide.
+    pub(crate) fn is_rejected_by(&self, prev: Index, hint: Index) -> bool {
         let is_under_way = match self.state {
             // Also accept the rejection of an empty append that checks for lost messages. For such an append, `prev + 1 == next`.
             ReplicationState::Probe { under_way } => under_way == Some(prev) || prev + 1 == self.next,
             ReplicationState::Pipeline => true,
             ReplicationState::Snapshot { .. } => false,
         };
-        is_under_way && prev > self.matched
+        is_under_way && prev > self.matched && hint >= self.matched
     }
 
     /// Restarts probing at `next`. The peer has received the earlier entries, and they count against the flow control window until they

@@ -503,7 +503,7 @@ impl Node {
         let common = self.log.find_conflict(hint);
         let base = self.log.base_index();
         let Some(peer) = self.peer_mut(from) else { return };
-        if !peer.is_rejected_by(prev_index) {
+        if !peer.is_rejected_by(prev_index, hint.index) {
             return;
         }
         // If the two logs have no common entry in memory, `next` is a compacted index and `replicate` sends a snapshot.
