@@ -204,7 +204,7 @@ impl Member {
             MemberInput::PeerGone { peer } => {
                 self.watching.forget_applied(peer);
                 self.slowness.forget_peer(peer);
-                self.stop_resting(now);
+                self.note_peer_gone(now, peer);
                 self.step_core(now, core::Input::PeerGone { peer }, out);
             }
             MemberInput::Dropped { to } => self.step_core(now, core::Input::Dropped { to }, out),

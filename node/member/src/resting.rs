@@ -8,7 +8,7 @@
 //! If the machine of a resting leader fails silently, the election begins up to two heartbeat
 //! intervals later than usual.
 
-use quorate_raft::types::{Index, Term, Time};
+use quorate_raft::types::{Index, MemberId, Term, Time};
 use quorate_state::ClusterVersion;
 
 use crate::member::Member;
@@ -48,6 +48,14 @@ impl Member {
         }
     }
 
+    /// The leader does not notice a broken connection between two followers, and keeps its lower rate. Those followers therefore keep
+    /// their longer election timeout.
+    pub(crate) fn note_peer_gone(&mut self, now: Time, peer: MemberId) {
+        if self.node().is_leader() || self.node().leader() == Some(peer) {
+            self.stop_resting(now);
+        }
+    }
+
     pub(crate) fn check_resting(&mut self, now: Time) {
         let (node, commit) = (self.node(), self.node().commit());
         let (has_leader, heartbeat_us) = (node.leader().is_some(), node.settings().heartbeat_us);
@@ -67,7 +75,7 @@ impl Member {
     }
 
     /// Returns to the usual heartbeat rate.
-    pub(crate) fn stop_resting(&mut self, now: Time) {
+    fn stop_resting(&mut self, now: Time) {
         (self.resting.since, self.resting.is_resting) = (now, false);
         self.node_mut().set_heartbeat_margin(0);
     }

@@ -1,6 +1,6 @@
 //! The heartbeats of a cluster without writes.
 
-use quorate_member::MemberSettings;
+use quorate_member::{MemberInput, MemberSettings};
 use quorate_raft::types::{Term, Token};
 use quorate_state::{ClusterVersion, Command};
 
@@ -47,8 +47,7 @@ fn probe_writes_do_not_keep_a_leader_from_resting() {
     }
 }
 
-#[test]
-fn a_follower_rests_until_it_applies_more_than_a_probe_write() {
+fn resting_follower() -> Bench {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.commit_commands(LEADER, 1, &[Command::ClusterVersion(ClusterVersion::V0_5)]);
@@ -57,6 +56,21 @@ fn a_follower_rests_until_it_applies_more_than_a_probe_write() {
         bench.pass(100_000);
     }
     assert!(bench.member.is_resting());
+    bench
+}
+
+#[test]
+fn a_follower_rests_until_it_loses_its_connection_to_the_leader() {
+    let mut bench = resting_follower();
+    bench.step(MemberInput::PeerGone { peer: OTHER });
+    assert!(bench.member.is_resting());
+    bench.step(MemberInput::PeerGone { peer: LEADER });
+    assert!(!bench.member.is_resting());
+}
+
+#[test]
+fn a_follower_rests_until_it_applies_more_than_a_probe_write() {
+    let mut bench = resting_follower();
     let write = Command::LeaseGrant { id: 1, ttl: 60 };
     bench.commit_commands(LEADER, 1, &[write, Command::ConsistencyCheck { round: 130 }]);
     assert!(!bench.member.is_resting());
