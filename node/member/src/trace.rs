@@ -28,7 +28,7 @@ impl CoreTrace {
     }
 
     /// Calls [`Node::step`]. `effects` must be empty.
-    pub(crate) fn step(&mut self, node: &mut Node, now: Time, input: Input, effects: &mut Vec<Effect>) {
+    pub fn step(&mut self, node: &mut Node, now: Time, input: Input, effects: &mut Vec<Effect>) {
         let Some(steps) = &mut self.0 else { return node.step(now, input, effects) };
         node.step(now, input.clone(), effects);
         steps.push(CoreStep { now, input, effects: effects.clone(), after: node.status() });

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_member::trace::CoreStep;
+use quorate_member::trace::CoreTrace;
 use quorate_raft::io::{Change, Effect, Input, RaftEvent, ReadMode, RequestOutcome};
 use quorate_raft::membership::ConfigEntry;
 use quorate_raft::types::{
@@ -137,6 +137,8 @@ pub struct Member {
     pub installing: Option<SnapshotMeta>,
     boots: u64,
     was_wiped: bool,
+    /// Whether the member has not started since its disk was replaced.
+    has_new_disk: bool,
     /// Whether the member has no disk space for a snapshot.
     pub is_full: bool,
     /// How much faster the member's clock runs than the test's, in parts per million.
@@ -231,6 +233,7 @@ impl Net {
             installing: None,
             boots: 0,
             was_wiped: false,
+            has_new_disk: false,
             is_full: false,
             rate_ppm: 0,
         };
@@ -307,7 +310,7 @@ impl Net {
         let member = self.member_mut(id);
         assert!(member.node.is_none(), "only the disk of a member that is down can be exchanged");
         member.disk.recovered = Recovered { snapshot: first.clone(), incarnation: INCARNATION, ..Recovered::default() };
-        member.was_wiped = true;
+        (member.was_wiped, member.has_new_disk) = (true, true);
         member.engine = Engine::new(&first);
         member.persisted = member.engine.clone();
     }
@@ -326,10 +329,10 @@ impl Net {
         }
         let seed = seed.wrapping_mul(31).wrapping_add(id.0 * 1_000_003 + member.boots * 7_919);
         let node = Node::restart(member.settings.clone(), disk.clone(), now, seed);
-        let (status, was_wiped) = (node.status(), member.was_wiped);
+        let (status, has_new_disk) = (node.status(), std::mem::take(&mut member.has_new_disk));
         member.node = Some(node);
         self.validate(|refinement| {
-            if was_wiped {
+            if has_new_disk {
                 refinement.lose_data(&status, meta.index);
             }
             refinement.restarted(&status)
@@ -352,11 +355,12 @@ impl Net {
         let member = self.members.get_mut(&id).expect("the script names members that exist");
         let Some(node) = &mut member.node else { return };
         let was_leader = node.is_leader();
-        let mut out = Vec::new();
-        let validated = self.refinement.is_some().then(|| input.clone());
-        node.step(now, input, &mut out);
-        if let Some(input) = validated {
-            let step = CoreStep { now, input, effects: out.clone(), after: node.status() };
+        let (mut out, mut trace) = (Vec::new(), CoreTrace::default());
+        if self.refinement.is_some() {
+            trace.start();
+        }
+        trace.step(node, now, input, &mut out);
+        for step in trace.take() {
             let clocks: BTreeMap<MemberId, Time> = self.members.keys().map(|id| (*id, self.local(*id))).collect();
             self.validate(|refinement| refinement.step(&step, &|id| clocks[&id]));
         }
