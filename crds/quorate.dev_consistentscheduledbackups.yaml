@@ -156,6 +156,11 @@ spec:
                     description: Annotations to add. Keys under quorate.dev are not allowed.
                     maxProperties: 64
                     type: object
+                    x-kubernetes-validations:
+                    - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                      rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                    - message: has an invalid key; use a key such as cost-center or example.com/team
+                      rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                   labels:
                     additionalProperties:
                       maxLength: 63
@@ -163,6 +168,13 @@ spec:
                     description: Labels to add. Keys that the operator uses are not allowed.
                     maxProperties: 64
                     type: object
+                    x-kubernetes-validations:
+                    - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                      rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                    - message: has an invalid key; use a key such as cost-center or example.com/team
+                      rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                    - message: has an invalid value; use letters, digits, '-', '_' and '.', with a letter or digit at each end, such as team-a
+                      rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
                 type: object
               pointInTime:
                 description: Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version is below 0.3.

@@ -66,6 +66,11 @@ spec:
                     description: Annotations to add. Keys under quorate.dev are not allowed.
                     maxProperties: 64
                     type: object
+                    x-kubernetes-validations:
+                    - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                      rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                    - message: has an invalid key; use a key such as cost-center or example.com/team
+                      rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                   labels:
                     additionalProperties:
                       maxLength: 63
@@ -73,6 +78,13 @@ spec:
                     description: Labels to add. Keys that the operator uses are not allowed.
                     maxProperties: 64
                     type: object
+                    x-kubernetes-validations:
+                    - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                      rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                    - message: has an invalid key; use a key such as cost-center or example.com/team
+                      rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                    - message: has an invalid value; use letters, digits, '-', '_' and '.', with a letter or digit at each end, such as team-a
+                      rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
                 type: object
               repository:
                 description: A bucket or volume that holds backups. Each cluster uses the folder NAMESPACE/NAME in it.

@@ -542,6 +542,13 @@ spec:
                   claims keep their labels, and Secrets get new labels when they are renewed.
                 maxProperties: 32
                 type: object
+                x-kubernetes-validations:
+                - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                  rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                - message: has an invalid key; use a key such as cost-center or example.com/team
+                  rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                - message: has an invalid value; use letters, digits, '-', '_' and '.', with a letter or digit at each end, such as team-a
+                  rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
               consistency:
                 default: {}
                 description: |-
@@ -737,6 +744,11 @@ spec:
                         description: Additional annotations of the Service, such as those that configure a cloud's load balancer.
                         maxProperties: 64
                         type: object
+                        x-kubernetes-validations:
+                        - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                          rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                        - message: has an invalid key; use a key such as cost-center or example.com/team
+                          rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                       externalTrafficPolicy:
                         description: |-
                           Cluster: a node forwards clients to any member. Local: a node forwards clients only to members that run on it, which keeps the
@@ -754,6 +766,13 @@ spec:
                         description: Additional labels of the Service.
                         maxProperties: 64
                         type: object
+                        x-kubernetes-validations:
+                        - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                          rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                        - message: has an invalid key; use a key such as cost-center or example.com/team
+                          rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                        - message: has an invalid value; use letters, digits, '-', '_' and '.', with a letter or digit at each end, such as team-a
+                          rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
                       loadBalancerClass:
                         description: Which implementation provides the load balancer. Only with type LoadBalancer.
                         maxLength: 316
@@ -1787,6 +1806,11 @@ spec:
                         description: Annotations to add. Keys under quorate.dev are not allowed.
                         maxProperties: 64
                         type: object
+                        x-kubernetes-validations:
+                        - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                          rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                        - message: has an invalid key; use a key such as cost-center or example.com/team
+                          rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                       labels:
                         additionalProperties:
                           maxLength: 63
@@ -1794,6 +1818,13 @@ spec:
                         description: Labels to add. Keys that the operator uses are not allowed.
                         maxProperties: 64
                         type: object
+                        x-kubernetes-validations:
+                        - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                          rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                        - message: has an invalid key; use a key such as cost-center or example.com/team
+                          rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                        - message: has an invalid value; use letters, digits, '-', '_' and '.', with a letter or digit at each end, such as team-a
+                          rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
                     type: object
                   nodeSelector:
                     additionalProperties:
@@ -2592,6 +2623,11 @@ spec:
                         description: Annotations to add. Keys under quorate.dev are not allowed.
                         maxProperties: 64
                         type: object
+                        x-kubernetes-validations:
+                        - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                          rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                        - message: has an invalid key; use a key such as cost-center or example.com/team
+                          rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                       labels:
                         additionalProperties:
                           maxLength: 63
@@ -2599,6 +2635,13 @@ spec:
                         description: Labels to add. Keys that the operator uses are not allowed.
                         maxProperties: 64
                         type: object
+                        x-kubernetes-validations:
+                        - message: has a key that the operator or Kubernetes sets (app.kubernetes.io/name, app.kubernetes.io/instance, app.kubernetes.io/managed-by, apps.kubernetes.io/pod-index, controller-revision-hash, statefulset.kubernetes.io/pod-name, or one that begins with quorate.dev/); choose another key, such as example.com/team
+                          rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ["app.kubernetes.io/name", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "apps.kubernetes.io/pod-index", "controller-revision-hash", "statefulset.kubernetes.io/pod-name"]))
+                        - message: has an invalid key; use a key such as cost-center or example.com/team
+                          rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                        - message: has an invalid value; use letters, digits, '-', '_' and '.', with a letter or digit at each end, such as team-a
+                          rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
                     type: object
                   onClusterDelete:
                     default: Retain

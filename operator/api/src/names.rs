@@ -25,6 +25,17 @@ pub const LABEL_INSTANCE: &str = "app.kubernetes.io/instance";
 /// On every managed object: `quorate`.
 pub const LABEL_MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 pub const MANAGED_BY: &str = "quorate";
+/// Labels that the operator or the StatefulSet controller sets on pods and Services.
+pub const RESERVED_LABELS: [&str; 6] = [
+    "app.kubernetes.io/name",
+    LABEL_INSTANCE,
+    LABEL_MANAGED_BY,
+    "apps.kubernetes.io/pod-index",
+    "controller-revision-hash",
+    "statefulset.kubernetes.io/pod-name",
+];
+/// Label and annotation keys with this prefix are reserved for the operator.
+pub const RESERVED_PREFIX: &str = "quorate.dev/";
 
 /// On StatefulSets: the member ID, in hexadecimal.
 pub const ANNOTATION_MEMBER_ID: &str = "quorate.dev/member-id";

@@ -55,10 +55,12 @@ pub struct ClientService {
     /// Additional labels of the Service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 63}))]
+    #[schemars(transform = rules::labels)]
     pub labels: BTreeMap<String, String>,
     /// Additional annotations of the Service, such as those that configure a cloud's load balancer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 16384}))]
+    #[schemars(transform = rules::metadata_keys)]
     pub annotations: BTreeMap<String, String>,
     /// Which implementation provides the load balancer. Only with type LoadBalancer.
     #[serde(skip_serializing_if = "Option::is_none")]

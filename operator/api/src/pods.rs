@@ -7,6 +7,7 @@ use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::rules;
 use crate::scheduling::{Affinity, TopologySpreadConstraint};
 
 /// Settings of the members' pods. A change restarts the members one at a time, the leader last.
@@ -57,10 +58,12 @@ pub struct Metadata {
     /// Labels to add. Keys that the operator uses are not allowed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 63}))]
+    #[schemars(transform = rules::labels)]
     pub labels: BTreeMap<String, String>,
     /// Annotations to add. Keys under quorate.dev are not allowed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 16384}))]
+    #[schemars(transform = rules::metadata_keys)]
     pub annotations: BTreeMap<String, String>,
 }
 

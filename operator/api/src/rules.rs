@@ -7,10 +7,14 @@ use schemars::Schema;
 use schemars::transform::transform_subschemas;
 use serde_json::{Value, json};
 
+use crate::names::{RESERVED_LABELS, RESERVED_PREFIX};
 use crate::units::DURATION;
 
 /// The durations whose range is checked at admission. CEL has no unit for days, and fails on very large numbers.
 const COMPARABLE: &str = "^([0-9]{1,6}(ms|s|m|h)){1,4}$";
+const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
+/// A label value, or the part of a key after its prefix.
+const LABEL_WORD: &str = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?";
 
 pub(crate) fn add(schema: &mut Schema, rule: &str, message: &str) {
     let rules = schema.ensure_object().entry("x-kubernetes-validations").or_insert_with(|| json!([]));
@@ -74,6 +78,27 @@ pub(crate) fn synchronous(schema: &mut Schema) {
 pub(crate) fn read_level(schema: &mut Schema) {
     let rule = format!("self.matches('^(eventual|lease|linearizable|bounded={DURATION})$')");
     add(schema, &rule, "must be eventual, lease, linearizable, or a maximum age such as bounded=5s");
+}
+
+/// The keys of labels or annotations.
+pub(crate) fn metadata_keys(schema: &mut Schema) {
+    add(
+        schema,
+        &format!("self.all(key, !key.startsWith('{RESERVED_PREFIX}') && !(key in {RESERVED_LABELS:?}))"),
+        &format!(
+            "has a key that the operator or Kubernetes sets ({}, or one that begins with {RESERVED_PREFIX}); choose another key, \
+             such as example.com/team",
+            RESERVED_LABELS.join(", ")
+        ),
+    );
+    let rule = format!("self.all(key, key.matches('^({DNS_LABEL}([.]{DNS_LABEL})*/)?{LABEL_WORD}$'))");
+    add(schema, &rule, "has an invalid key; use a key such as cost-center or example.com/team");
+}
+
+pub(crate) fn labels(schema: &mut Schema) {
+    metadata_keys(schema);
+    let message = "has an invalid value; use letters, digits, '-', '_' and '.', with a letter or digit at each end, such as team-a";
+    add(schema, &format!("self.all(key, self[key].matches('^({LABEL_WORD})?$'))"), message);
 }
 
 pub(crate) fn service_type(schema: &mut Schema) {

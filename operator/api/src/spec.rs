@@ -169,6 +169,7 @@ pub struct ConsistentClusterSpec {
     /// claims keep their labels, and Secrets get new labels when they are renewed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32, "additionalProperties" = {"type": "string", "maxLength": 63}))]
+    #[schemars(transform = rules::labels)]
     pub common_labels: BTreeMap<String, String>,
 }
 

@@ -3,22 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_api::names::{RESERVED_LABELS, RESERVED_PREFIX};
 use quorate_api::pods::{EnvVar, EnvVarSource};
-use quorate_api::{PodTemplate, TaintEffect, Toleration, TolerationOperator, names};
+use quorate_api::{PodTemplate, TaintEffect, Toleration, TolerationOperator};
 
 /// Maximum number of entries in `nodeSelector` and in `tolerations`.
 const PLACEMENTS_MAX: usize = 16;
-/// Labels that the operator or the StatefulSet controller sets on pods and Services.
-const RESERVED_LABELS: [&str; 6] = [
-    "app.kubernetes.io/name",
-    names::LABEL_INSTANCE,
-    names::LABEL_MANAGED_BY,
-    "apps.kubernetes.io/pod-index",
-    "controller-revision-hash",
-    "statefulset.kubernetes.io/pod-name",
-];
-/// Label and annotation keys with this prefix are reserved for the operator.
-const RESERVED_PREFIX: &str = "quorate.dev/";
 
 pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
     // Destructure without `..`, so that a new field causes a compile error here. Then either validate the new field, or ignore it

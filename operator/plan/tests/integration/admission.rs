@@ -20,6 +20,13 @@ fn one_of(random: &mut fastrand::Rng, values: &Value) -> Value {
     random.choice(values.as_array().into_iter().flatten().collect::<Vec<_>>()).cloned().unwrap_or_default()
 }
 
+fn labels(random: &mut fastrand::Rng) -> Value {
+    let keys =
+        ["team", "example.com/Team_a", "quorate.dev/x", "app.kubernetes.io/name", "Example.com/a", "a/b/c", "a-"];
+    let value = random.choice(["", "a", "A_b.c", "a b", "a-"]);
+    json!({random.choice(keys).unwrap_or_default(): value})
+}
+
 fn random_spec(random: &mut fastrand::Rng) -> Value {
     let policies = json!([
         "ALL",
@@ -40,7 +47,7 @@ fn random_spec(random: &mut fastrand::Rng) -> Value {
         {"etcd": {"endpoints": ["http://etcd:2379"]}}, {"repository": {"claimName": "backups"}},
         {"repository": {"claimName": "backups"}, "path": "a/b"},
     ]);
-    match random.u8(..18) {
+    match random.u8(..22) {
         0 => json!({"progressDeadline": duration(random)}),
         1 => json!({"repair": {"replaceUnhealthyAfter": duration(random)}}),
         2 => json!({"repair": {"replaceSlowAfter": duration(random)}}),
@@ -64,6 +71,10 @@ fn random_spec(random: &mut fastrand::Rng) -> Value {
         14 => json!({"network": {"clientService": {"type": one_of(random, &types), "nodePort": 30_079}}}),
         15 => json!({"network": {"clientService": {"type": one_of(random, &types), "loadBalancerClass": "x"}}}),
         16 => json!({"authentication": {"enabled": random.bool(), "grants": one_of(random, &grants)}}),
+        17 => json!({"commonLabels": labels(random)}),
+        18 => json!({"podTemplate": {"metadata": {"labels": labels(random)}}}),
+        19 => json!({"storage": {"metadata": {"annotations": labels(random)}}}),
+        20 => json!({"network": {"clientService": {"labels": labels(random), "annotations": labels(random)}}}),
         _ => {
             json!({"replica": {"role": "Replica", "source": one_of(random, &sources), "delay": one_of(random, &json!([null, "0s", "1h"]))}})
         }
