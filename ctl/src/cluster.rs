@@ -136,8 +136,7 @@ async fn status(invocation: &Invocation) -> Result<()> {
         let (line, json) = match result {
             Ok((client, status)) => {
                 // Prefer the leader, because below cluster version 0.5 a member reports only its own findings.
-                let is_leader = status.header.is_some_and(|header| header.member_id == status.leader);
-                clients.push(((is_leader, status.leader != 0), client));
+                clients.push(((is_leader(&status), status.leader != 0), client));
                 describe(&url, status)
             }
             Err(error) => (format!("{url} unknown: {error}"), json!({"endpoint": url, "errors": [error.to_string()]})),
@@ -168,12 +167,16 @@ async fn move_leader(invocation: &Invocation, target: &str) -> Result<()> {
     let named: Vec<_> = members.iter().filter(|one| one.name == target || hex(one.id) == target).collect();
     ensure!(named.len() == 1, "{target:?} names {} members: use an ID from `quoratectl member list`", named.len());
     let mut answered = ask_each(invocation).await?.into_iter().filter_map(|(_, result)| result.ok());
-    let leader = answered.find(|(_, status)| status.header.is_some_and(|header| header.member_id == status.leader));
+    let leader = answered.find(|(_, status)| is_leader(status));
     let (client, _) =
         leader.context("the leader is not among the endpoints: add its URL from `quoratectl member list`")?;
     let request = pb::MoveLeaderRequest { target_id: named[0].id };
     client.call_write(|via| async { MaintenanceClient::new(via).move_leader(request).await }).await?;
     invocation.print(["OK"], json!({"leader": hex(request.target_id)}))
+}
+
+fn is_leader(status: &pb::StatusResponse) -> bool {
+    status.header.is_some_and(|header| header.member_id == status.leader)
 }
 
 fn describe(url: &str, status: pb::StatusResponse) -> (String, Value) {

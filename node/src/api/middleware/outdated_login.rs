@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
+use super::leader_loss::WATCH;
 use crate::api::request::status;
 use crate::system::tasks;
 
@@ -68,7 +69,7 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Status> {
 
 impl ConnectionLogin {
     pub(super) fn mark<B>(&self, request: &mut Request<B>) {
-        if request.uri().path() == "/etcdserverpb.Watch/Watch" && self.was_deleted() {
+        if request.uri().path() == WATCH && self.was_deleted() {
             request.extensions_mut().insert(DeletedLogin);
         }
     }

@@ -9,6 +9,7 @@ use http_body_util::{BodyStream, StreamBody};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::leader_loss::WATCH;
 use crate::api::request::details::ErrorDetails;
 use crate::engine::handle::Shared;
 
@@ -28,8 +29,7 @@ const STILL_SERVED: [&str; 10] = [
     "/quorate.v1.Usage/Top",
 ];
 /// Streaming methods that send data indefinitely.
-const ENDLESS: [&str; 3] =
-    ["/etcdserverpb.Watch/Watch", "/v3electionpb.Election/Observe", "/quorate.v1.Transactions/Watch"];
+const ENDLESS: [&str; 3] = [WATCH, "/v3electionpb.Election/Observe", "/quorate.v1.Transactions/Watch"];
 
 pub(crate) fn applies(shared: &Shared) -> bool {
     shared.state.overview().catalog().is_quarantined(shared.identity.member_id.0)
