@@ -136,6 +136,7 @@ func TestUpstreamConformance(t *testing.T) {
 			reports[at], failures[at] = runGroup(t.Context(), kubeconfig, report, patterns)
 			// Some cases assert in a goroutine, so a request that fails at a kill ends the program without a report.
 			if os.IsNotExist(failures[at]) {
+				t.Logf("group %d ended without a report and runs again", at)
 				reports[at], failures[at] = runGroup(t.Context(), kubeconfig, report, patterns)
 			}
 		})
