@@ -12,7 +12,7 @@ rules:
       - group: apps
         resources: [statefulsets]
       - group: quorate.dev
-        resources: [consistentclusters]
+        resources: [consistentclusters, consistentclusters/scale]
       - group: ""
         resources: [pods/status, pods/eviction]
   - level: Metadata

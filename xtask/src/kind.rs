@@ -456,6 +456,7 @@ pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Resu
         copy_libraries(driver, &tree)?;
         for tool in tools {
             copy(tool, &tree.join(tool.file_name().context("the tool's path has no file name")?))?;
+            copy_libraries(tool, &tree)?;
         }
         let changes = ["ENV PATH=/", "USER 65532:65532", r#"ENTRYPOINT ["/quorate-e2e"]"#].map(str::to_owned);
         engine.import(image, &tree, &changes)?;

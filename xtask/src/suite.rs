@@ -149,8 +149,7 @@ pub fn migration_suite(programs: &Programs) -> Result<()> {
 pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let mut tools = vec![tools::etcdctl()?];
     if args.all {
-        tools.push(tools::etcd_benchmark()?);
-        tools.push(tools::kube_apiserver()?);
+        tools.extend([tools::etcd()?, tools::etcd_benchmark()?, tools::kube_apiserver()?]);
     }
     if !args.current_context {
         kind::down_if_left(TEST_NAMESPACE)?;

@@ -210,30 +210,27 @@ pub async fn failover(suite: &Cluster) -> Result<String> {
     finish(&sites, outcome).await
 }
 
-/// Starts a single etcd member from the image of the control plane. Returns a URL that both pods and this machine can reach.
+/// Starts a single etcd member from the test image. Returns a URL that both pods and this machine can reach.
 async fn start_etcd(site: &Cluster) -> Result<String> {
-    let pods = site.api.get("/api/v1/namespaces/kube-system/pods?labelSelector=component%3Detcd").await?;
     let command = [
-        "etcd",
+        "/etcd",
         "--data-dir=/data/etcd",
         "--listen-client-urls=http://0.0.0.0:2379",
         "--advertise-client-urls=http://etcd:2379",
     ];
     let metadata = json!({"name": "etcd", "labels": {"app": "etcd"}});
     let container = json!({
-        "name": "etcd", "image": text(&pods, "/items/0/spec/containers/0/image"), "command": command,
+        "name": "etcd", "image": site.args.image, "imagePullPolicy": "IfNotPresent", "command": command,
         "volumeMounts": [{"name": "data", "mountPath": "/data"}], "readinessProbe": {"tcpSocket": {"port": 2379}},
     });
-    let spec = json!({
-        "nodeName": text(&pods, "/items/0/spec/nodeName"), "containers": [container],
-        "volumes": [{"name": "data", "emptyDir": {}}],
-    });
+    let spec = json!({"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]});
     site.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})).await?;
     let spec = json!({"type": "NodePort", "selector": {"app": "etcd"}, "ports": [{"port": 2379}]});
     site.apply(&json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})).await?;
     site.mine(&["wait", "--for=condition=Ready", "pod/etcd", "--timeout=120s"]).await?;
     let port = site.mine(&["get", "service/etcd", "-o", "jsonpath={.spec.ports[0].nodePort}"]).await?;
-    Ok(format!("http://{}", SocketAddr::new(text(&pods, "/items/0/status/hostIP").parse()?, port.parse()?)))
+    let host = site.mine(&["get", "pod/etcd", "-o", "jsonpath={.status.hostIP}"]).await?;
+    Ok(format!("http://{}", SocketAddr::new(host.parse()?, port.parse()?)))
 }
 
 async fn follow_etcd_and_migrate(site: &Cluster) -> Result<String> {
