@@ -779,7 +779,14 @@ impl World {
         voters.contains(&id)
             && gone < voters.len().saturating_sub(1) / 2
             && self.is_config_settled()
+            && !self.is_change_requested()
             && self.registers_outlive(id)
+    }
+
+    /// Whether a membership change awaits its result. While the leader checks the new voters, no log has the new configuration yet.
+    fn is_change_requested(&self) -> bool {
+        let processes = self.members.values().filter_map(|member| member.process.as_ref());
+        processes.flat_map(|process| process.asked.values()).any(|(_, purpose)| matches!(purpose, TokenPurpose::Change))
     }
 
     /// Whether a member runs on a stale copy or an empty disk and has not been rejected yet.
