@@ -332,7 +332,7 @@ pub enum RaftEvent {
         term: Term,
         why: StepDown,
     },
-    /// This member acknowledged entries up to `held`, but its log ends earlier, which means that its disk was lost or replaced. The
+    /// This member acknowledged entries up to `held`, but its log lacks them, which means that its disk was lost or replaced. The
     /// member has stopped and must stay stopped after a restart. It has to be replaced by a member with a new ID.
     Reverted {
         held: Index,

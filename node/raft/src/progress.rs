@@ -201,7 +201,7 @@ impl Progress {
     }
 
     /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection that contradicts `matched` is
-    /// ignored. If the peer has really lost those entries, its next heartbeat response reveals the loss, which a snapshot would hide.
+    /// ignored. If the peer's log is really that short, its next heartbeat response reveals the loss, which a snapshot would hide.
     pub(crate) fn is_rejected_by(&self, prev: Index, hint: Index) -> bool {
         let is_under_way = match self.state {
             // Also accept the rejection of an empty append that checks for lost messages. For such an append, `prev + 1 == next`.

@@ -79,7 +79,7 @@ impl Node {
         self.schedule_election();
         self.leader = None;
         self.hard = HardState { term: self.hard.term + 1, vote: Some(self.settings.id) };
-        self.matched_in_term = 0;
+        (self.matched_in_term, self.acknowledged_in_term) = (0, 0);
         self.role = Role::Candidate { votes: BTreeMap::new() };
         let seq = self.persist_hard(out);
         out.push(Effect::Event(RaftEvent::BecameCandidate { term: self.hard.term }));

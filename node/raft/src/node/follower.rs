@@ -64,6 +64,9 @@ impl Node {
         let prev = self.skip_committed(prev, &mut entries);
         if prev.index <= last_sent && !self.log.holds(prev) {
             let hint = self.log.find_conflict(prev).unwrap_or(self.log.base());
+            if self.has_replaced_entries(hint.index.min(prev.index.saturating_sub(1))) {
+                return self.halt_reverted(self.acknowledged_in_term, out);
+            }
             return self.reject(from, prev.index, hint, out);
         }
         let left_out = self.merge(entries, out);
@@ -166,6 +169,7 @@ impl Node {
             self.answer_heartbeat(from, NO_REQUEST, 0, 0, out);
             return;
         }
+        self.acknowledged_in_term = self.acknowledged_in_term.max(commit);
         self.follow_matched_commit(commit, out);
         let received = self.matched_in_term;
         let is_term_safe = self.durable.is_hard_state_written();

@@ -82,6 +82,8 @@ pub struct Node {
     /// The highest index up to which this log is known to match the leader's log, based on the appends and snapshots of the current
     /// term.
     matched_in_term: Index,
+    /// The highest commit index in a heartbeat of the current term. The leader sends only an index that this member has acknowledged.
+    acknowledged_in_term: Index,
     /// The snapshot that is being installed.
     installing: Option<SnapshotMeta>,
     /// For each member, the highest index that is both committed and durable on that member; see [`sealed`].
@@ -220,6 +222,7 @@ impl Node {
             heartbeat_margin_us: 0,
             flush_margin_us: 0,
             matched_in_term: 0,
+            acknowledged_in_term: 0,
             installing: None,
             sealed: BTreeMap::new(),
             forwarded: ForwardedReads::new(seed),
@@ -516,7 +519,7 @@ impl Node {
             self.step_down(StepDown::HigherTerm, out);
         }
         self.hard = HardState { term, vote };
-        self.matched_in_term = 0;
+        (self.matched_in_term, self.acknowledged_in_term) = (0, 0);
         self.role = Role::Follower;
         self.leader = None;
         self.persist_hard(out);

@@ -72,8 +72,18 @@ impl Node {
     pub(super) fn on_log_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
         let last_index = self.log.last_index();
         if last_index < held {
-            self.stop(StepDown::LogReverted, out);
-            out.push(Effect::Event(RaftEvent::Reverted { held, last_index }));
+            self.halt_reverted(held, out);
         }
+    }
+
+    /// Whether this log has other entries in place of acknowledged ones, given that it matches the leader's at most up to `common`. The
+    /// leader compares only lengths, so it cannot detect an older copy that ends with a long uncommitted tail.
+    pub(super) fn has_replaced_entries(&self, common: Index) -> bool {
+        common < self.acknowledged_in_term && self.acknowledged_in_term <= self.log.last_index()
+    }
+
+    pub(super) fn halt_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
+        self.stop(StepDown::LogReverted, out);
+        out.push(Effect::Event(RaftEvent::Reverted { held, last_index: self.log.last_index() }));
     }
 }

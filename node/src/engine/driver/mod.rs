@@ -435,8 +435,8 @@ impl Driver {
             RaftEvent::Removed { .. } => drop(self.out.shared.leaving.send_replace(true)),
             RaftEvent::Reverted { held, last_index } => {
                 return Err(self.halt(&format!(
-                    "its log ends at {last_index}, but it had reported index {held} as durable to the leader: its disk was \
-                     lost, replaced or rolled back; replace it under a new id"
+                    "its log, which ends at index {last_index}, lacks the entry that it acknowledged at index {held}: its disk \
+                     was lost, replaced or rolled back; replace it under a new id"
                 )));
             }
             _ => {}

@@ -136,6 +136,8 @@ pub struct Member {
     staged: Option<Engine>,
     pub installing: Option<SnapshotMeta>,
     boots: u64,
+    /// The disk and the checkpoint that [`Net::roll_back`] restores.
+    copy: Option<(Recovered, Engine)>,
     was_wiped: bool,
     /// Whether the member has not started since its disk was replaced.
     has_new_disk: bool,
@@ -232,6 +234,7 @@ impl Net {
             staged: None,
             installing: None,
             boots: 0,
+            copy: None,
             was_wiped: false,
             has_new_disk: false,
             is_full: false,
@@ -306,13 +309,28 @@ impl Net {
 
     /// Replaces the disk of a stopped member with a freshly bootstrapped one.
     pub fn wipe(&mut self, id: MemberId) {
-        let first = bootstrap(&[1, 2, 3]);
+        let snapshot = bootstrap(&[1, 2, 3]);
+        let engine = Engine::new(&snapshot);
+        self.replace_disk(id, Recovered { snapshot, incarnation: INCARNATION, ..Recovered::default() }, engine);
+    }
+
+    pub fn copy_disk(&mut self, id: MemberId) {
+        let member = self.member_mut(id);
+        member.copy = Some((member.disk.recovered.clone(), member.persisted.clone()));
+    }
+
+    /// Replaces the disk of a stopped member with its last copy.
+    pub fn roll_back(&mut self, id: MemberId) {
+        let (disk, engine) = self.member_mut(id).copy.take().expect("the script has copied the disk");
+        self.replace_disk(id, disk, engine);
+    }
+
+    fn replace_disk(&mut self, id: MemberId, disk: Recovered, engine: Engine) {
         let member = self.member_mut(id);
         assert!(member.node.is_none(), "only the disk of a member that is down can be exchanged");
-        member.disk.recovered = Recovered { snapshot: first.clone(), incarnation: INCARNATION, ..Recovered::default() };
+        member.disk.recovered = disk;
         (member.was_wiped, member.has_new_disk) = (true, true);
-        member.engine = Engine::new(&first);
-        member.persisted = member.engine.clone();
+        (member.engine, member.persisted) = (engine.clone(), engine);
     }
 
     pub fn start(&mut self, id: MemberId) {

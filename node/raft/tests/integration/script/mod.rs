@@ -26,6 +26,7 @@
 //! | `crash 1 [n]`, `start 1 [setting=value..]` | the oldest n writes survive the crash |
 //! | `full 3`, `room 3` | member 3 has no space for a snapshot; it has space again |
 //! | `wipe 1` | the disk of a member that is down is emptied |
+//! | `copy 1`, `rollback 1` | the disk is copied; the disk of a member that is down is replaced with its copy |
 //! | `cut 1 2`, `cut 1->2`, `isolate 1`, `heal` | links that lose everything |
 //! | `block 1->2` | the link loses only appends, until `heal` |
 //! | `stall 1`, `fail 1` | a flush hangs, a write fails |
@@ -181,6 +182,8 @@ impl Script {
                 self.net.members.get_mut(&member(rest[0])).expect("a member").is_full = words[0] == "full";
             }
             "wipe" => self.net.wipe(member(rest[0])),
+            "copy" => self.net.copy_disk(member(rest[0])),
+            "rollback" => self.net.roll_back(member(rest[0])),
             "request" => drop(self.request_change(rest)),
             "change" => {
                 let token = self.request_change(rest);
