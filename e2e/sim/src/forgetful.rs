@@ -3,10 +3,11 @@
 //!
 //! The volume is rolled back to a copy taken since the member last started. The leader detects from the member's responses that the log
 //! is too short, and notifies the member. The member then halts permanently before it can vote. Quorate guarantees nothing beyond this
-//! sequence, so no other fault is injected until the member is notified. If an election starts before the notification, the simulator
-//! treats the member as replaced.
+//! sequence, so no other fault than a replayed message is injected until the member is notified. If an election starts before the
+//! notification, or a replayed append may restore the lost entries, the simulator treats the member as replaced.
 
 use quorate_raft::types::{Index, MemberId};
+use quorate_raft::wire::Msg;
 
 use crate::oracle::{SimViolation, hold};
 use crate::world::{Forgot, World, WorldEvent};
@@ -48,7 +49,7 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
         let copy = member.copies.remove(at);
         member.storage = copy.storage;
-        member.forgot = Some(Forgot { durable: std::mem::take(&mut member.durable), since: now });
+        member.forgot = Some(Forgot { durable: std::mem::take(&mut member.durable), matched, since: now });
         member.copies.clear();
         member.under_way.clear();
         self.restart(id)?;
@@ -66,6 +67,20 @@ impl World {
         if let Some(id) = forgetful.map(|(id, _)| *id) {
             self.count("forgetful member replaced untold");
             self.at(self.now, WorldEvent::Halt { member: id });
+        }
+    }
+
+    /// Schedules the replacement of a member that lost entries if a replayed append can restore them, after which no loss is left to
+    /// detect. The member runs until then, so its acknowledgements are still checked.
+    pub(crate) fn note_replay(&mut self, to: MemberId, msg: &Msg) {
+        let Msg::Append { term, prev, entries, .. } = msg else { return };
+        let Some(member) = self.members.get(&to).filter(|member| !member.is_dead) else { return };
+        let (Some(forgot), Some(process)) = (&member.forgot, &member.process) else { return };
+        let (due, status) = (forgot.since + NOTIFIED_WITHIN_US / 2, process.member.node().status());
+        let is_accepted = *term >= status.term && prev.index <= status.last_index;
+        if is_accepted && prev.index + entries.len() as u64 >= forgot.matched {
+            self.count("forgetful member refilled by a replay");
+            self.at(due.max(self.now), WorldEvent::Halt { member: to });
         }
     }
 

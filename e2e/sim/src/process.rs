@@ -453,6 +453,7 @@ impl World {
     /// Delivers a message as if its sender's current process had sent it. Returns false if the sender is down.
     pub(crate) fn deliver_again(&mut self, Remembered { from, to, msg }: Remembered, delay: u64) -> bool {
         let Some(boot) = self.process(from).map(|sender| sender.boot) else { return false };
+        self.note_replay(to, &msg);
         self.at(self.now + delay, WorldEvent::Deliver { from, to, boot, msg });
         true
     }

@@ -74,8 +74,8 @@ impl SimMember {
     /// Whether this entry was durable on the member's disk, even if the disk was lost since.
     pub(crate) fn holds(&self, index: Index, term: u64) -> bool {
         let forgotten = self.forgot.as_ref().map(|forgot| &forgot.durable);
-        let durable = self.lost.as_ref().or(forgotten).unwrap_or(&self.durable);
-        durable.snapshot.index >= index || durable.term_at(index) == Some(term)
+        let mut disks = [self.lost.as_ref().unwrap_or(&self.durable)].into_iter().chain(forgotten);
+        disks.any(|durable| durable.snapshot.index >= index || durable.term_at(index) == Some(term))
     }
 }
 

@@ -311,6 +311,8 @@ pub struct SimMember {
 #[derive(Debug)]
 pub(crate) struct Forgot {
     pub(crate) durable: DurableRecords,
+    /// The highest index that the leader knew to be durable on the member.
+    pub(crate) matched: Index,
     pub(crate) since: u64,
 }
 
