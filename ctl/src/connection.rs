@@ -68,7 +68,7 @@ pub struct ConnectionArgs {
     /// The CA, certificate and key to use if no flag sets them. The kubectl plugin reads these from a Secret.
     #[arg(skip)]
     pub default_tls: [Option<Pem>; 3],
-    /// The person to whom the audit log attributes calls to the admin port. The kubectl plugin sets it.
+    /// The person to whom the audit log and the history attribute calls to the admin port. The kubectl plugin sets it.
     #[arg(skip)]
     pub actor: Option<String>,
 }

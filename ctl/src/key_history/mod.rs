@@ -125,7 +125,7 @@ fn undo_hint(row: &HistoryRow) -> String {
     let filter = if row.writes > 1 && !row.has_puts() { " --only-deletions" } else { "" };
     // Other users may have written between the writes of a row.
     let user = match WriteOrigin::new(row.cause, &row.user) {
-        origin @ (WriteOrigin::User(_) | WriteOrigin::AdminPort | WriteOrigin::Transaction) if row.writes > 1 => {
+        origin @ (WriteOrigin::User(_) | WriteOrigin::AdminPort(_) | WriteOrigin::Transaction) if row.writes > 1 => {
             format!(" --by-user {}", text::shell_word(origin.name()))
         }
         _ => String::new(),

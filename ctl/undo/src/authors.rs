@@ -3,7 +3,8 @@
 //! These names stand for special authors:
 //!
 //! - `k8s_NAME`: All logins of a `ConsistentUser`.
-//! - `(admin port)`: All writes through the admin port.
+//! - `(admin port)`: All writes through the admin port. `NAME (admin port)` stands for those that
+//!   the kubectl plugin made for one person.
 //! - `(no user)`: All writes without authentication.
 //! - `(transaction)`: A cross-cluster transaction. With authentication, each such write counts as
 //!   another user.
@@ -19,12 +20,15 @@ use quorate_proto::quorate::v1::RevisionChanges;
 use quorate_proto::quorate::v1::revision_changes::Cause;
 use quorate_state::quota::tenant_name;
 
+const ADMIN_PORT: &[u8] = b"(admin port)";
+
 /// The origin of a write.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum WriteOrigin {
     /// A user. All logins of a `ConsistentUser` are one user.
     User(Bytes),
-    AdminPort,
+    /// The admin port. The name includes the person for whom the client wrote, if it is known.
+    AdminPort(Bytes),
     /// The commit of a cross-cluster transaction, which does not name the user that began it.
     Transaction,
     /// A request without authentication.
@@ -37,9 +41,10 @@ pub enum WriteOrigin {
 impl WriteOrigin {
     pub fn new(cause: Cause, user: &Bytes) -> WriteOrigin {
         match cause {
+            Cause::System if user.is_empty() => WriteOrigin::AdminPort(ADMIN_PORT.into()),
+            Cause::System => WriteOrigin::AdminPort(Bytes::copy_from_slice(user)),
             // Copy the name, because a slice would keep its whole response in memory.
             _ if !user.is_empty() => WriteOrigin::User(Bytes::copy_from_slice(&tenant_name(user))),
-            Cause::System => WriteOrigin::AdminPort,
             Cause::Transaction => WriteOrigin::Transaction,
             Cause::Request | Cause::LeaseRevoked => WriteOrigin::NoUser,
             Cause::LeaseExpired => WriteOrigin::LeaseExpiry,
@@ -54,8 +59,7 @@ impl WriteOrigin {
     /// The name that a preview shows and `--by-user` accepts.
     pub fn name(&self) -> &[u8] {
         match self {
-            WriteOrigin::User(name) => name,
-            WriteOrigin::AdminPort => b"(admin port)",
+            WriteOrigin::User(name) | WriteOrigin::AdminPort(name) => name,
             WriteOrigin::Transaction => b"(transaction)",
             WriteOrigin::NoUser => b"(no user)",
             WriteOrigin::LeaseExpiry => b"(lease expiry)",
@@ -64,7 +68,10 @@ impl WriteOrigin {
     }
 
     pub fn is_named(&self, name: &Bytes) -> bool {
-        self.name() == tenant_name(name)
+        match self {
+            WriteOrigin::AdminPort(own) => name == own || name == ADMIN_PORT,
+            _ => self.name() == tenant_name(name),
+        }
     }
 }
 
@@ -108,7 +115,7 @@ impl WriteOrigins {
         let (mut users, mut has_nameless) = (0, false);
         for (origin, (first, last)) in &self.0 {
             match origin {
-                WriteOrigin::User(_) | WriteOrigin::AdminPort => users += 1,
+                WriteOrigin::User(_) | WriteOrigin::AdminPort(_) => users += 1,
                 WriteOrigin::Transaction | WriteOrigin::Unknown if has_authentication => {
                     users += 1 + usize::from(first != last);
                 }
@@ -122,17 +129,20 @@ impl WriteOrigins {
 
 #[cfg(test)]
 mod tests {
-    use super::WriteOrigin::{AdminPort, LeaseExpiry, NoUser, Transaction, Unknown};
+    use super::WriteOrigin::{LeaseExpiry, NoUser, Transaction, Unknown};
     use super::*;
 
     #[test]
     fn writes_without_a_recorded_user_count_separately_only_with_authentication() {
         let user = |name: &'static str| WriteOrigin::new(Cause::Request, &name.into());
+        let admin = |name: &'static str| WriteOrigin::new(Cause::System, &name.into());
         for (origins, expected) in [
             (vec![user("a"), user("a"), LeaseExpiry], [false, false]),
             (vec![user("k8s_shop_0123abcd"), user("k8s_shop_4567abcd")], [false, false]),
             (vec![user("a"), user("b")], [true, true]),
-            (vec![user("a"), AdminPort], [true, true]),
+            (vec![user("a"), admin("")], [true, true]),
+            (vec![user("a"), admin("a (admin port)")], [true, true]),
+            (vec![admin("a (admin port)"), admin("b (admin port)")], [true, true]),
             (vec![user("a"), Unknown], [true, true]),
             (vec![Unknown], [false, false]),
             (vec![Unknown, Unknown], [false, true]),

@@ -268,6 +268,7 @@ fn authentication() -> Vec<Command> {
         Caller::Token { user: name(), revision: 3 },
         Caller::Certificate { user: name() },
         Caller::Delegated { roles: [name()].into() },
+        Caller::Administrator { name: name() },
     ];
     let put = |caller| Command::Put(Put { key: name(), ..Put::default() }).on_behalf_of(caller);
     changes.into_iter().map(Command::Auth).chain(callers.into_iter().map(put)).collect()

@@ -19,7 +19,7 @@ use quorate_proto::v3lockpb::lock_client::LockClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::common::{Cluster, Member, http, until, with_headers};
+use crate::common::{Cluster, Member, channel, http, put_request, until, with_headers};
 
 fn service(member: &Member) -> ReplicaClient<Channel> {
     ReplicaClient::new(member.client_channel())
@@ -157,6 +157,42 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     service(new).promote(promote).await.unwrap();
     assert_eq!((keep_alive(new, 7).await.unwrap(), read_after(new, &token).await.unwrap()), (600, 2));
     assert_eq!(new.put("key", "3").await.unwrap(), before + 2);
+}
+
+#[tokio::test]
+async fn a_replica_appends_no_entry_that_members_of_its_cluster_version_cannot_decode() {
+    let [mut source, replica] = [(); 2].map(|()| Cluster::start(1, &["--max-cluster-version=0.4"]));
+    let (from, to) = (&source.members[0], &replica.members[0]);
+    from.put_surely("key", "1").await;
+    let role = etcd::AuthRoleAddRequest { name: "role".into() };
+    etcd::auth_client::AuthClient::new(from.client_channel()).role_add(role).await.unwrap();
+    replica.leader().await;
+    copy(from, to, None).await;
+
+    source.members[0].kill();
+    source.flags.clear();
+    source.run(0, "new");
+    let from = &source.members[0];
+    until("the version rises", || async { from.status().await.filter(|status| status.cluster_version == "0.5") }).await;
+    let put = with_headers(put_request("key", "2"), &[("x-quorate-actor", "a-named-person")]);
+    etcd::kv_client::KvClient::new(channel(from.admin_address().port())).put(put).await.unwrap();
+
+    let pb::ReplicaStatus { source: identity, position: after, .. } = status(to).await;
+    let mark = after.map(|after| pb::LogMark { index: after.index, term: after.term, ..Default::default() });
+    let read = pb::ReadLogRequest { history: status(from).await.history, after: mark };
+    let log = ArchiveClient::new(from.client_channel()).read_log(read).await.unwrap().into_inner();
+    let entries = log.flat_map(|page| stream::iter(page.unwrap().entries)).collect().await;
+    let request =
+        pb::ReplicaApplyRequest { source: identity, after, entries, source_revision: 1, ..Default::default() };
+    let response = service(to).apply(request).await.unwrap().into_inner();
+    assert!(!response.accepted && format!("{response:?}").contains("upgrade the replica"), "{response:?}");
+
+    let has_name = |cluster: &Cluster| {
+        let files = std::fs::read_dir(cluster.data_dir(0).join("log")).unwrap();
+        let mut contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
+        contents.any(|bytes| bytes.windows(14).any(|window| window == b"a-named-person"))
+    };
+    assert_eq!([&source, &replica].map(has_name), [true, false]);
 }
 
 #[tokio::test]

@@ -159,7 +159,7 @@ impl RequestRecord {
     pub(crate) fn set_caller(&mut self, caller: &Caller) {
         self.user = match caller {
             Caller::Token { user, .. } | Caller::Certificate { user } => user.clone(),
-            Caller::System => self.origin.certificate.clone().unwrap_or_default(),
+            Caller::System | Caller::Administrator { .. } => self.origin.certificate.clone().unwrap_or_default(),
             Caller::Anonymous | Caller::InvalidToken | Caller::Delegated { .. } => Bytes::new(),
         };
     }
@@ -336,6 +336,11 @@ impl Requester {
         if let Some(open) = &self.record {
             change(&mut open.lock());
         }
+    }
+
+    /// The person for whom a client of the admin port makes the call, if the client names one.
+    pub(crate) fn actor(&self) -> Option<HeaderValue> {
+        self.record.as_ref().filter(|_| self.caller == Caller::System)?.lock().actor.clone()
     }
 
     /// Delays the request because of a quota, and records the delay.

@@ -58,7 +58,9 @@ impl WritePath {
     ) -> Result<Option<Command>, Status> {
         let (mut state, mut is_latest) = (self.handle.overview(), false);
         loop {
-            match access::admit_write(command, &requester.caller, &state, is_latest) {
+            let named =
+                requester.actor().and_then(|name| access::named_administrator(name.as_bytes(), command, &state));
+            match access::admit_write(command, named.as_ref().unwrap_or(&requester.caller), &state, is_latest) {
                 WriteAdmission::Propose => return Ok(None),
                 WriteAdmission::ProposeAs(command) => return Ok(Some(*command)),
                 WriteAdmission::Refresh => {

@@ -91,6 +91,8 @@ pub enum Feature {
     FoundingIds,
     /// A session does not store the response of a transaction with long reads, so that only one member must evaluate them.
     DeferredReads,
+    /// A write through the admin port names the person who made it.
+    NamedAdministrators,
 }
 
 impl Feature {
@@ -116,7 +118,7 @@ impl Feature {
             | Feature::SharedLocks
             | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
-            Feature::FoundingIds | Feature::DeferredReads => ClusterVersion::V0_5,
+            Feature::FoundingIds | Feature::DeferredReads | Feature::NamedAdministrators => ClusterVersion::V0_5,
         }
     }
 }

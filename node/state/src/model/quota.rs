@@ -194,7 +194,7 @@ pub(crate) fn holding_bytes(caller: &Caller) -> u64 {
     match caller {
         Caller::Token { user, .. } | Caller::Certificate { user } => (ENTRY_BYTES + user.len()) as u64,
         Caller::Delegated { .. } => (ENTRY_BYTES + DELEGATED_NAME_BYTES_MAX) as u64,
-        Caller::Anonymous | Caller::InvalidToken | Caller::System => 0,
+        Caller::Anonymous | Caller::InvalidToken | Caller::System | Caller::Administrator { .. } => 0,
     }
 }
 

@@ -11,6 +11,7 @@
 use bytes::Bytes;
 
 use crate::model::auth::Caller;
+use crate::model::cluster_version::Feature;
 use crate::model::command::Command;
 use crate::model::error::{AuthError, StateError};
 use crate::model::response::Response;
@@ -169,6 +170,16 @@ pub fn admit_write(command: &Command, caller: &Caller, state: &Overview, is_late
         }
         Ok(()) => WriteAdmission::Propose,
     }
+}
+
+/// Returns the caller of a write that a client of the admin port makes for the person `name`, or `None` if the write cannot name a
+/// person. Only writes of keys do, because the name is needed only for their history.
+pub fn named_administrator(name: &[u8], command: &Command, state: &Overview) -> Option<Caller> {
+    const NAME_BYTES_MAX: usize = 256;
+    let write = if let Command::Guarded { write, .. } = command { write } else { command };
+    let writes_keys = matches!(write, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_));
+    (writes_keys && !name.is_empty() && state.require(Feature::NamedAdministrators).is_ok())
+        .then(|| Caller::Administrator { name: Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]) })
 }
 
 /// Whether a command was rejected only because this member proposed it before learning that authentication is enabled. Such a command

@@ -18,7 +18,7 @@ pub fn exported_roles(caller: &Caller, state: &Overview) -> Vec<Bytes> {
         Caller::Token { user, .. } | Caller::Certificate { user } => {
             store.user(user).into_iter().flat_map(|user| user.roles.iter().cloned()).collect()
         }
-        Caller::System => vec![Bytes::from_static(ROOT)],
+        Caller::System | Caller::Administrator { .. } => vec![Bytes::from_static(ROOT)],
         Caller::Anonymous | Caller::InvalidToken | Caller::Delegated { .. } => Vec::new(),
     }
 }

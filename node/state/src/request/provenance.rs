@@ -26,7 +26,8 @@ pub enum ChangeCause {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeAuthor {
     pub cause: ChangeCause,
-    /// The user who made the change. Empty if the command names no user.
+    /// The user who made the change. Empty if the command names no user. An administrator's unverified name has a suffix, so that it
+    /// is not mistaken for a user of the cluster.
     pub user: Bytes,
 }
 
@@ -43,6 +44,9 @@ impl ChangeAuthor {
                     }
                     Caller::System if author.cause == ChangeCause::Request => {
                         ChangeAuthor { cause: ChangeCause::System, ..author }
+                    }
+                    Caller::Administrator { name } => {
+                        ChangeAuthor { cause: ChangeCause::System, user: [name, &b" (admin port)"[..]].concat().into() }
                     }
                     _ => author,
                 };

@@ -244,6 +244,7 @@ fn each_kind_of_caller_is_assigned_the_appropriate_roles() {
     let (root, app, nothing) = (Ok([true; 3]), Ok([false, true, true]), Ok([false; 3]));
     let callers = [
         (Caller::System, root),
+        (Caller::Administrator { name: "app".into() }, root),
         (token("root", before), root),
         (certificate("root"), root),
         (token("app", before), app),

@@ -70,6 +70,8 @@ pub async fn run(cluster: &Cluster) -> Result<String> {
     let record =
         log.lines().find(|line| line.contains("by-hand")).context("the plugin's write is not in the audit log")?;
     ensure!(record.contains(&format!("\"actor\":\"{me}\"")), "{record}");
+    let history = cluster.plugin(&["history", fixture.name, "by-hand"]).await?;
+    ensure!(history.contains(&format!("{me} (admin port)")), "{history}");
 
     edit(cluster, fixture.name, json!({"authentication": {"grants": null}})).await?;
     expect("get team/a/1", REVOKED).await?;

@@ -58,7 +58,15 @@ impl Call<ReplicaApi> {
         let Some(before) = followed() else { return Ok(false) };
         let plan = plan_of(request, &before)?;
         let (source, end) = (plan.report.source, plan.report.position);
-        let mut commands = plan.into_commands().into_iter().peekable();
+        let mut commands = plan.into_commands();
+        // An older member would stop at an entry that it cannot decode. The source's new cluster version precedes such an entry, and
+        // halts the replica with advice to upgrade.
+        let is_too_new = |command: &ReplicaCommand| {
+            command.needed_to_decode().is_some_and(|feature| self.handle().overview().require(feature).is_err())
+        };
+        let too_new = commands.iter().position(is_too_new);
+        commands.truncate(too_new.unwrap_or(usize::MAX));
+        let mut commands = commands.into_iter().peekable();
         let mut is_complete = true;
         while is_complete && commands.peek().is_some() {
             let window: Vec<ReplicaCommand> = commands.by_ref().take(WINDOW_ENTRIES).collect();
@@ -78,7 +86,7 @@ impl Call<ReplicaApi> {
         // check is skipped for an etcd source, because the position then does not show which changes were pushed.
         let has_passed =
             !after.follows_etcd() && after.position.zip(end).is_some_and(|(own, end)| own.index >= end.index);
-        Ok(is_complete || has_passed)
+        Ok((is_complete && too_new.is_none()) || has_passed)
     }
 
     /// Fails if the replica cluster is out of space. A replica may exceed its storage quota by an eighth, so that it can keep following

@@ -16,6 +16,7 @@ layout!(enum Caller {
     3 => Certificate { user },
     4 => Delegated { roles },
     5 => System,
+    6 => Administrator { name },
 });
 layout!(enum AuthCommand {
     1 => Enable,

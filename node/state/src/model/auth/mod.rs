@@ -41,6 +41,11 @@ pub enum Caller {
     },
     /// The member itself or a client of the admin port.
     System,
+    /// A client of the admin port that names the person for whom it writes. It has the rights of [`Caller::System`]. The member cannot
+    /// verify the name, which only the history of changes shows.
+    Administrator {
+        name: Bytes,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use super::{Command, REPLICA_KIND};
-use crate::model::auth::{AuthCommand, AuthImage};
+use crate::model::auth::{AuthCommand, AuthImage, Caller};
+use crate::model::cluster_version::Feature;
 use crate::model::codec::DecodeError;
 use crate::model::history::RestoreStamp;
 use crate::model::layout::{StoredField, layout};
@@ -165,6 +166,13 @@ impl ReplicaCommand {
             | Command::As { .. } => true,
         };
         ReplicaCommand::Entry { source, after, term, check, command: command.filter(is_kept).map(Box::new) }
+    }
+
+    /// The feature without which a member cannot decode the source's command that this command carries.
+    pub fn needed_to_decode(&self) -> Option<Feature> {
+        let ReplicaCommand::Entry { command: Some(command), .. } = self else { return None };
+        let write = if let Command::KeepWrite(pending) = &**command { &pending.write } else { command };
+        matches!(write.caller(), Caller::Administrator { .. }).then_some(Feature::NamedAdministrators)
     }
 
     /// Whether the command carries the users and roles of an etcd source.

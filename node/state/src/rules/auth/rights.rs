@@ -29,7 +29,7 @@ impl<S> State<S> {
         let store = self.catalog.auth();
         let roles = match caller {
             _ if !store.is_enabled() => None,
-            Caller::System => None,
+            Caller::System | Caller::Administrator { .. } => None,
             Caller::Anonymous => return Err(AuthError::UserEmpty),
             Caller::InvalidToken => return Err(AuthError::InvalidToken),
             Caller::Token { user, revision } => {

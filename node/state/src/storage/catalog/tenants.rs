@@ -216,7 +216,7 @@ impl Catalog {
                 name.truncate(DELEGATED_NAME_BYTES_MAX);
                 Some(Tenant { name: [&b"roles "[..], &name].concat().into(), is_root: roles.contains(ROOT) })
             }
-            Caller::Anonymous | Caller::InvalidToken | Caller::System => None,
+            Caller::Anonymous | Caller::InvalidToken | Caller::System | Caller::Administrator { .. } => None,
         }
     }
 
