@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_member::PushPlan;
 use quorate_state::replica::{
-    ClusterRole, FollowRequest, FollowerReport, ReplicaCommand, ReplicaHalt, SourceIdentity, SourcePosition,
-    SourceProgress,
+    ClusterRole, FollowRequest, FollowerReport, ReplicaCommand, ReplicaHalt, SourcePosition, SourceProgress,
 };
 use quorate_state::{
     AlarmOrigin, AuthCommand, Command, CorruptAlarm, DeleteRange, Guard, KeyRange, Machine, PendingWrite, Put,
@@ -180,7 +179,7 @@ impl Sites {
         let may_discard = !self.has_faults && self.clusters[source].site().is_primary();
         let needs_copy = |halt| halt == ReplicaHalt::Gap || (halt == ReplicaHalt::SourceChanged && may_discard);
         let commands = match followed.map(|followed| (followed.position, followed.halt)) {
-            Some((Some(position), halt)) if !halt.is_some_and(needs_copy) => self.push(source, identity, position),
+            Some((Some(position), halt)) if !halt.is_some_and(needs_copy) => self.push(site, source, position),
             _ if is_replica || !self.rng.chance(300) => return,
             Some((position, _)) => self.seed(source, position.is_some()),
             None => vec![ReplicaCommand::Follow { request: self.follow_request(site, source) }],
@@ -204,11 +203,11 @@ impl Sites {
         commands
     }
 
-    fn push(&mut self, source: usize, identity: SourceIdentity, after: SourcePosition) -> Vec<ReplicaCommand> {
+    fn push(&mut self, site: usize, source: usize, after: SourcePosition) -> Vec<ReplicaCommand> {
         let cluster = &self.clusters[source];
         let progress = SourceProgress { source_revision: cluster.machine.revision(), ..SourceProgress::default() };
         let mut plan = PushPlan::new(FollowerReport {
-            source: Some(identity),
+            source: Some(cluster.identity()),
             position: Some(after),
             progress,
             ..Default::default()
@@ -221,7 +220,8 @@ impl Sites {
             let checks: BTreeMap<_, _> =
                 entries.clone().next_back().map(|end| (end.position.index, end.check)).into_iter().collect();
             let entries = entries.map(|entry| (entry.position, entry.payload.clone()));
-            plan.add_entries(entries, &checks, 0).expect("the entries are consecutive");
+            let own_version = self.clusters[site].machine.cluster_version();
+            plan.add_entries(entries, &checks, after.index, own_version).expect("the entries are consecutive");
         }
         plan.into_commands()
     }

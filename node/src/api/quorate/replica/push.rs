@@ -6,10 +6,10 @@
 
 use quorate_member::PushPlan;
 use quorate_proto::quorate::v1 as pb;
-use quorate_state::Command;
 use quorate_state::replica::{
     DataCheck, FollowedSource, FollowerReport, ReplicaCommand, ReplicaSourceKind, SourcePosition, SourceProgress,
 };
+use quorate_state::{ClusterVersion, Command};
 use tonic::Status;
 
 use super::ReplicaApi;
@@ -23,7 +23,11 @@ use crate::engine::journal::unix_us;
 /// replication.
 const WINDOW_ENTRIES: usize = 2_048;
 
-fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<PushPlan, Status> {
+fn plan_of(
+    request: pb::ReplicaApplyRequest,
+    own: &FollowedSource,
+    version: ClusterVersion,
+) -> Result<PushPlan, Status> {
     let pb::ReplicaApplyRequest { source_revision, complete_us, delay_ms, entries, marks, changes, .. } = request;
     let source = request.source.map(wire::source_of).transpose()?;
     let is_etcd = source.is_some_and(|source| source.kind == ReplicaSourceKind::Etcd);
@@ -43,7 +47,7 @@ fn plan_of(request: pb::ReplicaApplyRequest, own: &FollowedSource) -> Result<Pus
     let entries =
         entries.into_iter().map(|entry| (SourcePosition { index: entry.index, term: entry.term }, entry.proposal));
     let applied = own.position.filter(|_| own.source == source).map_or(0, |position| position.index);
-    plan.add_entries(entries, &checks.collect(), applied).map_err(Status::invalid_argument)?;
+    plan.add_entries(entries, &checks.collect(), applied, version).map_err(Status::invalid_argument)?;
     let nonce = nonce()?;
     for change in changes {
         plan.add_etcd_change(wire::etcd_change_of(change)?, nonce).map_err(Status::invalid_argument)?;
@@ -56,17 +60,9 @@ impl Call<ReplicaApi> {
     pub(super) async fn push_changes(&self, request: pb::ReplicaApplyRequest) -> Result<bool, Status> {
         let followed = || self.handle().overview().catalog().site().followed().cloned();
         let Some(before) = followed() else { return Ok(false) };
-        let plan = plan_of(request, &before)?;
-        let (source, end) = (plan.report.source, plan.report.position);
-        let mut commands = plan.into_commands();
-        // An older member would stop at an entry that it cannot decode. The source's new cluster version precedes such an entry, and
-        // halts the replica with advice to upgrade.
-        let is_too_new = |command: &ReplicaCommand| {
-            command.needed_to_decode().is_some_and(|feature| self.handle().overview().require(feature).is_err())
-        };
-        let too_new = commands.iter().position(is_too_new);
-        commands.truncate(too_new.unwrap_or(usize::MAX));
-        let mut commands = commands.into_iter().peekable();
+        let plan = plan_of(request, &before, self.handle().overview().cluster_version())?;
+        let (source, end, is_whole) = (plan.report.source, plan.report.position, plan.is_whole());
+        let mut commands = plan.into_commands().into_iter().peekable();
         let mut is_complete = true;
         while is_complete && commands.peek().is_some() {
             let window: Vec<ReplicaCommand> = commands.by_ref().take(WINDOW_ENTRIES).collect();
@@ -86,7 +82,7 @@ impl Call<ReplicaApi> {
         // check is skipped for an etcd source, because the position then does not show which changes were pushed.
         let has_passed =
             !after.follows_etcd() && after.position.zip(end).is_some_and(|(own, end)| own.index >= end.index);
-        Ok((is_complete && too_new.is_none()) || has_passed)
+        Ok(is_whole && (is_complete || has_passed))
     }
 
     /// Fails if the replica cluster is out of space. A replica may exceed its storage quota by an eighth, so that it can keep following

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 
 use super::{Command, REPLICA_KIND};
-use crate::model::auth::{AuthCommand, AuthImage, Caller};
-use crate::model::cluster_version::Feature;
+use crate::model::auth::{AuthCommand, AuthImage};
+use crate::model::cluster_version::ClusterVersion;
 use crate::model::codec::DecodeError;
 use crate::model::history::RestoreStamp;
 use crate::model::layout::{StoredField, layout};
@@ -168,13 +168,6 @@ impl ReplicaCommand {
         ReplicaCommand::Entry { source, after, term, check, command: command.filter(is_kept).map(Box::new) }
     }
 
-    /// The feature without which a member cannot decode the source's command that this command carries.
-    pub fn needed_to_decode(&self) -> Option<Feature> {
-        let ReplicaCommand::Entry { command: Some(command), .. } = self else { return None };
-        let write = if let Command::KeepWrite(pending) = &**command { &pending.write } else { command };
-        matches!(write.caller(), Caller::Administrator { .. }).then_some(Feature::NamedAdministrators)
-    }
-
     /// Whether the command carries the users and roles of an etcd source.
     pub fn replaces_users(&self) -> bool {
         matches!(self, ReplicaCommand::Etcd { change, .. } if change.users.is_some())
@@ -211,6 +204,16 @@ impl From<ReplicaCommand> for Command {
 }
 
 impl Command {
+    /// If this command raises a source's cluster version above `own`, the version of its replica, returns why the replica must halt.
+    pub fn outgrows_replica(&self, own: ClusterVersion) -> Option<String> {
+        let Command::ClusterVersion(version) = self.without_caller() else { return None };
+        (*version > own).then(|| {
+            format!(
+                "the source is at cluster version {version}, but this replica is at version {own}: upgrade the replica"
+            )
+        })
+    }
+
     /// If this command wraps an entry from the source cluster's log, returns the command in that entry. Otherwise returns this command
     /// itself.
     pub fn as_on_primary(&self) -> &Command {

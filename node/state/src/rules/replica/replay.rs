@@ -35,15 +35,9 @@ impl<S: Store> State<S> {
         ensure(!followed.follows_etcd(), ReplicaRefusal::NotReplica)?;
         ensure(term >= after.term, ReplicaRefusal::OtherPosition)?;
         let position = SourcePosition { index, term };
-        let replayed = match command.map(Command::without_caller) {
-            Some(Command::ClusterVersion(version)) if *version > self.cluster_version => {
-                let own = self.cluster_version;
-                let problem = format!(
-                    "the source is at cluster version {version}, but this replica is at version {own}: upgrade the replica"
-                );
-                Err((ReplicaHalt::SourceNewer, problem))
-            }
-            _ => self.as_source(&mut followed, position, command),
+        let replayed = match command.and_then(|command| command.outgrows_replica(self.cluster_version)) {
+            Some(problem) => Err((ReplicaHalt::SourceNewer, problem)),
+            None => self.as_source(&mut followed, position, command),
         };
         let events = match replayed {
             Ok(events) => {
