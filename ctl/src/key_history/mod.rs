@@ -153,8 +153,7 @@ fn cells(row: &HistoryRow) -> [String; 5] {
     let time = row.times_us.map_or_else(|| "-".to_owned(), |(first, _)| format!("{:.3}", timestamp(first)));
     let user = match row.cause {
         _ if !row.user.is_empty() => text::printable(&row.user),
-        Cause::System => "(admin port)".to_owned(),
-        Cause::Transaction => "(transaction)".to_owned(),
+        Cause::System | Cause::Transaction => text::printable(WriteOrigin::new(row.cause, &row.user).name()),
         _ => "-".to_owned(),
     };
     let counts = [(row.created, "created"), (row.updated, "updated"), (row.deleted, "deleted")];
