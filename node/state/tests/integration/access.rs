@@ -7,7 +7,7 @@ use quorate_patterns::{Addressed, ClusterHistory, TransactionId};
 use quorate_state::auth::AuthError;
 use quorate_state::request::access::{
     AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal, WriteAdmission, admit_write,
-    lacked_caller, token_caller,
+    lacked_caller, named_administrator, token_caller,
 };
 use quorate_state::request::delegation::{
     DecisionAdmission, admit_unrecognized_decision, delegated_caller, exported_roles,
@@ -154,6 +154,17 @@ fn a_write_includes_its_caller_once_the_member_knows_that_users_exist() {
     assert!(!lacked_caller(&bare, &executed, &root, &state));
     assert!(!lacked_caller(&carrying, &refused, &root, &state));
     assert!(!lacked_caller(&bare, &refused, &Caller::Anonymous, &state));
+}
+
+#[test]
+fn only_a_write_of_keys_names_an_administrator_and_only_from_cluster_version_0_5() {
+    let (mut state, put) = (enabled([]), Command::Put(Put { key: "k".into(), ..Put::default() }));
+    assert_eq!(named_administrator(b"ann", &put, &state.overview()), None);
+    state.apply(state.applied_index() + 1, 1, Some(&Command::ClusterVersion(ClusterVersion::V0_5))).outcome.unwrap();
+    let state = state.overview();
+    assert_eq!(named_administrator(b"ann", &put, &state), Some(Caller::Administrator { name: "ann".into() }));
+    assert_eq!(named_administrator(b"", &put, &state), None);
+    assert_eq!(named_administrator(b"ann", &Command::LeaseRevoke { id: 1 }, &state), None);
 }
 
 #[test]

@@ -275,3 +275,21 @@ fn a_backup_of_users_does_not_depend_on_when_passwords_were_set() {
     let image = |machine: &Machine| machine.catalog().auth().image();
     assert_eq!(image(&changed(&machine, &[set_password("app", "hash")])), image(&machine));
 }
+
+#[test]
+fn a_login_is_replaced_only_by_a_newer_login_of_the_same_consistent_user() {
+    // The users in the order of their creation, and whether each one is replaced.
+    let users = [
+        ("k8s_a_00000002", true),
+        ("k8s_a_00000001", false),
+        ("k8s_a", false),
+        ("k8s_ab_00000001", false),
+        ("k8s_b", false),
+        ("k8s_b_00000001", false),
+    ];
+    let mut machine = without_users();
+    manage(&mut machine, &users.map(|(name, _)| add_user(name)));
+    for (name, expected) in users.into_iter().chain([("k8s_a_00000003", false)]) {
+        assert_eq!(machine.catalog().auth().is_replaced(&name.into()), expected, "{name}");
+    }
+}
