@@ -22,8 +22,9 @@ use crate::tools::{self, run::step};
 const RELEASES: [&Baseline; 2] = [&RELEASE_0_3, &RELEASE_0_4];
 
 /// The third-party crates that the Rust tests and examples of the releases use.
-const RUST_TEST_DEPENDENCIES: &str = "bytes = '1'\nfutures = '0.3'\nserde = { version = '1', features = ['derive'] }\n\
-     serde_json = '1'\ntempfile = '3'\ntokio = { version = '1', features = ['full'] }\n\
+const RUST_TEST_DEPENDENCIES: &str = "bytes = '1'\nfutures = '0.3'\nhttp = '1'\n\
+     serde = { version = '1', features = ['derive'] }\nserde_json = '1'\ntempfile = '3'\n\
+     tokio = { version = '1', features = ['full'] }\n\
      tonic = '0.14'\ntower = { version = '0.5', features = ['util'] }\n";
 
 /// A check of the current library against the `clients` directory of a release.
