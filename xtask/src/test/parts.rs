@@ -150,7 +150,8 @@ pub static PARTS: &[TestPart] = {
         full("all-faults", &[Build], |_| {
             let mut tests = BuildProfile::Test.cargo("test")?;
             tests.args(["--no-fail-fast", "--test=integration", "--test=log", "--"]);
-            tests.args(["enumeration::", "cores::", "repair::", "seeds::", "fencing::", "leases::"]);
+            tests.args(["admission::", "cores::", "enumeration::", "fencing::", "leases::", "repair::", "seeds::"]);
+            tests.arg("slow_machines::");
             cmd::run(tests.env("ALL_FAULTS", "1"))
         }),
         full("replicas", &[Build, Servers, Go], |_| {
