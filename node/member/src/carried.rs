@@ -151,6 +151,9 @@ pub enum SeenState {
     /// The token was issued by this cluster's primary or by a replica, so its index does not refer to this cluster's log. Only a
     /// linearizable read is certain to include the token's state.
     Unknown,
+    /// The token has this cluster's ID and a founding ID, but the member has no founding ID. Either the member lags, or the cluster has
+    /// lost the token's state, for example to a copy of etcd's data. Only the latest state can tell which.
+    UnknownFounding,
 }
 
 impl SessionToken {
@@ -170,17 +173,16 @@ impl SessionToken {
         if is_from(cluster_id) {
             return check_incarnation(self.incarnation, incarnation).map(|()| SeenState::Own(self.index));
         }
-        // If this member has no founding ID, the token can be from a member that has already applied it.
         let has_own_id = (self.cluster_id ^ cluster_id) & !FOUNDING_BITS == 0;
-        if has_own_id && founding_id.is_some() {
+        if has_own_id {
             check_incarnation(self.incarnation.min(incarnation), incarnation)?;
-            return Err(CarriedError::Recreated);
+            return founding_id.map_or(Ok(SeenState::UnknownFounding), |_| Err(CarriedError::Recreated));
         }
         let is_peer = is_from(site.peer_cluster_id);
         let has_same_data = founding_id.is_some_and(|own| (self.cluster_id ^ own) & FOUNDING_BITS == 0);
         // A cluster that is not the primary accepts tokens from any cluster. Such a token turns the read into a linearizable read. This
         // cluster rejects that read with an error that redirects the client to the primary.
-        if site.is_primary() && !(has_own_id || is_peer || has_same_data) {
+        if site.is_primary() && !(is_peer || has_same_data) {
             return self.index_in(issuer(cluster_id, founding_id), incarnation).map(SeenState::Own);
         }
         check_incarnation(self.incarnation, incarnation)?;
@@ -270,7 +272,7 @@ mod tests {
         };
         assert_eq!(seen(CLUSTER, Some(7), Some(7)), Ok(SeenState::Own(2)));
         assert_eq!(seen(CLUSTER, None, Some(7)), Ok(SeenState::Own(2)), "issued before the upgrade");
-        assert_eq!(seen(CLUSTER, Some(7), None), Ok(SeenState::Unknown), "received by a lagging member");
+        assert_eq!(seen(CLUSTER, Some(7), None), Ok(SeenState::UnknownFounding), "received by a lagging member");
         assert_eq!(seen(CLUSTER, Some(8), Some(7)), Err(CarriedError::Recreated));
         assert_eq!(seen(REPLICA, Some(7), Some(7)), Ok(SeenState::Unknown));
         assert!(matches!(seen(REPLICA, Some(8), Some(7)), Err(CarriedError::OtherCluster { .. })));

@@ -159,6 +159,19 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     assert_eq!(new.put("key", "3").await.unwrap(), before + 2);
 }
 
+/// Neither etcd nor a cluster at version 0.4 has a founding ID, so the replica has none after it has copied such a source.
+#[tokio::test]
+async fn a_token_from_before_the_copy_is_reported_as_lost_if_the_source_has_no_founding_id() {
+    let (source, replica) = (Cluster::start(1, &["--max-cluster-version=0.4"]), Cluster::start(1, &[]));
+    let (from, to) = (&source.members[0], &replica.members[0]);
+    from.put_surely("key", "1").await;
+    to.put_surely("key", "discarded").await;
+    let written = to.kv().put(put_request("key", "discarded")).await.unwrap();
+    let token = written.metadata().get("quorate-session").unwrap().to_str().unwrap();
+    copy(from, to, Some(status(to).await.revision)).await;
+    assert_refused(read_after(to, token).await, Code::FailedPrecondition, "RESTORED");
+}
+
 #[tokio::test]
 async fn a_replica_appends_no_entry_that_members_of_its_cluster_version_cannot_decode() {
     let [mut source, replica] = [(); 2].map(|()| Cluster::start(1, &["--max-cluster-version=0.4"]));

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency, SeenState, SessionToken};
+use quorate_member::{
+    CarriedError, Consistency, ReadDefaults, ReadLevel, RequestedConsistency, SeenState, SessionToken,
+};
 use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadStart, ReadValidation};
 use quorate_state::{Caller, View};
@@ -42,9 +44,15 @@ impl ReadPath {
         query: ReadQuery<'_>,
     ) -> Result<Arc<View>, Status> {
         let mut wish = RequestedConsistency { consistency: level_of(metadata)?, is_serializable, seen: None };
-        match seen_by(&self.handle, metadata)? {
+        let mut seen = seen_by(&self.handle, metadata)?;
+        if seen == Some(SeenState::UnknownFounding) {
+            admit(&self.handle, metadata, if is_serializable { ForLearner::Allowed } else { ForLearner::Refused })?;
+            self.handle.linearizable_overview().await.map_err(status::of_call)?;
+            seen = self.seen_after_waiting(metadata)?;
+        }
+        match seen {
             Some(SeenState::Own(index)) => wish.seen = Some(index),
-            Some(SeenState::Unknown) => wish.consistency = Some(Consistency::Linearizable),
+            Some(_) => wish.consistency = Some(Consistency::Linearizable),
             None => {}
         }
         let level = wish.level(if wish.uses_defaults() {
@@ -59,8 +67,16 @@ impl ReadPath {
         )?;
         let view = self.view_at(caller, level, query, metadata).await?;
         // Validate the session token again, because a restore may have been applied during the wait.
-        seen_by(&self.handle, metadata)?;
+        self.seen_after_waiting(metadata)?;
         Ok(view)
+    }
+
+    /// Like [`seen_by`], for a member that has caught up with the token. If it lacks the token's founding ID, that history is lost.
+    fn seen_after_waiting(&self, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
+        match seen_by(&self.handle, metadata)? {
+            Some(SeenState::UnknownFounding) => Err(status::invalid_header(SESSION, &CarriedError::Recreated)),
+            seen => Ok(seen),
+        }
     }
 
     /// Returns a view that meets the consistency level `level` and that the caller may read. `metadata` is used only for its deadline.
