@@ -17,6 +17,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
+use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 use crate::chaos::load::Load;
@@ -413,7 +414,6 @@ impl Trial {
         let towards =
             others(at).flat_map(|other| (0..MEMBERS).map(move |n| Cut::from_cluster(at, MEMBERS * other + n)));
         let back = (0..MEMBERS).flat_map(|n| others(at).map(move |other| Cut::from_cluster(other, MEMBERS * at + n)));
-        // Cut incoming traffic first, so that the coordinator receives no pre-commit acknowledgement.
         let cuts: Vec<Cut> = back.chain(towards).collect();
         for _ in 0..CUTS_MAX {
             poll::until("a transaction in pre-commit", HEAL_LIMIT, POLL, async || {
@@ -421,7 +421,11 @@ impl Trial {
                 Ok(())
             })
             .await?;
-            network::cut(&cuts, &[]).await?;
+            // Installing the rules takes longer than the pre-commit phase, so pause the participants meanwhile.
+            self.signal_others(at, Signal::STOP)?;
+            let is_cut = network::cut(&cuts, &[]).await;
+            self.signal_others(at, Signal::CONT)?;
+            is_cut?;
             let open = pre_committed(&self.clusters[at]).await;
             if !open.as_ref().is_ok_and(|open| !open.is_empty()) {
                 network::mend(&cuts, &[]).await?;
@@ -446,6 +450,10 @@ impl Trial {
             return decided;
         }
         bail!("none of {CUTS_MAX} network partitions interrupted a transaction between pre-commit and commit")
+    }
+
+    fn signal_others(&self, at: usize, signal: Signal) -> Result<()> {
+        others(at).flat_map(|other| &self.clusters[other].list).try_for_each(|member| member.signal(signal))
     }
 
     async fn finish(mut self, body: Result<()>) -> Result<Vec<ClassResult>> {
