@@ -11,7 +11,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_log::{RealDisk, salvage_log};
 use quorate_member::decode_proposal;
 use quorate_raft::types::{LogPosition, Payload};
-use quorate_state::{Command, Compare, CompareResult, CompareTarget, KeyRange, Put, Txn, TxnOp};
+use quorate_state::{Command, Compare, CompareResult, CompareTarget, KeyRange, Put, RestoreCommand, Txn, TxnOp};
 use serde_json::{Value, json};
 
 fn main() -> Result<()> {
@@ -41,6 +41,7 @@ fn request(command: &Command) -> Result<Value> {
         | Command::Configure(_)
         | Command::SetQuotas(_)
         | Command::Replica(_)
+        | Command::Restore(RestoreCommand::SetFoundingId { .. })
         | Command::RegisterEpoch { .. }
         | Command::ConsistencyCheck { .. }
         | Command::LeaseRemainders(_) => json!({}),
