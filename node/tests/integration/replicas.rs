@@ -170,6 +170,8 @@ async fn a_token_from_before_the_copy_is_reported_as_lost_if_the_source_has_no_f
     let token = written.metadata().get("quorate-session").unwrap().to_str().unwrap();
     copy(from, to, Some(status(to).await.revision)).await;
     assert_refused(read_after(to, token).await, Code::FailedPrecondition, "RESTORED");
+    let put = with_headers(put_request("key", "2"), &[("quorate-session", token)]);
+    assert_refused(to.kv().put(put).await, Code::FailedPrecondition, "RESTORED");
 }
 
 #[tokio::test]

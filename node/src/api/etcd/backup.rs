@@ -47,6 +47,7 @@ impl Call<MaintenanceApi> {
     /// cannot send the header.
     pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
+        // Check the token against the local state only, because a backup must not depend on a quorum.
         reads::seen_by(self.handle(), metadata)?;
         let time_us = crate::engine::journal::unix_us();
         let (view, registers, mut warnings) = match self.confirmed_view(metadata).await? {

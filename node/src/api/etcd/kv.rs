@@ -140,7 +140,7 @@ impl Kv for Call<KvApi> {
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let guard = guards::guard(self.handle(), request.metadata())?;
+        let guard = guards::guard(self.handle(), request.metadata()).await?;
         let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
@@ -154,7 +154,7 @@ impl Kv for Call<KvApi> {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let guard = guards::guard(self.handle(), request.metadata())?;
+        let guard = guards::guard(self.handle(), request.metadata()).await?;
         let requested = replication::parse_headers(request.metadata())?;
         self.check_size(request.get_ref())?;
         let responder = KvResponder::new(request.extensions())?;
@@ -168,7 +168,7 @@ impl Kv for Call<KvApi> {
         let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
         let (txn, is_serializable) = convert::txn(request)?;
-        let guard = guards::guard(self.handle(), &metadata)?;
+        let guard = guards::guard(self.handle(), &metadata).await?;
         // A fence or request ID in the headers is checked only when an entry is applied. A read-only transaction that has one must
         // therefore go through the log too.
         if txn.is_read_only() && guard.is_none() {
@@ -197,7 +197,7 @@ impl Kv for Call<KvApi> {
     /// freed them.
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        reads::seen_by(self.handle(), request.metadata())?;
+        reads::confirm_seen(self.handle(), request.metadata()).await?;
         let CompactionRequest { revision, physical } = *request.get_ref();
         match self.writes.propose(&self.requester, &Command::Compact { revision }).await? {
             quorate_state::Response::Compact { revision } => {

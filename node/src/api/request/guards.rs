@@ -15,10 +15,10 @@ use crate::engine::handle::Handle;
 const FENCE_BYTES_MAX: usize = 4 << 10;
 
 /// Returns the conditions that the fence and request ID headers put on a write, if there are any.
-pub(crate) fn guard(handle: &Handle, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
+pub(crate) async fn guard(handle: &Handle, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
     // Validate the session token, but do not wait for the state that it names. A write always sees that state, provided that the
     // token is valid for this cluster and its current incarnation.
-    reads::seen_by(handle, metadata)?;
+    reads::confirm_seen(handle, metadata).await?;
     let own = handle.incarnation();
     let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
     let request = headers::text(metadata, REQUEST_ID)?.map(parse_request_id).transpose();

@@ -44,15 +44,9 @@ impl ReadPath {
         query: ReadQuery<'_>,
     ) -> Result<Arc<View>, Status> {
         let mut wish = RequestedConsistency { consistency: level_of(metadata)?, is_serializable, seen: None };
-        let mut seen = seen_by(&self.handle, metadata)?;
-        if seen == Some(SeenState::UnknownFounding) {
-            admit(&self.handle, metadata, if is_serializable { ForLearner::Allowed } else { ForLearner::Refused })?;
-            self.handle.linearizable_overview().await.map_err(status::of_call)?;
-            seen = self.seen_after_waiting(metadata)?;
-        }
-        match seen {
+        match confirm_seen(&self.handle, metadata).await? {
             Some(SeenState::Own(index)) => wish.seen = Some(index),
-            Some(_) => wish.consistency = Some(Consistency::Linearizable),
+            Some(SeenState::Unknown | SeenState::UnknownFounding) => wish.consistency = Some(Consistency::Linearizable),
             None => {}
         }
         let level = wish.level(if wish.uses_defaults() {
@@ -67,16 +61,8 @@ impl ReadPath {
         )?;
         let view = self.view_at(caller, level, query, metadata).await?;
         // Validate the session token again, because a restore may have been applied during the wait.
-        self.seen_after_waiting(metadata)?;
+        seen_after_waiting(&self.handle, metadata)?;
         Ok(view)
-    }
-
-    /// Like [`seen_by`], for a member that has caught up with the token. If it lacks the token's founding ID, that history is lost.
-    fn seen_after_waiting(&self, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
-        match seen_by(&self.handle, metadata)? {
-            Some(SeenState::UnknownFounding) => Err(status::invalid_header(SESSION, &CarriedError::Recreated)),
-            seen => Ok(seen),
-        }
     }
 
     /// Returns a view that meets the consistency level `level` and that the caller may read. `metadata` is used only for its deadline.
@@ -142,4 +128,24 @@ pub(crate) fn seen_by(handle: &Handle, metadata: &MetadataMap) -> Result<Option<
     let incarnation = handle.shared.incarnation_of(&overview);
     let seen = text.parse().and_then(|token: SessionToken| token.seen_in(own, incarnation, &overview));
     seen.map(Some).map_err(|why| status::invalid_header(SESSION, &why))
+}
+
+/// Like [`seen_by`], but catches up with the leader if the local state cannot tell whether the token's history is lost.
+pub(crate) async fn confirm_seen(handle: &Handle, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
+    let seen = seen_by(handle, metadata)?;
+    if seen != Some(SeenState::UnknownFounding) {
+        return Ok(seen);
+    }
+    admit(handle, metadata, ForLearner::Allowed)?;
+    // Box this future, so that the future of an ordinary request stays small.
+    Box::pin(handle.linearizable_overview()).await.map_err(status::of_call)?;
+    seen_after_waiting(handle, metadata)
+}
+
+/// Like [`seen_by`], for a member that has caught up with the token. If it lacks the token's founding ID, that history is lost.
+fn seen_after_waiting(handle: &Handle, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
+    match seen_by(handle, metadata)? {
+        Some(SeenState::UnknownFounding) => Err(status::invalid_header(SESSION, &CarriedError::Recreated)),
+        seen => Ok(seen),
+    }
 }

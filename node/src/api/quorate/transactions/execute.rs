@@ -97,7 +97,7 @@ impl Call<TransactionsApi> {
             if client_id.is_some() { self.latest_overview().await? } else { self.current_overview().await? };
         let caller = self.authorize_shares(&shares).await?;
         let incarnation = overview.catalog().incarnation();
-        let fence = guards::guard(self.handle(), metadata)?.and_then(|guard| guard.fence);
+        let fence = guards::guard(self.handle(), metadata).await?.and_then(|guard| guard.fence);
         // A retry of a transaction that has already begun gets its outcome, even if the participants are gone or new transactions are
         // refused.
         if let Some(client_id) = client_id
