@@ -396,7 +396,7 @@ impl LocalCluster {
             .into_iter()
             .find(|(_, line)| line.iter().any(|word| word == name || word == &format!("--name={name}")));
         let (pid, _) = found.with_context(|| format!("no process of member {name}"))?;
-        rustix::process::Pid::from_raw(pid).context("pid 0")
+        Ok(pid)
     }
 
     fn members_running(&self) -> usize {
@@ -404,20 +404,10 @@ impl LocalCluster {
     }
 
     /// Finds the `quorate-node` processes that use this data directory.
-    fn member_processes(&self) -> Vec<(i32, Vec<String>)> {
-        let data = self.data().display().to_string();
-        let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-        entries
-            .flatten()
-            .filter_map(|entry| {
-                let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
-                let line = std::fs::read(entry.path().join("cmdline")).ok()?;
-                let words: Vec<String> =
-                    line.split(|b| *b == 0).map(|w| String::from_utf8_lossy(w).into_owned()).collect();
-                let node = Path::new(words.first()?).file_name() == self.args.node.file_name();
-                (node && words.iter().any(|w| w.contains(&data))).then_some((pid, words))
-            })
-            .collect()
+    fn member_processes(&self) -> Vec<(rustix::process::Pid, Vec<String>)> {
+        let mut found = crate::processes::that_mention(&self.data());
+        found.retain(|(_, words)| Path::new(&words[0]).file_name() == self.args.node.file_name());
+        found
     }
 }
 

@@ -15,6 +15,7 @@ mod migration;
 mod monitoring;
 mod poll;
 mod probe;
+mod processes;
 mod scenario;
 mod switchover_load;
 mod transfers;

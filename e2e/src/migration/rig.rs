@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::MigrationArgs;
-use crate::poll;
+use crate::{poll, processes};
 
 /// A generous timeout that only detects hangs.
 pub const HANG_LIMIT: Duration = Duration::from_secs(180);
@@ -50,6 +50,12 @@ pub async fn start_proxy(route: PathBuf) -> Result<TcpProxy> {
         text.split_whitespace().filter_map(|port| port.parse().ok()).collect()
     };
     Ok(TcpProxy::start_routed(LOOPBACK.parse()?, ports).await?)
+}
+
+impl Drop for MigrationRig {
+    fn drop(&mut self) {
+        processes::kill_all_that_mention(self.quorate.dir());
+    }
 }
 
 impl MigrationRig {

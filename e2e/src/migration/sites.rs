@@ -16,11 +16,10 @@ use quorate_proto::quorate::v1::{ReplicaStatus, ReplicaStatusRequest};
 use quorate_testbed::{
     LOOPBACK, MemberPorts, TcpProxy, TempCa, Testbed, TestbedMember, free_port, initial_cluster, program,
 };
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
 use super::rig::{HANG_LIMIT, LoggedProcess, POLL, connect, start_proxy};
-use crate::poll;
+use crate::{poll, processes};
 
 const ETCD_QUOTA_BYTES: usize = 16 << 20;
 
@@ -50,19 +49,9 @@ pub struct ExploredSites {
     processes: usize,
 }
 
-/// Kills the guard processes of migrations. A guard outlives its command and retries until it has recovered the clusters, so it would
-/// later connect to the servers of other runs that reuse these ports.
 impl Drop for ExploredSites {
     fn drop(&mut self) {
-        let route_file = self.route_file().display().to_string();
-        for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let pid = process.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
-            let command = std::fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
-            if let Some(pid) = pid.filter(|_| command.contains(&route_file)) {
-                // The process may have exited meanwhile.
-                let _ = kill_process(pid, Signal::KILL);
-            }
-        }
+        processes::kill_all_that_mention(&self.route_file());
     }
 }
 
