@@ -8,6 +8,7 @@
 //! | `act` | executes one step, with its preconditions |
 //! | `status` | writes the status, Events and Service endpoints |
 //! | `controller` | schedules passes and elects the active operator |
+//! | `queue` | limits concurrent reconciliations, and starts them in order |
 //! | [`certificates`], `users`, `backups` | the controllers of certificates, users and backups |
 //!
 //! Watches trigger passes and confirm that a cluster is in a steady state. A step is always based on a direct read from the API server.
@@ -18,6 +19,7 @@ pub mod certificates;
 pub mod client;
 mod controller;
 pub mod observe;
+mod queue;
 pub mod render;
 mod status;
 mod users;

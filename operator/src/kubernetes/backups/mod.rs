@@ -17,10 +17,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use kube::api::{DeleteParams, ListParams};
-use kube::runtime::controller::{Action, Config, Controller};
+use kube::runtime::controller::{Action, Controller};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::runtime::reflector::Store;
 use kube::{Api, Client, Resource, ResourceExt};
@@ -33,6 +32,7 @@ use serde::de::DeserializeOwned;
 use self::status::UndeclaredFields;
 use super::client::request::{MANAGER, timed};
 use super::observe::cache;
+use super::queue;
 use crate::args::RunArgs;
 use crate::metrics::Metrics;
 
@@ -64,12 +64,11 @@ pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) 
         schedules: schedules.clone(),
         undeclared: UndeclaredFields::default(),
     });
-    let config = Config::default().concurrency(args.concurrency);
-    let backups = Controller::for_stream(touched_backups, backups).with_config(config.clone());
-    let schedules = Controller::for_stream(touched_schedules, schedules).with_config(config);
+    let backups = Controller::for_stream(touched_backups, backups);
+    let schedules = Controller::for_stream(touched_schedules, schedules);
     tokio::join!(
-        backups.run(job::reconcile, retry, context.clone()).for_each(|_| async {}),
-        schedules.run(schedule::reconcile, retry, context).for_each(|_| async {}),
+        queue::run(backups, args.concurrency, job::reconcile, retry, context.clone()),
+        queue::run(schedules, args.concurrency, schedule::reconcile, retry, context),
     );
 }
 

@@ -13,20 +13,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use futures::channel::mpsc;
-use kube::runtime::controller::{Action, Config, Controller};
+use kube::runtime::controller::{Action, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use quorate_api::{AwaitedVoterStatus, ConsistentCluster, EventReason, names};
 use quorate_plan::{Decision, Intent, ObjectStep, Step};
 use tokio::task::JoinSet;
 
-use super::KubernetesPlatform;
 use super::act::orphans;
 use super::client::request::timed;
 use super::observe::cache::Watches;
 use super::status::{Publisher, is_up_to_date};
+use super::{KubernetesPlatform, queue};
 use crate::args::RunArgs;
 use crate::members::MemberClients;
 use crate::metrics::Metrics;
@@ -131,8 +130,7 @@ pub(super) async fn run(
     };
     let Watches { clusters: (known, clusters), sets, pods, services, claims, budgets, policies, slices, recoveries } =
         watches;
-    let reconciles = Controller::for_stream(clusters, known)
-        .with_config(Config::default().concurrency(args.concurrency))
+    let controller = Controller::for_stream(clusters, known)
         .owns_stream(sets)
         .owns_stream(services)
         .owns_stream(budgets)
@@ -143,13 +141,8 @@ pub(super) async fn run(
         .watches_stream(recoveries, |request| {
             Some(ObjectRef::new(&request.spec.cluster_name).within(&request.namespace()?))
         })
-        .reconcile_on(triggered)
-        .run(reconcile, error_policy, context)
-        .for_each(|outcome| async move {
-            if let Err(error) = outcome {
-                tracing::debug!("{error}");
-            }
-        });
+        .reconcile_on(triggered);
+    let reconciles = queue::run(controller, args.concurrency, reconcile, error_policy, context);
     // The sweep for deleted clusters needs its own timer, because no pass runs once the last cluster is gone.
     tokio::select! { () = reconciles => {}, _ = sweeps => {} }
 }
