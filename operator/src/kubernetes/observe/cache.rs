@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::FutureExt;
-use futures::stream::{BoxStream, Stream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     Container, PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod, PodSpec, Service,
@@ -178,7 +178,8 @@ where
         slim(object);
     });
     let mut warned: Option<Instant> = None;
-    let changed_objects = events.reflect(writer).touched_objects().filter(move |touched| {
+    let store = reader.clone();
+    let changed_objects = events.reflect(writer).flat_map(move |event| touched(event, &store)).filter(move |touched| {
         if let Err(error) = touched
             && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
         {
@@ -188,6 +189,21 @@ where
         std::future::ready(touched.is_ok())
     });
     (reader, changed_objects.boxed())
+}
+
+/// Returns the objects that `event` has changed in `store`. The store takes a list only when its last page has arrived, and a controller
+/// drops the trigger for an object that is not in the store. Listed objects are therefore reported at the end of the list.
+fn touched<K>(event: watcher::Result<watcher::Event<K>>, store: &Store<K>) -> Touched<K>
+where
+    K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
+{
+    use watcher::Event::{Apply, Delete, Init, InitApply, InitDone};
+    match event {
+        Ok(Init | InitApply(_)) => stream::empty().boxed(),
+        Ok(InitDone) => stream::iter(store.state()).map(|object| Ok(K::clone(&object))).boxed(),
+        Ok(Apply(object) | Delete(object)) => stream::iter([Ok(object)]).boxed(),
+        Err(error) => stream::iter([Err(error)]).boxed(),
+    }
 }
 
 fn slim_set(set: &mut StatefulSet) {
@@ -320,6 +336,16 @@ mod tests {
         let touched: Vec<_> = touched.map(|cluster| cluster.expect("a cluster").name_any()).collect().await;
         assert_eq!(touched, ["orders"]);
         assert_eq!(store.state().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_listed_object_triggers_its_controller_only_when_it_is_in_the_store() {
+        let mut pod = Pod::default();
+        pod.metadata.name = Some("listed".to_owned());
+        let events = [watcher::Event::Init, watcher::Event::InitApply(pod), watcher::Event::InitDone];
+        let (store, mut touched) = kept(stream::iter(events).map(Ok), |_| ());
+        let pod = touched.next().await.unwrap().unwrap();
+        assert!(store.get(&ObjectRef::from_obj(&pod)).is_some());
     }
 
     #[test]
