@@ -191,8 +191,37 @@ fn config_at(at: ConfigId) -> wire::ConfigId {
 struct MemberAnswer {
     report: MemberReport,
     since: Instant,
+    /// The connection on which the member answered. The pass reuses it, because the cache may have had no space for it.
+    channel: Channel,
     tls_listeners: Vec<wire::TlsPlane>,
     findings: Vec<ClusterFinding>,
+}
+
+impl MemberAnswer {
+    async fn alarms(&self) -> Option<AlarmReport> {
+        tokio::time::timeout(PROBE_LIMIT, alarms::read(self.channel.clone())).await.ok()?.ok()
+    }
+}
+
+/// Performs a linearizable read through the leader of the highest term, or through any member if there is no leader.
+async fn probe(answers: &[MemberAnswer]) -> Option<Probe> {
+    let rank = |MemberAnswer { report, .. }: &&MemberAnswer| (report.role == Role::Leader, report.term, report.ready);
+    let mut client = AdminClient::new(answers.iter().max_by_key(rank)?.channel.clone());
+    let asked = Instant::now();
+    let outcome = match tokio::time::timeout(PROBE_LIMIT, client.probe(wire::ProbeRequest {})).await {
+        Ok(Ok(answer)) => Ok(answer.into_inner().read_index),
+        Ok(Err(status)) => Err(describe_status(&status)),
+        Err(_) => Err(format!("no answer within {} ms", PROBE_LIMIT.as_millis())),
+    };
+    Some(Probe { age_ms: u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX), outcome })
+}
+
+async fn authentication(answers: &[MemberAnswer]) -> Option<AuthenticationReport> {
+    let leaders = answers.iter().filter(|answer| answer.report.role == Role::Leader);
+    let leader = leaders
+        .max_by_key(|answer| answer.report.term)
+        .filter(|answer| supports_authentication(&answer.report.cluster_version))?;
+    tokio::time::timeout(PROBE_LIMIT, AuthAdministrator::new(leader.channel.clone()).status()).await.ok()?.ok()
 }
 
 impl MemberClients {
@@ -207,15 +236,14 @@ impl MemberClients {
         let answers = asked.map(|(record, pod_uid, url)| async move {
             (record.name.clone(), self.report(record, pod_uid, &url, tls.get(&url)).await)
         });
-        let (mut reported, mut listeners, mut out_of_reach) =
-            (Vec::<(MemberReport, Instant)>::new(), Vec::new(), BTreeMap::new());
+        let (mut reported, mut listeners, mut out_of_reach) = (Vec::new(), Vec::new(), BTreeMap::new());
         let mut all_findings = Vec::new();
         for (name, answer) in join_all(answers).await {
             match answer {
-                Ok(MemberAnswer { report, since, tls_listeners, findings }) => {
-                    all_findings.extend(findings);
-                    reported.push((report, since));
-                    listeners.push((name, tls_listeners));
+                Ok(mut answer) => {
+                    all_findings.append(&mut answer.findings);
+                    listeners.push((name, std::mem::take(&mut answer.tls_listeners)));
+                    reported.push(answer);
                 }
                 Err(why) => drop(out_of_reach.insert(name, why)),
             }
@@ -227,15 +255,14 @@ impl MemberClients {
         }
         seen.findings = findings::for_status(all_findings);
         seen.tls = listeners.into_iter().collect();
-        let alarms = join_all(reported.iter().map(|(report, _)| self.alarms(&report.record, seen)));
-        let (probe, authentication, alarms) =
-            tokio::join!(self.probe(&reported, seen), self.authentication(&reported, seen), alarms);
+        let alarms = join_all(reported.iter().map(MemberAnswer::alarms));
+        let (probe, authentication, alarms) = tokio::join!(probe(&reported), authentication(&reported), alarms);
         seen.observation.authentication = authentication;
         let age = |since: &Instant| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         seen.observation.reports = reported
             .into_iter()
             .zip(alarms)
-            .map(|((report, since), alarms)| MemberReport { age_ms: age(&since), alarms, ..report })
+            .map(|(MemberAnswer { report, since, .. }, alarms)| MemberReport { age_ms: age(&since), alarms, ..report })
             .collect();
         seen.observation.probe = probe;
     }
@@ -249,7 +276,8 @@ impl MemberClients {
     ) -> Result<MemberAnswer, Option<String>> {
         // Measure the report's age from the time of the request, so that it is never understated.
         let asked = Instant::now();
-        let mut client = self.client(url, tls).map_err(|error| Some(error.to_string()))?;
+        let channel = self.channel(url, tls).map_err(|error| Some(error.to_string()))?;
+        let mut client = AdminClient::new(channel.clone());
         let answer = tokio::time::timeout(STATUS_LIMIT, client.status(wire::StatusRequest {})).await;
         match answer {
             Ok(Ok(response)) => {
@@ -264,7 +292,7 @@ impl MemberClients {
                     flush_ms: report.flush_wait_ms,
                     commit_ms: report.commit_wait_ms,
                 } = timers.observe(&report.pod_uid, positions, asked);
-                Ok(MemberAnswer { report, since: asked, tls_listeners, findings })
+                Ok(MemberAnswer { report, since: asked, channel, tls_listeners, findings })
             }
             Ok(Err(status)) => {
                 tracing::debug!(member = record.name, "no report: {}", describe_status(&status));
@@ -276,42 +304,6 @@ impl MemberClients {
                 Err(Some(format!("no answer within {} ms", STATUS_LIMIT.as_millis())))
             }
         }
-    }
-
-    /// Performs a linearizable read through the leader of the highest term, or through any member if there is no leader.
-    async fn probe(&self, reported: &[(MemberReport, Instant)], seen: &ObservedCluster) -> Option<Probe> {
-        let (report, _) = reported.iter().max_by_key(|(w, _)| (w.role == Role::Leader, w.term, w.ready))?;
-        let url = seen.admin_urls.get(&report.record)?;
-        let asked = Instant::now();
-        let outcome = match self.client(url, seen.admin_tls.get(url)) {
-            Err(error) => Err(error.to_string()),
-            Ok(mut client) => match tokio::time::timeout(PROBE_LIMIT, client.probe(wire::ProbeRequest {})).await {
-                Ok(Ok(answer)) => Ok(answer.into_inner().read_index),
-                Ok(Err(status)) => Err(describe_status(&status)),
-                Err(_) => Err(format!("no answer within {} ms", PROBE_LIMIT.as_millis())),
-            },
-        };
-        Some(Probe { age_ms: u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX), outcome })
-    }
-
-    async fn alarms(&self, record: &str, seen: &ObservedCluster) -> Option<AlarmReport> {
-        let url = seen.admin_urls.get(record)?;
-        let channel = self.channel(url, seen.admin_tls.get(url)).ok()?;
-        tokio::time::timeout(PROBE_LIMIT, alarms::read(channel)).await.ok()?.ok()
-    }
-
-    async fn authentication(
-        &self,
-        reported: &[(MemberReport, Instant)],
-        seen: &ObservedCluster,
-    ) -> Option<AuthenticationReport> {
-        let leaders = reported.iter().map(|(report, _)| report).filter(|report| report.role == Role::Leader);
-        let leader = leaders
-            .max_by_key(|report| report.term)
-            .filter(|report| supports_authentication(&report.cluster_version))?;
-        let url = seen.admin_urls.get(&leader.record)?;
-        let administrator = AuthAdministrator::new(self.channel(url, seen.admin_tls.get(url)).ok()?);
-        tokio::time::timeout(PROBE_LIMIT, administrator.status()).await.ok()?.ok()
     }
 
     /// Carries out one member call.
@@ -335,10 +327,6 @@ impl MemberClients {
                 Err(ActError::Failed(format!("member {} did not answer within {} s", call.to, CHANGE_LIMIT.as_secs())))
             }
         }
-    }
-
-    fn client(&self, url: &str, tls: Option<&AdminTls>) -> Result<AdminClient<Channel>, ActError> {
-        self.channel(url, tls).map(AdminClient::new)
     }
 
     pub(crate) fn channel(&self, url: &str, tls: Option<&AdminTls>) -> Result<Channel, ActError> {
