@@ -104,6 +104,8 @@ impl HostedSuite {
         let addresses = worker["status"]["addresses"].as_array().into_iter().flatten();
         let address = addresses.filter(|a| a["type"] == "InternalIP").find_map(|a| a["address"].as_str());
         let address = address.context("the node has no address")?;
+        // With an equal share of the processors, the members time out while the operator keeps the API server busy.
+        self.run("docker", &["update", "--cpu-shares", "8192", &self.node]).await?;
         self.run("docker", &["exec", &self.node, "ip", "route", "replace", "local", RANGE, "dev", "lo"]).await?;
         for other in nodes.iter().map(name).filter(|other| *other != self.node) {
             self.run("docker", &["exec", &other, "ip", "route", "replace", RANGE, "via", address]).await?;
