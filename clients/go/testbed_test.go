@@ -16,6 +16,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -82,12 +83,20 @@ var nextPort atomic.Int64
 // freeAddress is below the ephemeral range, so it stays free while its server restarts.
 func freeAddress() string {
 	for {
-		address := fmt.Sprint("127.0.0.1:", 10_000+(int64(os.Getpid())*397+nextPort.Add(1))%10_000)
-		if listener, err := net.Listen("tcp", address); err == nil {
-			listener.Close()
-			return address
+		if port := 10_000 + (int64(os.Getpid())*397+nextPort.Add(1))%10_000; canBind(int(port)) {
+			return fmt.Sprint("127.0.0.1:", port)
 		}
 	}
+}
+
+// canBind does not listen. A process that another test is starting inherits the socket until it calls exec, and an
+// inherited listener would keep the port in use.
+func canBind(port int) bool {
+	socket := must(syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0))
+	defer syscall.Close(socket)
+	syscall.CloseOnExec(socket)
+	check(syscall.SetsockoptInt(socket, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1))
+	return syscall.Bind(socket, &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}) == nil
 }
 
 type member struct {

@@ -1,8 +1,11 @@
 //! Allocates ports for test members.
 
-use std::net::TcpListener;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
+
+use tokio::net::TcpSocket;
 
 /// The range of test ports. It lies below the ephemeral range, so that a port stays free while its server restarts. It also lies below
 /// the port range of the operator's local mode.
@@ -42,7 +45,7 @@ impl PortAllocator {
     fn allocate(&mut self) -> u16 {
         let bind = |port| TcpListener::bind((crate::LOOPBACK, port)).ok();
         loop {
-            if let Some(port) = self.unused.find(|&port| bind(port).is_some()) {
+            if let Some(port) = self.unused.find(|&port| probe(port).is_ok()) {
                 return port;
             }
             let mut blocks = PORT_RANGE.step_by(BLOCK_SIZE.into());
@@ -56,6 +59,15 @@ impl PortAllocator {
             }
         }
     }
+}
+
+/// Binds a port without listening. A process that another test is starting inherits the socket until it calls `exec`, and an inherited
+/// listener would keep the port in use.
+fn probe(port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+    Ok(socket)
 }
 
 /// Allocates a loopback port. No other caller, in this process or in another, is given the same port.
@@ -75,5 +87,13 @@ mod tests {
         let mut allocators = [PortAllocator::default(), PortAllocator::default()];
         let ports: BTreeSet<u16> = (0..300).map(|n| allocators[n % 2].allocate()).collect();
         assert_eq!(ports.len(), 300);
+    }
+
+    #[test]
+    fn a_probe_that_is_still_open_leaves_the_port_to_its_server() {
+        let port = free_port();
+        let _inherited = probe(port).expect("the port is free");
+        let _server = TcpListener::bind((crate::LOOPBACK, port)).expect("the probe does not hold the port");
+        assert!(probe(port).is_err());
     }
 }
