@@ -4,6 +4,7 @@
 pub mod compaction;
 pub(crate) mod consistency_check;
 pub(crate) mod founding;
+pub(crate) mod leaderless;
 pub(crate) mod leases;
 pub(crate) mod load;
 pub(crate) mod publish;

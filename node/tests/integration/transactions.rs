@@ -4,6 +4,7 @@
 //! For a longer run, use `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration transactions`. The default is 2
 //! rounds.
 
+mod leaderless;
 mod lost_clusters;
 mod reads;
 

@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 use crate::api::etcd::{alarms, backup};
 use crate::api::request::{Call, ReadPath, WritePath, status};
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner};
+use crate::features::leaderless::NO_LEADER;
 use crate::features::registers::Registers;
 
 /// The reported size of an empty store: one page. It must be nonzero because etcdctl divides by it.
@@ -56,7 +57,7 @@ impl Maintenance for Call<MaintenanceApi> {
         let size = i64::try_from(overview.size_bytes().max(SIZE_BYTES_MIN)).unwrap_or(i64::MAX);
         let mut errors = Vec::new();
         if status.raft.leader.is_none() {
-            errors.push(status::NO_LEADER.to_owned());
+            errors.push(NO_LEADER.to_owned());
         }
         for alarm in alarms::active(self.handle(), pb::AlarmType::None) {
             errors.push(format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));

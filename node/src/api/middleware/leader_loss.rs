@@ -16,6 +16,7 @@ use tonic::body::Body;
 
 use crate::api::request::{headers, status};
 use crate::engine::handle::{CallError, Shared};
+use crate::features::leaderless::REQUIRE_LEADER_HEADER;
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Calls that change nothing.
@@ -58,7 +59,7 @@ pub(crate) fn watch_grace(metadata: &HeaderMap, election_timeout: Duration) -> O
 }
 
 fn requires_leader(metadata: &HeaderMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value == "true")
+    metadata.get(REQUIRE_LEADER_HEADER).is_some_and(|value| value == "true")
 }
 
 /// How one call is ended if the leader is lost.

@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::headers;
 use crate::engine::handle::CallError;
+use crate::features::leaderless::NO_LEADER;
 
-pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
 const LEADER_CHANGED: &str = "etcdserver: leader changed";
 const STOPPED: &str = "etcdserver: server stopped";
 const TIMEOUT: &str = "etcdserver: request timed out";

@@ -12,7 +12,7 @@ use quorate_state::Command;
 use tonic::Status;
 
 use super::wire::{ShareCaller, to_wire};
-use super::{Transactions, aborts, links};
+use super::{Transactions, aborts, attempts, links};
 
 /// Returns the clusters that act as Paxos acceptors. In three-phase commit, every participant is an acceptor. Two-phase commit has no
 /// acceptors.
@@ -76,7 +76,7 @@ impl Transactions {
     ) -> Result<ParticipantResponse, Status> {
         let answer = match self.ask_to_prepare(id, record, one, due).await {
             Ok(answer) => answer,
-            Err(status) if links::is_retryable(&status) => return Err(status),
+            Err(status) if attempts::is_retryable(&status) => return Err(status),
             Err(status) => return Ok(ParticipantResponse::Voted(Vote::No(aborts::of_status(&status)))),
         };
         if answer.yes {

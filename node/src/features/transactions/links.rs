@@ -18,13 +18,15 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 use tower::service_fn;
 
+use super::attempts::{CallAttempt, try_members};
 use super::confirmation;
 use super::wire::{SECRET_HEADER, history_of};
 use crate::config::settings::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS};
 use crate::engine::handle::Handle;
+use crate::features::leaderless::REQUIRE_LEADER_HEADER;
 use crate::tls::{Stream, Tls};
 
 /// The timeout for one request to one member of another cluster. That member may first have to wait for its cluster's leader.
@@ -44,28 +46,29 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// been restored. The request may fail, because a stale identity causes nothing worse than an aborted transaction.
 const IDENTITY_FRESH_FOR: Duration = Duration::from_millis(500);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
-/// The error message with which a learner refuses a call. Callers compare the message, because the status code does not distinguish
-/// this error from a refusal by the whole cluster.
-const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
-pub(super) type Client = ParticipantClient<InterceptedService<Channel, SendSecret>>;
+pub(super) type Client = ParticipantClient<InterceptedService<Channel, CallHeaders>>;
 
-/// An interceptor that adds one participant's current secret to each call, and rejects calls that would modify an unconfirmed
-/// participant.
+/// An interceptor that adds the headers of a call to one participant, including its current secret. It rejects calls that would modify
+/// an unconfirmed participant.
 #[derive(Clone, Debug)]
-pub(crate) struct SendSecret {
+pub(crate) struct CallHeaders {
     handle: Handle,
     participant: String,
     setting: String,
+    requires_leader: bool,
 }
 
-impl Interceptor for SendSecret {
+impl Interceptor for CallHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let overview = self.handle.overview();
         confirmation::check_call(overview.catalog(), &self.participant, &request)?;
         if let Some(Ok(mut secret)) = overview.catalog().setting(&self.setting).map(AsciiMetadataValue::try_from) {
             secret.set_sensitive(true);
             request.metadata_mut().insert(SECRET_HEADER, secret);
+        }
+        if self.requires_leader {
+            request.metadata_mut().insert(REQUIRE_LEADER_HEADER, AsciiMetadataValue::from_static("true"));
         }
         Ok(request)
     }
@@ -74,11 +77,11 @@ impl Interceptor for SendSecret {
 /// The connections to one other cluster.
 #[derive(Clone, Debug)]
 struct ClusterLink {
-    /// The URL and certificate settings from which the clients were built.
+    /// The URL and certificate settings from which the connections were built.
     urls: String,
     certificates: String,
-    clients: Vec<Client>,
-    /// Index of the client to try first.
+    members: Vec<Channel>,
+    /// Index of the member to try first.
     first: usize,
     /// Whether the last call got no response from any member of the cluster.
     is_silent: bool,
@@ -94,12 +97,6 @@ pub(crate) struct Links {
     handle: Handle,
     tls: Tls,
     by_name: Mutex<BTreeMap<String, ClusterLink>>,
-}
-
-/// Whether retrying on another member of the same cluster may succeed.
-pub(super) fn is_retryable(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
-        || status.message() == NOT_FOR_LEARNER
 }
 
 impl Links {
@@ -131,12 +128,12 @@ impl Links {
             return Ok(link.clone());
         }
         self.trust();
-        let clients = urls.split(',').map(|url| self.client(name, url)).collect::<Result<_, _>>()?;
+        let members = urls.split(',').map(|url| self.member(name, url)).collect::<Result<_, _>>()?;
         let (urls, certificates) = (urls.to_owned(), certificates.to_owned());
         let link = ClusterLink {
             urls,
             certificates,
-            clients,
+            members,
             first: 0,
             is_silent: false,
             history: None,
@@ -154,7 +151,7 @@ impl Links {
         self.tls.participants.set(described.map(|(name, value)| (&name[PARTICIPANT_TLS.len()..], value)));
     }
 
-    fn client(&self, name: &str, url: &str) -> Result<Client, Status> {
+    fn member(&self, name: &str, url: &str) -> Result<Channel, Status> {
         let wrong = |why: String| Status::failed_precondition(format!("{PARTICIPANT}…: {url:?}: {why}"));
         let uri: Uri = url.parse().map_err(|error| wrong(format!("{error}")))?;
         // `dial` sets up TLS itself. Use an `http` URL so that tonic does not add its own.
@@ -165,48 +162,50 @@ impl Links {
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_TIMEOUT);
-        let secret = SendSecret {
-            handle: self.handle.clone(),
-            participant: name.to_owned(),
-            setting: format!("{PARTICIPANT_SECRET}{name}"),
-        };
         let (tls, name) = (self.tls.clone(), name.to_owned());
         let connect = service_fn(move |_| {
             let (tls, name, uri) = (tls.clone(), name.clone(), uri.clone());
             async move { dial(&tls, &name, &uri).await.map(TokioIo::new) }
         });
-        let channel = endpoint.connect_with_connector_lazy(connect);
+        Ok(endpoint.connect_with_connector_lazy(connect))
+    }
+
+    fn client(&self, name: &str, member: &Channel, requires_leader: bool) -> Client {
+        let (participant, setting) = (name.to_owned(), format!("{PARTICIPANT_SECRET}{name}"));
+        let headers = CallHeaders { handle: self.handle.clone(), participant, setting, requires_leader };
         // A participant's read results must fit in one log entry.
-        Ok(ParticipantClient::with_interceptor(channel, secret).max_decoding_message_size(ENTRY_DATA_BYTES_MAX))
+        ParticipantClient::with_interceptor(member.clone(), headers).max_decoding_message_size(ENTRY_DATA_BYTES_MAX)
     }
 
     /// One client for each member of a cluster. Empty if no setting has this name.
     pub(super) fn members(&self, name: &str) -> Vec<Client> {
-        self.link(name).map(|link| link.clients).unwrap_or_default()
+        let members = self.link(name).map(|link| link.members).unwrap_or_default();
+        members.iter().map(|member| self.client(name, member, false)).collect()
     }
 
-    /// Tries each member in turn until one responds.
+    /// Tries each member in turn until one responds. Members that have a leader are preferred.
     pub(crate) async fn call<T, F>(&self, name: &str, call: impl Fn(Client) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        self.call_members(name, true, call).await
+    }
+
+    async fn call_members<T, F>(&self, name: &str, needs_leader: bool, call: impl Fn(Client) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
         let link = self.link(name)?;
-        let count = link.clients.len();
-        let mut last = Status::unavailable(format!("participant {name:?} has no URL"));
-        for at in (link.first..link.first + count).map(|at| at % count) {
+        let count = link.members.len();
+        let send = |CallAttempt { member, requires_leader }| {
             // Advance `first` before the call, so that the next caller skips an unresponsive member even if this call is cancelled.
-            self.note(name, |link| link.first = (at + 1) % count);
-            let answered = timeout(TRY_TIMEOUT, call(link.clients[at].clone())).await;
-            match answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
-                Err(status) if is_retryable(&status) => last = status,
-                answered => {
-                    self.note(name, |link| (link.first, link.is_silent) = (at, false));
-                    return answered.map(Response::into_inner);
-                }
-            }
-        }
-        self.note(name, |link| link.is_silent = true);
-        Err(last)
+            self.note(name, |link| link.first = (member + 1) % count);
+            let sent = timeout(TRY_TIMEOUT, call(self.client(name, &link.members[member], requires_leader)));
+            async { sent.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) }
+        };
+        let (responder, answer) = try_members(link.first, count, needs_leader, send).await;
+        self.note(name, |link| (link.first, link.is_silent) = (responder.unwrap_or(link.first), responder.is_none()));
+        answer.map(Response::into_inner)
     }
 
     fn note(&self, name: &str, change: impl FnOnce(&mut ClusterLink)) {
@@ -296,7 +295,9 @@ impl Links {
 
     async fn identify(&self, name: &str) -> Result<ClusterHistory, Status> {
         let ask = |mut client: Client| async move { client.identify(pb::IdentifyRequest {}).await };
-        let history = history_of(self.call(name, ask).await?);
+        // Any member knows the identity. If leaderless members were skipped, dead members could use up the time allowed for identifying
+        // a cluster that has lost its quorum.
+        let history = history_of(self.call_members(name, false, ask).await?);
         self.note(name, |link| link.history = Some(history));
         Ok(history)
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod aborts;
 mod asking;
+mod attempts;
 mod confirmation;
 mod doubts;
 mod evidence;
