@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -80,7 +80,7 @@ async fn suite(
     local.ready(3).await?;
     let prometheus = Prometheus::start(args, local, dir, operator_port)?;
     report.scenario("every_target_is_scraped", prometheus.scrapes_all(4)).await?;
-    report.scenario("a_story_that_every_metric_is_part_of", story(local)).await?;
+    report.scenario("a_story_that_every_metric_is_part_of", story(local, &prometheus)).await?;
     report.scenario("every_dashboard_query_returns_a_series", dashboards(args, &prometheus)).await?;
     report.scenario("every_alert_rule_is_sound_and_its_metrics_exist", alerts(args, &prometheus)).await?;
     Ok(())
@@ -97,19 +97,21 @@ async fn rules_tested(args: &MonitoringArgs) -> Result<String> {
     Ok(String::new())
 }
 
-/// Populates the metrics by causing a failover, a scale-out, a scale-in, and a change that is blocked by `spec.paused`.
-async fn story(local: &LocalCluster) -> Result<String> {
+/// Populates the metrics by causing a failover, a hung member, a scale-out, a scale-in, and a change that is blocked by `spec.paused`.
+async fn story(local: &LocalCluster, prometheus: &Prometheus) -> Result<String> {
     let endpoints = local.endpoints()?.join(",");
     for n in 0..20 {
         local.etcdctl(&endpoints, &["put", &format!("key/{n}"), "value"], None).await?;
     }
-    let term = local.term()?;
-    kill_process(local.member_pid(&local.leader()?)?, Signal::KILL)?;
+    let (term, former_leader) = (local.term()?, local.leader()?);
+    kill_process(local.member_pid(&former_leader)?, Signal::KILL)?;
     poll::until("a leader in a later term", LIMIT, POLL, async || {
         ensure!(local.term()? > term, "still term {term}");
         Ok(())
     })
     .await?;
+    local.ready(3).await?;
+    hang_until_scraped(local.member_pid(&former_leader)?, prometheus).await?;
     local.ready(3).await?;
     replicas(local, 4)?;
     local.ready(4).await?;
@@ -125,6 +127,19 @@ async fn story(local: &LocalCluster) -> Result<String> {
     })
     .await?;
     Ok(format!("{} leads", local.leader()?))
+}
+
+/// Makes the operator wait for a member until Prometheus has recorded the wait. Every other wait in the story can end between two
+/// scrapes.
+async fn hang_until_scraped(member: Pid, prometheus: &Prometheus) -> Result<()> {
+    kill_process(member, Signal::STOP)?;
+    let scraped = poll::until("a scrape that shows the wait for a hung member", LIMIT, POLL, async || {
+        ensure!(!prometheus.query("quorate_operator_step_waiting == 1").await?.is_empty(), "no series");
+        Ok(())
+    })
+    .await;
+    kill_process(member, Signal::CONT)?;
+    scraped
 }
 
 fn replicas(local: &LocalCluster, count: u32) -> Result<()> {

@@ -53,6 +53,12 @@ impl RestoreWatch {
         Ok(RestoreWatch { samples, _task: JoinSet::from_iter([task]) })
     }
 
+    /// Counts the successful restores among the samples that have not been taken yet.
+    pub fn successes(&self) -> usize {
+        let samples = self.samples.lock().expect("the lock is not poisoned");
+        samples.iter().filter(|sample| sample.failure.is_none()).count()
+    }
+
     /// Returns the samples recorded since the previous call.
     pub fn take(&self) -> Vec<RestoreSample> {
         std::mem::take(&mut *self.samples.lock().expect("the lock is not poisoned"))

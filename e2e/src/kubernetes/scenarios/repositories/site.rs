@@ -107,17 +107,21 @@ impl BackupSite {
         Ok(())
     }
 
-    /// Fails if a status has listed an unrestorable backup for too long. Returns the number of successful restores.
-    pub fn check_restores(&self) -> Result<usize> {
-        let samples = self.restores.take();
-        false_status::check(&[], &samples)?;
-        Ok(samples.iter().filter(|sample| sample.failure.is_none()).count())
+    /// Waits for the next successful restore of a backup that a status lists. Returns the number of successful restores so far.
+    pub async fn await_restore(&self) -> Result<usize> {
+        let before = self.restores.successes();
+        poll::until("a restore of a backup that the status lists", LIMIT, POLL, async || {
+            let successes = self.restores.successes();
+            ensure!(successes > before, "none has succeeded yet");
+            Ok(successes)
+        })
+        .await
     }
 
     /// Deletes the namespace. Every scenario ends with this call, so it also checks that the backups reported as restorable could be
     /// restored.
     pub async fn delete_namespace(&self) -> Result<()> {
-        self.check_restores()?;
+        false_status::check(&[], &self.restores.take())?;
         // Delete the pods immediately, because the suite's clients ignore SIGTERM.
         self.cluster.mine(&["delete", "pods", "-l", "app", "--now"]).await?;
         self.cluster
