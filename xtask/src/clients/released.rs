@@ -138,8 +138,10 @@ fn rust_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
     if released.join("scenarios.json").exists() {
         fs::copy(released.join("scenarios.json"), suite.app("scenarios.json"))?;
     }
-    let mut cargo = suite.cargo_package("released", &tables)?;
-    cmd::run(cargo.args(["test", "-q"]).env("QUORATE_PROGRAMS", &suite.programs))
+    let cargo = || suite.cargo_package("released", &tables);
+    // The tests embed the path of their package's temporary directory, and Cargo does not rebuild them when only that path changes.
+    cmd::run(cargo()?.args(["clean", "-q", "-p", "released"]))?;
+    cmd::run(cargo()?.args(["test", "-q"]).env("QUORATE_PROGRAMS", &suite.programs))
 }
 
 fn ensure_none_removed(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Result<()> {

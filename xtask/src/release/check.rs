@@ -35,7 +35,8 @@ pub fn cargo_install(root: &Path) -> Result<Programs> {
     let words = line.context("install.md has no `cargo install` command")?.split(' ');
     let mut install = cmd::cargo();
     install.arg("install").args(words.map(|word| if word == "URL" { &url } else { word })).arg("--root").arg(root);
-    cmd::run(install.current_dir(root))?;
+    // Use an empty target directory. In a used one, Cargo would install the programs of the commit that it last built from this URL.
+    cmd::run(install.current_dir(root).env("CARGO_TARGET_DIR", root.join("target")))?;
     let programs = Programs { dir: root.join("bin"), is_static: false };
     for name in [CTL].into_iter().chain(CTL_LINKS) {
         let version = cmd::output(Command::new(programs.dir.join(name)).arg("--version"))?;
