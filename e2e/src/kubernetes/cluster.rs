@@ -15,6 +15,8 @@ use crate::writer::Summary;
 
 pub const LIMIT: Duration = Duration::from_secs(150);
 pub const POLL: Duration = Duration::from_millis(500);
+/// Shorter than `POLL`, because scenarios act between a pod's deletion and the start of its replacement.
+const DELETION_POLL: Duration = Duration::from_millis(100);
 pub const WRITER: &str = "quorate-writer";
 /// The cluster under test.
 pub const NAME: &str = "orders";
@@ -80,6 +82,26 @@ impl Cluster {
         let mut all = vec!["-n", self.args.namespace.as_str()];
         all.extend(args);
         self.kubectl(&all, None).await
+    }
+
+    /// Runs `kubectl delete pod` with these arguments, and waits until each deleted pod is gone or replaced.
+    ///
+    /// kubectl 1.34 cannot do the waiting. It watches each pod by name, and never returns if the StatefulSet recreates the pod just before
+    /// that watch starts. This function compares UIDs instead.
+    pub async fn delete_pods(&self, args: &[&str]) -> Result<()> {
+        let before = self.api.items(&self.path("/api/v1", "pods")).await?;
+        let deleted = self.mine(&[&["delete", "pod", "--wait=false", "--output=name"], args].concat()).await?;
+        let names: Vec<&str> = deleted.lines().filter_map(|line| line.strip_prefix("pod/")).collect();
+        for old in before.iter().filter(|pod| names.contains(&text(pod, "/metadata/name").as_str())) {
+            let name = text(old, "/metadata/name");
+            poll::until(&format!("the pod {name} to be deleted"), LIMIT, DELETION_POLL, async || {
+                let now = self.pod(&name).await?;
+                ensure!(now.is_none_or(|pod| pod["metadata"]["uid"] != old["metadata"]["uid"]), "it still exists");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     pub async fn apply(&self, object: &Value) -> Result<String> {

@@ -34,7 +34,7 @@ pub async fn dns_down(cluster: &Cluster) -> Result<String> {
     dns(&["scale", "deployment/coredns", "--replicas=0"]).await?;
     let reported = async {
         dns(&["wait", "--for=delete", "pod", "-l", "k8s-app=kube-dns", "--timeout=60s"]).await?;
-        cluster.mine(&["delete", "pod", &format!("{}-0", text(&follower(cluster).await?, "/metadata/name"))]).await?;
+        cluster.delete_pods(&[&format!("{}-0", text(&follower(cluster).await?, "/metadata/name"))]).await?;
         reason_of(cluster, NAME, "Degraded", "DNSFailure").await
     };
     let reported = reported.await;

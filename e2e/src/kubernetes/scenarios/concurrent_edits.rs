@@ -77,7 +77,7 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     // Pause reconciliation, so that the operator sees all of these changes together.
     cluster.edit(json!({"paused": true})).await?;
     cluster.kubectl(&["cordon", &node], None).await?;
-    cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
+    cluster.delete_pods(&[&format!("{down}-0")]).await?;
     cluster.mine(&["delete", "statefulset", wanted_gone, "--wait=false"]).await?;
     cluster.edit(json!({"paused": false, "replicas": 2})).await?;
     let list =
@@ -145,7 +145,7 @@ pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     let old = text(&follower(cluster).await?, HASH);
     cluster.kubectl(&["cordon", &node], None).await?;
     let before = pods(cluster).await?;
-    cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
+    cluster.delete_pods(&[&format!("{down}-0")]).await?;
     cluster.edit(json!({"podTemplate": super::common::restarting("concurrent_edits-24")})).await?;
     poll::until("the unavailable member to get the new pod template", LIMIT, POLL, async || {
         let new = with_other_hash(cluster, &old).await?;

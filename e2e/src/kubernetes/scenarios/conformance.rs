@@ -123,7 +123,7 @@ pub async fn leader_service(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"network": {"clientService": {"type": "NodePort", "nodePort": 2379}}})).await?;
     ready_reason(cluster, NAME, "ReconcileFailed").await?;
     let (leader, _) = cluster.leader().await?;
-    cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
+    cluster.delete_pods(&[&format!("{leader}-0")]).await?;
     let read = ["/etcdctl", "--endpoints=https://orders-leader:2379", "get", "from"];
     poll::until("the leader Service to answer", LIMIT, POLL, async || cluster.exec(&read).await).await?;
     cluster.edit(json!({"network": {"clientService": null}})).await?;

@@ -80,7 +80,7 @@ pub async fn pause(cluster: &Cluster) -> Result<String> {
         conditions(&latest)
     );
     // Kubernetes recreates a deleted pod even while the operator is paused.
-    cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
+    cluster.delete_pods(&[&format!("{leader}-0")]).await?;
     cluster.edit(json!({"paused": false})).await?;
     cluster.ready(5).await?;
     back_to_three(cluster).await

@@ -28,7 +28,7 @@ pub async fn record_orphaned(cluster: &Cluster) -> Result<String> {
     let (name, uid, id) = record(&follower(cluster).await?);
     let none = r#"{"metadata":{"finalizers":null}}"#;
     cluster.mine(&["patch", "statefulset", &name, "--type=merge", "-p", none]).await?;
-    cluster.mine(&["delete", "statefulset", &name, "--cascade=orphan"]).await?;
+    cluster.mine(&["delete", "statefulset", &name, "--cascade=orphan", "--wait=false"]).await?;
     let back = poll::until("the StatefulSet to be recreated", LIMIT, POLL, async || {
         let sets = cluster.owned("statefulsets").await?;
         let found = sets.iter().map(record).find(|(n, u, _)| *n == name && *u != uid);
@@ -58,7 +58,7 @@ pub async fn volume_lost(cluster: &Cluster) -> Result<String> {
     let victim = text(&follower(cluster).await?, "/metadata/name");
     let since = Instant::now();
     cluster.mine(&["delete", "pvc", &format!("{victim}-data"), "--wait=false"]).await?;
-    cluster.mine(&["delete", "pod", &format!("{victim}-0"), "--grace-period=1"]).await?;
+    cluster.delete_pods(&[&format!("{victim}-0"), "--grace-period=1"]).await?;
     replaced(cluster, &before, &victim, since).await
 }
 

@@ -96,7 +96,7 @@ pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
     poll::until("the learner to take the voter's node, leaving the voter unschedulable", LIMIT, POLL, async || {
         let found = cluster.pod(&pod).await?.context("the voter has no pod")?;
         if found["spec"]["nodeName"].is_string() {
-            cluster.mine(&["delete", "pod", &pod]).await?;
+            cluster.delete_pods(&[&pod]).await?;
         }
         ensure!(found["status"]["conditions"][0]["reason"] == "Unschedulable", "{}", found["status"]["conditions"]);
         Ok(())
@@ -170,7 +170,7 @@ pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     .await?;
     let own = format!("quorate.dev/cluster={name}");
     cluster.mine(&["delete", "pvc", "-l", &own, "--wait=false"]).await?;
-    cluster.mine(&["delete", "pod", "-l", &own, "--now"]).await?;
+    cluster.delete_pods(&["-l", &own, "--now"]).await?;
     let screen = cluster.plugin(&["status", name]).await;
     let is_stale = is_ready(&object(cluster, name).await?);
     operator_replicas(cluster, 1).await?;

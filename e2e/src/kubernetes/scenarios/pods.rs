@@ -35,7 +35,7 @@ pub async fn all_pods(cluster: &Cluster) -> Result<String> {
 pub async fn follower_deleted(cluster: &Cluster) -> Result<String> {
     let led = cluster.leader().await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
-    cluster.mine(&["delete", "pod", &format!("{victim}-0")]).await?;
+    cluster.delete_pods(&[&format!("{victim}-0")]).await?;
     cluster.ready(3).await?;
     let leads = cluster.leader().await?;
     ensure!(leads == led, "{led:?} led, now {leads:?}");
@@ -86,7 +86,7 @@ pub async fn leader_ten_times(cluster: &Cluster) -> Result<String> {
 pub async fn operator_absent(cluster: &Cluster) -> Result<String> {
     operator_replicas(cluster, 0).await?;
     let (leader, _) = cluster.leader().await?;
-    cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
+    cluster.delete_pods(&[&format!("{leader}-0")]).await?;
     // The Services must keep routing to the members while the operator is down.
     poll::until("a write to succeed while the operator is down", LIMIT, POLL, async || {
         cluster.etcdctl(&["put", "from", "nobody"]).await.map(drop)

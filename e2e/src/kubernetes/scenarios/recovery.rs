@@ -82,7 +82,7 @@ impl<'a> Drill<'a> {
         for name in &names[..count] {
             self.cluster.mine(&["delete", "pvc", name, "--wait=false"]).await?;
         }
-        self.cluster.mine(&["delete", "pod", "-l", &self.selector]).await?;
+        self.cluster.delete_pods(&["-l", &self.selector]).await?;
         edit(self.cluster, self.name, json!({"paused": false})).await?;
         poll::until("the survivors to restart", LIMIT, POLL, async || {
             let members = self.status("members").await?;

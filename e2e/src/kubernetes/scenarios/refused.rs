@@ -49,7 +49,7 @@ pub async fn pod(cluster: &Cluster) -> Result<String> {
     let mut made = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": quota}});
     made["spec"] = hard["spec"].clone();
     cluster.apply(&made).await?;
-    cluster.mine(&["delete", "pod", &format!("{victim}-0")]).await?;
+    cluster.delete_pods(&[&format!("{victim}-0")]).await?;
     poll::until("the rejection to be reported", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         let reported = conditions(&status);

@@ -330,7 +330,7 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
         fill(cluster, &ca, &certificate, Lifetime::Over).await?;
     }
     // Restart the member, which would otherwise reload its certificates only after a minute.
-    cluster.mine(&["delete", "pod", &format!("{victim}-0")]).await?;
+    cluster.delete_pods(&[&format!("{victim}-0")]).await?;
     poll::until("the expired certificate to be reported", LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
         let reported = conditions(&status);

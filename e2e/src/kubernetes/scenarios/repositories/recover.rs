@@ -51,7 +51,7 @@ async fn lose_volumes(cluster: &Cluster) -> Result<()> {
     // Pause the operator, which would otherwise begin to replace the member before its pod has stopped.
     edit(cluster, "orders", json!({"paused": true})).await?;
     cluster.mine(&["delete", "pvc", "-l", OWN, "--wait=false"]).await?;
-    cluster.mine(&["delete", "pod", "-l", OWN]).await?;
+    cluster.delete_pods(&["-l", OWN]).await?;
     edit(cluster, "orders", json!({"paused": false})).await?;
     ready_reason(cluster, "orders", "QuorumLost").await.map(drop)
 }
