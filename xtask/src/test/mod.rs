@@ -20,6 +20,7 @@ use clap::Args;
 
 use crate::baseline::RELEASE_0_4;
 use crate::compatibility::PREVIOUS_MEMBER;
+use crate::tools::run::last_lines;
 use crate::{cmd, kind, suite};
 use parts::{Lane, Needs, PARTS, TestPart, TestRun, Tier};
 
@@ -69,7 +70,7 @@ impl TestArgs {
 struct PartResult {
     name: &'static str,
     seconds: u64,
-    has_passed: bool,
+    error: Option<String>,
 }
 
 struct TestReport {
@@ -82,24 +83,31 @@ impl TestReport {
     fn run(&self, name: &'static str, body: impl FnOnce() -> Result<()>) -> bool {
         let started = Instant::now();
         eprintln!("\n=== {name} (at {} s)", self.started.elapsed().as_secs());
-        let result = body();
-        let (seconds, has_passed) = (started.elapsed().as_secs(), result.is_ok());
-        match result {
-            Ok(()) => eprintln!("=== {name}: ok in {seconds} s"),
-            Err(error) => eprintln!("=== {name}: FAILED after {seconds} s: {error:#}"),
+        let error = body().err().map(|error| format!("{error:#}"));
+        let (seconds, has_passed) = (started.elapsed().as_secs(), error.is_none());
+        match &error {
+            None => eprintln!("=== {name}: ok in {seconds} s"),
+            Some(error) => eprintln!("=== {name}: FAILED after {seconds} s: {error}"),
         }
-        self.results.lock().expect("no holder panics").push(PartResult { name, seconds, has_passed });
+        self.results.lock().expect("no holder panics").push(PartResult { name, seconds, error });
         has_passed
     }
 
     fn finish(self) -> Result<()> {
         let results = self.results.into_inner().expect("no holder panics");
+        // Repeat the errors here, because CI systems often keep only the end of a long log.
+        let mut failed = Vec::new();
+        for PartResult { name, error, .. } in &results {
+            if let Some(error) = error {
+                eprintln!("\n=== {name} failed: {error}");
+                failed.push(*name);
+            }
+        }
         eprintln!();
-        for PartResult { name, seconds, has_passed } in &results {
-            eprintln!("{name:<20} {seconds:>5} s  {}", if *has_passed { "ok" } else { "FAILED" });
+        for PartResult { name, seconds, error } in &results {
+            eprintln!("{name:<20} {seconds:>5} s  {}", if error.is_none() { "ok" } else { "FAILED" });
         }
         eprintln!("total time: {} s", self.started.elapsed().as_secs());
-        let failed: Vec<&str> = results.iter().filter(|result| !result.has_passed).map(|result| result.name).collect();
         println!("{} passed, {} failed", results.len() - failed.len(), failed.len());
         ensure!(failed.is_empty(), "failed: {}; `cargo xtask test PART` repeats one part", failed.join(", "));
         Ok(())
@@ -184,9 +192,25 @@ fn run_with_log(part: &TestPart, tier: Tier) -> Result<()> {
     let mut child = cmd::xtask();
     child.args(["test", "--child", part.name]).args((tier == Tier::Fast).then_some("--fast"));
     let status = child.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status()?;
-    eprint!("\n=== output of {}\n{}", part.name, String::from_utf8_lossy(&fs::read(&path)?));
-    ensure!(status.success(), "see {}", path.display());
+    let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
+    eprint!("\n=== output of {}\n{output}", part.name);
+    ensure!(status.success(), "{} ends with:\n{}", path.display(), last_lines(&without_backtraces(&output), ""));
     Ok(())
+}
+
+/// Removes stack backtraces, which would otherwise fill the last lines of a failed part's output.
+fn without_backtraces(output: &str) -> String {
+    let is_frame = |line: &str| {
+        let is_numbered = line.trim_start().split_once(": ").is_some_and(|(number, _)| number.parse::<u32>().is_ok());
+        line.starts_with("  ") && (is_numbered || line.trim_start().starts_with("at "))
+    };
+    let mut is_in_backtrace = false;
+    let mut lines: Vec<&str> = output.lines().collect();
+    lines.retain(|line| {
+        is_in_backtrace = line.eq_ignore_ascii_case("stack backtrace:") || (is_in_backtrace && is_frame(line));
+        !is_in_backtrace
+    });
+    lines.join("\n")
 }
 
 #[cfg(test)]
@@ -213,6 +237,13 @@ mod tests {
         assert_eq!(names(&["chaos", "format"], false, false).unwrap(), ["format", "chaos"]);
         let error = names(&["chaoss"], false, true).unwrap_err().to_string();
         assert!(error.contains("\"chaoss\"") && error.contains("chaos,"), "{error}");
+    }
+
+    #[test]
+    fn backtraces_are_removed_but_errors_and_their_numbered_causes_are_kept() {
+        let backtrace = "Stack backtrace:\n   0: <unknown>\n             at ./main.c:58:16\n  10: main\n";
+        let (first, second) = ("Error: a scenario failed\nCaused by:\n    0: a timeout\n", "Error: the part failed");
+        assert_eq!(without_backtraces(&format!("{first}{backtrace}{second}\n{backtrace}")), format!("{first}{second}"));
     }
 
     #[test]

@@ -167,7 +167,7 @@ impl Collected {
     }
 }
 
-fn last_lines(stdout: &str, stderr: &str) -> String {
+pub fn last_lines(stdout: &str, stderr: &str) -> String {
     let lines: Vec<&str> = stdout.lines().chain(stderr.lines()).filter(|line| !line.trim().is_empty()).collect();
     let from = lines.len().saturating_sub(SHOWN_LINES);
     lines[from..].iter().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n")
