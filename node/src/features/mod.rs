@@ -4,9 +4,9 @@
 pub mod compaction;
 pub(crate) mod consistency_check;
 pub(crate) mod founding;
-pub(crate) mod leaderless;
 pub(crate) mod leases;
 pub(crate) mod load;
+pub(crate) mod member_refusals;
 pub(crate) mod publish;
 pub(crate) mod registers;
 pub(crate) mod tenants;

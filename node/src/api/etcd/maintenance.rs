@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use crate::api::etcd::{alarms, backup};
 use crate::api::request::{Call, ReadPath, WritePath, status};
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner};
-use crate::features::leaderless::NO_LEADER;
+use crate::features::member_refusals::NO_LEADER;
 use crate::features::registers::Registers;
 
 /// The reported size of an empty store: one page. It must be nonzero because etcdctl divides by it.

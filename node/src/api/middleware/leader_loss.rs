@@ -16,7 +16,7 @@ use tonic::body::Body;
 
 use crate::api::request::{headers, status};
 use crate::engine::handle::{CallError, Shared};
-use crate::features::leaderless::REQUIRE_LEADER_HEADER;
+use crate::features::member_refusals::REQUIRE_LEADER_HEADER;
 
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Calls that change nothing.

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::headers;
 use crate::engine::handle::CallError;
-use crate::features::leaderless::NO_LEADER;
+use crate::features::member_refusals::{NO_LEADER, NOT_FOR_LEARNER};
 
 const LEADER_CHANGED: &str = "etcdserver: leader changed";
 const STOPPED: &str = "etcdserver: server stopped";
@@ -86,7 +86,7 @@ fn role_code(refusal: ReplicaRefusal) -> Code {
 }
 
 pub(crate) fn not_for_learner() -> Status {
-    Status::failed_precondition("etcdserver: rpc not supported for learner").not_applied("NOT_SERVING")
+    Status::failed_precondition(NOT_FOR_LEARNER).not_applied("NOT_SERVING")
 }
 
 pub(crate) fn not_activated() -> Status {

@@ -7,11 +7,7 @@ use std::collections::VecDeque;
 
 use tonic::{Code, Status};
 
-use crate::features::leaderless::NO_LEADER;
-
-/// The error message with which a learner refuses a call. Callers compare the message, because the status code does not distinguish
-/// this error from a refusal by the whole cluster.
-const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
+use crate::features::member_refusals::{NO_LEADER, NOT_FOR_LEARNER};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct CallAttempt {

@@ -26,7 +26,7 @@ use super::confirmation;
 use super::wire::{SECRET_HEADER, history_of};
 use crate::config::settings::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS};
 use crate::engine::handle::Handle;
-use crate::features::leaderless::REQUIRE_LEADER_HEADER;
+use crate::features::member_refusals::REQUIRE_LEADER_HEADER;
 use crate::tls::{Stream, Tls};
 
 /// The timeout for one request to one member of another cluster. That member may first have to wait for its cluster's leader.
