@@ -71,6 +71,10 @@ pub enum ResolutionRefused {
     NeverPrepared(String),
     #[error("can still be finished by participant {0:?}, which is reachable: remove it from `gone`")]
     NotGone(String),
+    #[error(
+        "cannot be resolved yet: cluster {0:?} is reachable and may know the outcome, but did not report it: check that it has a quorum, that its URLs reach its voters and that it accepts this cluster's credentials, and retry"
+    )]
+    ReportMissing(String),
     #[error("cannot be resolved: {0}")]
     Unsafe(#[from] ManualDecisionRefused),
 }
@@ -114,6 +118,8 @@ pub struct ParticipantCase<'a> {
     pub fate: Fate,
     pub named: &'a [NamedCluster],
     pub evidence: &'a [TransactionEvidence],
+    /// The names of the reachable clusters that did not report, although their release supports it.
+    pub missing_reports: &'a [String],
 }
 
 impl ParticipantCase<'_> {
@@ -122,15 +128,18 @@ impl ParticipantCase<'_> {
     /// # Errors
     /// Fails if the request could contradict another cluster's decision.
     pub fn resolve(&self, request: &ResolutionRequest) -> Result<bool, ResolutionRefused> {
-        let commits = match (self.fate, request.commits) {
+        match (self.fate, recorded_decision(self.evidence)) {
             (Fate::Commit, _) => return request.agree_with(true),
             (Fate::Abort, _) => return request.agree_with(false),
-            // A three-phase transaction stays undecided if a majority of its participants has been destroyed, so use the
+            (Fate::Undecided, _) if self.prepared.acceptor.is_none() => return Err(ResolutionRefused::Undecided),
+            (_, Some(decided)) => return request.agree_with(decided),
+            (Fate::Undecided, None) if request.commits.is_none() => return Err(ResolutionRefused::Undecided),
+            // A three-phase transaction stays undecided if a majority of its participants has been destroyed, so it may also need an
             // administrator's decision.
-            (Fate::Undecided, Some(commits)) if self.prepared.acceptor.is_some() => commits,
-            (Fate::Undecided, _) => return Err(ResolutionRefused::Undecided),
-            (Fate::Unknowable, commits) => commits.ok_or(ResolutionRefused::DecisionRequired)?,
-        };
+            (Fate::Undecided | Fate::Unknowable, None) => {}
+        }
+        check_reported(self.missing_reports)?;
+        let commits = request.commits.ok_or(ResolutionRefused::DecisionRequired)?;
         let word = ManualDecision { commits, coordinator_is_gone: request.coordinator_is_gone };
         let named: Vec<_> = self.named.iter().copied().chain(self.successors()).collect();
         check_manual_decision(self.id, self.prepared, self.own, word, &named)?;
@@ -148,6 +157,11 @@ impl ParticipantCase<'_> {
             Some(NamedCluster { now: Some(now), ..NamedCluster::default() })
         })
     }
+}
+
+/// Refuses a manual decision while a cluster that may have applied the opposite one has yet to report.
+fn check_reported(missing_reports: &[String]) -> Result<(), ResolutionRefused> {
+    missing_reports.first().map_or(Ok(()), |name| Err(ResolutionRefused::ReportMissing(name.clone())))
 }
 
 /// Checks a manual decision against the Paxos value that was accepted with the highest ballot. A majority of the participants may
@@ -172,6 +186,8 @@ pub struct CoordinatorCase<'a> {
     pub own: ClusterHistory,
     /// One report for each of the record's participants, or `None` for an unreachable participant.
     pub evidence: &'a [Option<TransactionEvidence>],
+    /// The names of the reachable clusters that did not report, although their release supports it.
+    pub missing_reports: &'a [String],
 }
 
 impl CoordinatorCase<'_> {
@@ -240,6 +256,7 @@ impl CoordinatorCase<'_> {
         if let Some(decided) = recorded_decision(self.evidence.iter().flatten()) {
             return Ok((request.agree_with(decided)?, adopt(decided)));
         }
+        check_reported(self.missing_reports)?;
         let unprepared = self.participants().find(|(one, evidence)| {
             evidence.is_some_and(|evidence| evidence.share == ShareStatus::Absent && evidence.history == one.history)
         });

@@ -39,7 +39,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A longer timeout for asking a cluster for its identity. It applies when a missing response would cause the cluster to be treated as
 /// destroyed.
-const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum interval between two identity requests to the same cluster during a search for an unknown cluster ID.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// If a cluster's cached identity is older than this, it is requested again before a transaction begins, because the cluster may have
@@ -252,11 +252,8 @@ impl Links {
     }
 
     /// Returns the latest cluster identity that any member of the named participant reports, or `None` if all members are unreachable.
-    pub(super) async fn identify_all(&self, name: &str) -> Option<ClusterHistory> {
-        let members = self.members(name).into_iter().map(|mut client| async move {
-            let answer = timeout(LAST_CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await.ok()?.ok()?;
-            Some(history_of(answer.into_inner()))
-        });
+    async fn identify_all(&self, name: &str) -> Option<ClusterHistory> {
+        let members = self.members(name).into_iter().map(identify_member);
         join_all(members).await.into_iter().flatten().max_by_key(|history| history.incarnation)
     }
 
@@ -306,6 +303,11 @@ impl Links {
     pub(crate) fn forget_history(&self, name: &str) {
         self.note(name, |link| link.history = None);
     }
+}
+
+pub(super) async fn identify_member(mut client: Client) -> Option<ClusterHistory> {
+    let answer = timeout(LAST_CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await.ok()?.ok()?;
+    Some(history_of(answer.into_inner()))
 }
 
 async fn dial(tls: &Tls, name: &str, uri: &Uri) -> io::Result<Stream> {

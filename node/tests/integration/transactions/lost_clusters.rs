@@ -31,9 +31,13 @@ fn run(command: &mut Command) -> (i32, String) {
 }
 
 impl StalledTransaction {
-    /// Starts the transaction and returns once cluster `b` has voted yes while cluster `a` waits for a lock.
     async fn start() -> StalledTransaction {
-        let (clusters, backups) = (CLUSTERS.map(|_| Cluster::start(1, &[])), tempfile::tempdir().expect("a directory"));
+        StalledTransaction::start_on(CLUSTERS.map(|_| Cluster::start(1, &[]))).await
+    }
+
+    /// Starts the transaction and returns once cluster `b` has voted yes while cluster `a` waits for a lock.
+    async fn start_on(clusters: [Cluster; 3]) -> StalledTransaction {
+        let backups = tempfile::tempdir().expect("a directory");
         introduce(&clusters, &CLUSTERS, "http").await;
         let mut this = StalledTransaction { clusters, backups, id: String::new() };
         let (mut a, to) = this.participant().await;
@@ -154,6 +158,23 @@ async fn a_transaction_waits_for_an_administrator_if_no_cluster_knows_its_outcom
         assert_eq!(stalled.member(B).get("x").await.unwrap(), None);
         is_untouched(stalled.member(B), &["x"]).await;
     }
+}
+
+#[tokio::test]
+async fn a_manual_decision_is_refused_while_a_reachable_participant_has_no_quorum() {
+    let clusters = [1, 2, 1].map(|size| Cluster::start(size, &[]));
+    let mut stalled = StalledTransaction::start_on(clusters).await;
+    stalled.backup(COORDINATOR, "save");
+    stalled.commit_without_b().await;
+    stalled.clusters[A].members[1].kill();
+    stalled.restore(COORDINATOR, None).await;
+    stalled.restore(B, None).await;
+    for resolver in [B, COORDINATOR] {
+        stalled.expect(resolver, "resolve ID abort", 2, "check that it has a quorum");
+    }
+    stalled.clusters[A].run(1, "new");
+    until("b commits", || async { stalled.member(B).get("x").await.ok()? }).await;
+    stalled.await_idle(COORDINATOR).await;
 }
 
 #[tokio::test]

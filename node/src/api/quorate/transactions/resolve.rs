@@ -40,7 +40,8 @@ impl Call<TransactionsApi> {
         self.check_gone_names(&request, record.as_ref().ok())?;
         match (record, overview.catalog().prepared(id)) {
             (Ok(record), _) => {
-                self.resolve_record(CoordinatorCase { id, record: &record, own, evidence: &[] }, &request).await
+                let case = CoordinatorCase { id, record: &record, own, evidence: &[], missing_reports: &[] };
+                self.resolve_record(case, &request).await
             }
             (Err(_), _) if id.coordinator == own && request.commits == Some(true) => {
                 Err(refused(id, &ResolutionRefused::CommitsByItself))
@@ -75,11 +76,9 @@ impl Call<TransactionsApi> {
         request: &ResolutionRequest,
     ) -> Result<pb::Transaction, Status> {
         let CoordinatorCase { id, record, own, .. } = case;
-        let mut evidence = Vec::new();
-        if case.needs_evidence(request) {
-            evidence = self.transactions.evidence_of_participants(id, record).await;
-        }
-        let case = CoordinatorCase { evidence: &evidence, ..case };
+        let asked = if case.needs_evidence(request) { &record.participants[..] } else { &[] };
+        let reports = self.transactions.collect_reports(id, asked.iter().map(|one| one.name.clone()).collect()).await;
+        let case = CoordinatorCase { evidence: &reports.evidence, missing_reports: &reports.missing, ..case };
         let (commits, steps) = case.resolve(request).map_err(|why| refused(id, &why))?;
         let steps: Vec<_> =
             steps.into_iter().map(|step| self.transactions.step(own.incarnation, id.number, step)).collect();
@@ -110,13 +109,22 @@ impl Call<TransactionsApi> {
         request: &ResolutionRequest,
     ) -> Result<pb::Transaction, Status> {
         let transactions = &self.transactions;
-        let (fate, named, evidence) = tokio::join!(
+        let (fate, named, reports) = tokio::join!(
             transactions.fate_from_any_cluster(id, prepared.history),
             transactions.links.ask_all(&request.gone),
-            transactions.evidence(id),
+            transactions.collect_reports(id, transactions.links.names()),
         );
         let fate = if request.coordinator_is_gone { fate.unwrap_or(Fate::Unknowable) } else { fate? };
-        let case = ParticipantCase { id, prepared, own, fate, named: &named, evidence: &evidence };
+        let evidence: Vec<_> = reports.evidence.into_iter().flatten().chain([transactions.own_evidence(id)]).collect();
+        let case = ParticipantCase {
+            id,
+            prepared,
+            own,
+            fate,
+            named: &named,
+            evidence: &evidence,
+            missing_reports: &reports.missing,
+        };
         let commits = case.resolve(request).map_err(|why| refused(id, &why))?;
         tracing::warn!(%id, commits, "manually resolving an in-doubt transaction");
         let command = TransactionCommand::decide(Addressed { id, to: prepared.history, own }, commits);
