@@ -43,7 +43,9 @@ pub(crate) struct ReplicationHeaders {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WriteTerms {
     pub demand: ReplicationDemand,
-    pub timeout: Duration,
+    timeout: Duration,
+    /// The client's own timeout, unless the request sets a replication timeout.
+    client_waits: Option<Duration>,
     pub on_timeout: UnmetPolicy,
 }
 
@@ -144,13 +146,6 @@ impl ReplicationHeaders {
             .then(|| "quorate-on-timeout: report is weaker than the cluster's setting, which is rollback".to_owned())
     }
 
-    /// Limits the replication timeout to 90% of the client's own timeout, so that the client still learns which members lack its write
-    /// and whether the write was rolled back. Without this limit, `etcdctl` would time out before the response arrives, because both
-    /// timeouts default to five seconds.
-    fn answered_within(&self, set: Duration) -> Duration {
-        self.client_waits.map_or(set, |client_timeout| set.min(client_timeout * 9 / 10)).max(TIMEOUTS.0)
-    }
-
     /// Returns a request option that would have no effect under this replication policy, if there is one. Such an option is rejected
     /// instead of ignored, because the client relies on its effect.
     fn refusal(&self, demand: &ReplicationDemand) -> Option<MeaninglessTerm> {
@@ -182,9 +177,20 @@ impl WriteTerms {
         }
         Ok((!demand.is_plain()).then(|| WriteTerms {
             demand,
-            timeout: requested.timeout.unwrap_or_else(|| requested.answered_within(set_timeout(catalog))),
+            timeout: requested.timeout.unwrap_or_else(|| set_timeout(catalog)),
+            client_waits: requested.client_waits.filter(|_| requested.timeout.is_none()),
             on_timeout: requested.on_timeout.or_else(|| read(catalog, ON_TIMEOUT, on_timeout)).unwrap_or_default(),
         }))
+    }
+
+    /// Returns how long to wait for replication when the write has already taken `elapsed`.
+    ///
+    /// The wait ends at 90% of the client's own timeout, so that the client still learns which members lack its write and whether the
+    /// write was rolled back. Without this limit, `etcdctl` would time out before the response arrives, because both timeouts default to
+    /// five seconds.
+    pub(crate) fn timeout_after(&self, elapsed: Duration) -> Duration {
+        let left = |client_waits: Duration| (client_waits * 9 / 10).saturating_sub(elapsed).max(TIMEOUTS.0);
+        self.client_waits.map_or(self.timeout, |client_waits| self.timeout.min(left(client_waits)))
     }
 }
 
@@ -230,20 +236,24 @@ mod tests {
     #[test]
     fn the_default_replication_timeout_ends_before_the_client_deadline() {
         let set = catalog(&[(POLICY, "ALL")]);
-        let timeout = |requested| {
-            WriteTerms::of(&set, requested)
+        let seconds = Duration::from_secs;
+        for (client_waits, timeout, elapsed, expected) in [
+            (5, None, 0, Duration::from_millis(4_500)),
+            (5, None, 2, Duration::from_millis(2_500)),
+            (5, None, 7, TIMEOUTS.0),
+            (60, None, 2, TIMEOUT_DEFAULT),
+            (5, Some(seconds(9)), 2, seconds(9)),
+        ] {
+            let requested = ReplicationHeaders {
+                client_waits: Some(seconds(client_waits)),
+                timeout,
+                ..ReplicationHeaders::default()
+            };
+            let terms = WriteTerms::of(&set, requested)
                 .expect("the options are valid")
-                .expect("the write waits for replication")
-                .timeout
-        };
-        let with_client_timeout =
-            |client_waits| ReplicationHeaders { client_waits: Some(client_waits), ..ReplicationHeaders::default() };
-        assert_eq!(timeout(with_client_timeout(Duration::from_secs(5))), Duration::from_millis(4_500));
-        assert_eq!(timeout(with_client_timeout(Duration::from_secs(60))), TIMEOUT_DEFAULT);
-        assert_eq!(timeout(with_client_timeout(Duration::ZERO)), TIMEOUTS.0);
-        let requested =
-            ReplicationHeaders { timeout: Some(Duration::from_secs(9)), ..with_client_timeout(Duration::from_secs(5)) };
-        assert_eq!(timeout(requested), Duration::from_secs(9));
+                .expect("the write waits for replication");
+            assert_eq!(terms.timeout_after(seconds(elapsed)), expected, "{terms:?} after {elapsed} s");
+        }
     }
 
     #[test]

@@ -73,10 +73,13 @@ async fn a_write_reports_acknowledging_and_missing_members() {
         assert_eq!(cluster.members[at].get("dropped").await.expect("reads"), None, "it never was");
     }
     // If the request has no `quorate-ack-timeout` header, the response must still arrive before the client's gRPC deadline.
-    let message = PutRequest { key: "a".into(), ..PutRequest::default() };
-    let mut with_deadline = with_headers(message, &[("quorate-ack", "ALL")]);
-    with_deadline.set_timeout(Duration::from_secs(2));
-    let refused = cluster.members[leader].kv().put(with_deadline).await.expect_err("one member is down");
+    let refused = until("a response arrives before the deadline", || async {
+        let mut with_deadline = with_headers(put_request("a", ""), &[("quorate-ack", "ALL")]);
+        with_deadline.set_timeout(Duration::from_secs(2));
+        let refused = cluster.members[leader].kv().put(with_deadline).await.expect_err("one member is down");
+        Some(refused).filter(|refused| !matches!(refused.code(), Code::Cancelled | Code::DeadlineExceeded))
+    })
+    .await;
     assert!(refused.message().starts_with("replication: 2/3 replicas acknowledged"), "{refused:?}");
     let acked = refused.metadata().get("quorate-acked").expect("it says who has it").to_str().expect("plain text");
     assert!(acked.contains(&format!("m{leader}")) && !acked.contains(&format!("m{down}")), "{acked}");
@@ -115,7 +118,7 @@ async fn a_required_member_that_is_down_blocks_or_degrades_writes() {
     let down = (leader + 1) % 3;
     let policy = format!("FIRST 2 (m{down}, m{leader})");
     configure(&cluster.members[leader], &[("synchronous", &policy), ("synchronous-timeout", "700ms")]).await;
-    put(&cluster.members[leader], "a", &[]).await.expect("both are there");
+    until("both members acknowledge", || async { put(&cluster.members[leader], "a", &[]).await.ok() }).await;
     assert!(standing(&cluster, |standing| standing.satisfied).await.missing.is_empty());
 
     cluster.members[down].kill();

@@ -2,6 +2,7 @@
 //! outcome.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use quorate_member::replication::{FailureDomains, WriteOutcome, WriteProgress, after_apply, is_lock_recipe};
 use quorate_member::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
@@ -104,6 +105,7 @@ impl WritePath {
         guard: Option<Guard>,
         requested: ReplicationHeaders,
     ) -> Result<Written, Status> {
+        let began = Instant::now();
         let (command, terms) = {
             // This block releases `overview` before the write waits. Otherwise this call could become the last holder of that state and
             // would have to free its memory.
@@ -114,7 +116,7 @@ impl WritePath {
             let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, overview.leases()));
             (guards::guarded(&overview, command, guard)?, terms)
         };
-        match self.write_on(requester, &command, terms).await? {
+        match self.write_on(requester, &command, terms, began).await? {
             WriteOutcome::Done { response, report } => {
                 Ok(Written { answer: self.complete(requester, response).await?, report })
             }
@@ -139,6 +141,7 @@ impl WritePath {
         requester: &Requester,
         command: &Command,
         terms: Option<WriteTerms>,
+        began: Instant,
     ) -> Result<WriteOutcome, Status> {
         let applied = match &terms {
             // The settings may combine `Rollback` with the MAJORITY policy. Every commit meets that policy, so such a write never needs
@@ -146,14 +149,17 @@ impl WritePath {
             Some(terms @ WriteTerms { on_timeout: UnmetPolicy::Rollback, demand, .. })
                 if demand.policy != ReplicationPolicy::Majority =>
             {
-                self.write_or_roll_back(requester, command, terms).await?
+                self.write_or_roll_back(requester, command, terms, began).await?
             }
             _ => self.propose_applied(requester, command).await?,
         };
         Ok(match (after_apply(command, terms.as_ref().map(|terms| &terms.demand), applied.outcome), terms) {
             (WriteProgress::Finished(outcome), _) => outcome,
-            (WriteProgress::AwaitReplication(write), Some(WriteTerms { demand, timeout, .. })) => write
-                .after_replication(self.handle.await_replication(applied.index, demand, timeout).await.ok().flatten()),
+            (WriteProgress::AwaitReplication(write), Some(terms)) => {
+                let timeout = terms.timeout_after(began.elapsed());
+                let report = self.handle.await_replication(applied.index, terms.demand, timeout).await;
+                write.after_replication(report.ok().flatten())
+            }
             (WriteProgress::AwaitReplication(_), None) => {
                 unreachable!("only a write with a policy waits for replication")
             }
@@ -167,6 +173,7 @@ impl WritePath {
         requester: &Requester,
         command: &Command,
         terms: &WriteTerms,
+        began: Instant,
     ) -> Result<Applied, Status> {
         command.validate(self.limits).map_err(status::of_state)?;
         // At this stage, wait only until the members have stored the write. They can apply it only after the decision to execute it,
@@ -176,8 +183,9 @@ impl WritePath {
             let write = self.with_caller(requester, command).await?.unwrap_or_else(|| command.clone());
             self.admit_quotas(requester, &write, true).await?;
             let permit = self.await_apply_time(requester, &write).await;
+            let timeout = terms.timeout_after(began.elapsed());
             let applied =
-                self.handle.propose_pending(write.clone(), &demand, terms.timeout).await.map_err(status::of_call)?;
+                self.handle.propose_pending(write.clone(), &demand, timeout).await.map_err(status::of_call)?;
             drop(permit);
             self.pace_refusal(requester, &applied).await;
             if !self.lacked_caller(requester, &write, &applied) {
