@@ -46,8 +46,18 @@ pub(crate) fn page(
     after: &str,
     limit: usize,
 ) -> io::Result<(Vec<StoredObject>, Option<String>)> {
+    page_with(root, folder, after, limit, |path| fs::metadata(path))
+}
+
+fn page_with(
+    root: &Path,
+    folder: &str,
+    after: &str,
+    limit: usize,
+    mut stat: impl FnMut(&Path) -> io::Result<Metadata>,
+) -> io::Result<(Vec<StoredObject>, Option<String>)> {
     fs::metadata(root)?;
-    let mut paths = BTreeSet::new();
+    let (mut paths, mut found) = (BTreeSet::new(), BTreeMap::new());
     // As in `children`, repeat until a pass adds nothing. A full page needs no further pass, because it holds the oldest objects, which
     // are not being replaced.
     for _ in 0..LISTINGS_MAX {
@@ -60,13 +70,19 @@ pub(crate) fn page(
                 }
             }
         })?;
+        // Read the metadata before the next pass, which then finds the replacement of any object that has been deleted.
+        for path in &paths {
+            if !found.contains_key(path) {
+                found.extend(if_present(stat(&root.join(path)))?.map(|metadata| (path.clone(), metadata)));
+            }
+        }
         if paths.len() == known || paths.len() == limit {
             break;
         }
     }
     let (next, mut objects) = (paths.last().filter(|_| paths.len() == limit).cloned(), Vec::new());
     for path in paths {
-        if let Some(metadata) = if_present(fs::metadata(root.join(&path)))? {
+        if let Some(metadata) = found.get(&path) {
             let modified = metadata.modified()?.try_into().map_err(io::Error::other)?;
             objects.push(StoredObject { path, size: metadata.len(), modified });
         }
@@ -128,5 +144,17 @@ mod tests {
             }
             assert_eq!(listed, files, "pages of {limit}");
         }
+    }
+
+    #[test]
+    fn an_object_that_is_replaced_during_a_listing_is_listed_under_its_new_name() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("old"), "").unwrap();
+        let replace_and_stat = |path: &Path| {
+            if_present(fs::rename(root.path().join("old"), root.path().join("replacement")))?;
+            fs::metadata(path)
+        };
+        let (objects, _) = page_with(root.path(), "", "", 10, replace_and_stat).unwrap();
+        assert_eq!(Vec::from_iter(objects.into_iter().map(|object| object.path)), ["replacement"]);
     }
 }
