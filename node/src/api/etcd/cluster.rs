@@ -90,7 +90,7 @@ impl Call<ClusterApi> {
         loop {
             let error = match change_members(self.handle(), None, change.clone()).await {
                 Ok(at) => {
-                    self.await_config(at, due).await;
+                    await_config(self.handle(), at, due).await;
                     return Ok(());
                 }
                 Err(error) => error,
@@ -115,12 +115,12 @@ impl Call<ClusterApi> {
             tokio::time::sleep(AGAIN_EVERY).await;
         }
     }
+}
 
-    /// Waits until this member has the new configuration, so that the response reflects the change.
-    async fn await_config(&self, at: ConfigId, due: Instant) {
-        while self.handle().status().raft.committed_config.at.index < at.index && Instant::now() < due {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+/// Waits until this member's status has the new configuration, so that the response and the caller's next request see the change.
+pub(crate) async fn await_config(handle: &Handle, at: ConfigId, due: Instant) {
+    while handle.status().raft.committed_config.at.index < at.index && Instant::now() < due {
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 

@@ -11,9 +11,11 @@ use quorate_raft::RoleName;
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership};
 use quorate_state::{Command, Feature, Overview, SettingChange};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::alarms;
+use crate::api::etcd::cluster::await_config;
 use crate::api::monitoring::health::Readiness;
 use crate::api::monitoring::replication::policy_status;
 use crate::api::quorate::findings::OwnFacts;
@@ -267,6 +269,7 @@ impl Call<AdminApi> {
         let expect = from_wire(expect)?;
         tracing::info!(?change, ?expect, "the operator requested a membership change");
         let at = change_members(self.handle(), Some(expect), change).await.map_err(status::of_call)?;
+        await_config(self.handle(), at, Instant::now() + self.handle().request_timeout()).await;
         Ok(Response::new(pb::ChangeResponse { member_id: member, config_at: Some(to_wire(at)) }))
     }
 }
