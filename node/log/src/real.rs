@@ -17,13 +17,25 @@ const LOCK_NAME: &str = "lock";
 /// Zeros are written in pieces of this size, so that filling a segment needs little memory.
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
 
+/// A locked file, which is unlocked when this value is dropped. Closing the file is not enough, because a child process that is being
+/// started shares the lock until it calls `exec`.
+#[derive(Debug)]
+struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // If this fails, the kernel still releases the lock when its last descriptor is closed.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
 /// A directory of the file system, locked for this process.
 #[derive(Debug)]
 pub struct RealDisk {
     dir: PathBuf,
     dir_handle: File,
     /// The open lock file, which keeps the directory locked. `None` for a handle that takes no lock.
-    _lock: Option<File>,
+    _lock: Option<DirectoryLock>,
     files: BTreeMap<FileId, File>,
     next_file: u32,
     is_read_only: bool,
@@ -44,7 +56,7 @@ impl RealDisk {
         Ok(RealDisk {
             dir: dir.to_path_buf(),
             dir_handle: File::open(dir)?,
-            _lock: Some(lock),
+            _lock: Some(DirectoryLock(lock)),
             files: BTreeMap::new(),
             next_file: 0,
             is_read_only: false,
@@ -80,7 +92,7 @@ impl RealDisk {
             opened => opened?,
         };
         flock(&lock, FlockOperation::NonBlockingLockShared)?;
-        self._lock = Some(lock);
+        self._lock = Some(DirectoryLock(lock));
         Ok(())
     }
 
@@ -211,5 +223,21 @@ impl Disk for RealDisk {
 
     fn sync_dir(&mut self) -> io::Result<()> {
         self.dir_handle.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_unlocked_on_drop_even_if_its_lock_file_was_inherited() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RealDisk::open_dir(dir.path()).unwrap();
+        let RealDisk { _lock: Some(DirectoryLock(file)), .. } = &disk else { panic!("the directory is not locked") };
+        let _inherited = file.try_clone().unwrap();
+        assert_eq!(RealDisk::open_dir(dir.path()).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        drop(disk);
+        RealDisk::open_dir(dir.path()).unwrap();
     }
 }

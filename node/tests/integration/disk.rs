@@ -117,13 +117,9 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
 }
 
 /// Opens and closes a stopped member's log, to simulate a start that fails before it reaches any peer.
-async fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
+fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
     for boot_nonce in nonces {
-        // Retry, because the lock from the previous iteration may still be held. When another test starts a process, the child briefly
-        // inherits the lock's file descriptor.
-        let disk =
-            until("the log directory is unlocked", || async { RealDisk::open_dir(&data_dir.join(layout::LOG)).ok() })
-                .await;
+        let disk = RealDisk::open_dir(&data_dir.join(layout::LOG)).expect("the log directory is unlocked");
         let options = Options { segment_bytes: SEGMENT_BYTES, boot_nonce };
         let (log, _) = Log::open(disk, options, None).expect("the log is intact");
         starts::load_and_extend(data_dir, log.lineage()).expect("the directory is writable");
@@ -138,13 +134,13 @@ async fn restarts_that_no_peer_observed_do_not_affect_the_detection_of_copied_da
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
     copy_dir(&original, &copy);
-    start_unobserved(&original, 0..70).await;
+    start_unobserved(&original, 0..70);
     cluster.run(2, "new");
     cluster.members[2].put_surely("k2", "v").await;
     cluster.members[2].kill();
     std::fs::remove_dir_all(&original).expect("removable");
     std::fs::rename(&copy, &original).expect("renamable");
-    start_unobserved(&original, 100..240).await;
+    start_unobserved(&original, 100..240);
     cluster.run(2, "new");
     until("the copy halts", || async { cluster.log(2).contains("two data directories").then_some(()) }).await;
 }
