@@ -118,17 +118,19 @@ async fn accept(listener: TcpListener, route: impl Fn() -> Vec<u16>, faults: Arc
 
 async fn forward(mut client: TcpStream, servers: Vec<SocketAddr>, faults: Arc<ProxyFaults>) -> io::Result<()> {
     let mut loses_responses = faults.loses_responses.subscribe();
+    let mut is_cut = *loses_responses.borrow_and_update();
     let mut server = TcpStream::connect(&servers[..]).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (mut request, mut response) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
-    let (mut pause_at_response, mut has_lost_data) = (None, false);
+    let mut pause_at_response = None;
     loop {
         tokio::select! {
             _ = loses_responses.changed() => {
                 if !*loses_responses.borrow_and_update() {
                     return Ok(());
                 }
+                is_cut = true;
             }
             read = client.read(&mut request) => {
                 let length @ 1.. = read? else { return Ok(()) };
@@ -144,8 +146,9 @@ async fn forward(mut client: TcpStream, servers: Vec<SocketAddr>, faults: Arc<Pr
                 if let Some(listener) = pause_at_response.take() {
                     pause(&listener).await;
                 }
-                has_lost_data |= *loses_responses.borrow();
-                if !has_lost_data {
+                // The fault may have begun, and even ended, since the first branch last ran.
+                is_cut |= loses_responses.borrow().has_changed();
+                if !is_cut {
                     client.write_all(&response[..length]).await?;
                 }
             }
@@ -158,4 +161,27 @@ async fn pause(listener: &PauseListener) {
     // If the test no longer listens, `paused` is dropped here, and the connection continues at once.
     drop(listener.send(paused));
     let _ = resumed.await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_that_arrives_as_the_fault_ends_is_still_lost() -> io::Result<()> {
+        let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let proxy = TcpProxy::start(server.local_addr()?.port()).await?;
+        // The proxy handles simultaneous events in random order.
+        for _ in 0..30 {
+            let mut client = TcpStream::connect(proxy.address).await?;
+            let (mut connection, _) = server.accept().await?;
+            let respond = async {
+                connection.write_all(b"response").await.expect("the proxy is connected");
+                tokio::task::yield_now().await;
+            };
+            let received = proxy.lose_response(client.read(&mut [0; 8]), respond).await;
+            assert_eq!(received.unwrap_or(0), 0);
+        }
+        Ok(())
+    }
 }
