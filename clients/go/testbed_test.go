@@ -78,15 +78,34 @@ func run(t *testing.T, name string, args ...string) {
 // program is in $QUORATE_PROGRAMS, or else in $PATH.
 func program(name string) string { return filepath.Join(os.Getenv("QUORATE_PROGRAMS"), name) }
 
-var nextPort atomic.Int64
+// testPorts hands out ports from blocks that are reserved by a listener on their first port. The Python tests use the
+// same blocks.
+var testPorts = struct {
+	sync.Mutex
+	next         int
+	reservations []net.Listener
+}{next: 6_000}
 
 // freeAddress is below the ephemeral range, so it stays free while its server restarts.
 func freeAddress() string {
-	for {
-		if port := 10_000 + (int64(os.Getpid())*397+nextPort.Add(1))%10_000; canBind(int(port)) {
-			return fmt.Sprint("127.0.0.1:", port)
+	const blockSize = 50
+	testPorts.Lock()
+	defer testPorts.Unlock()
+	for testPorts.next < 10_000 {
+		port := testPorts.next
+		testPorts.next++
+		address := fmt.Sprint("127.0.0.1:", port)
+		if port%blockSize != 0 {
+			if canBind(port) {
+				return address
+			}
+		} else if listener, err := net.Listen("tcp", address); err == nil {
+			testPorts.reservations = append(testPorts.reservations, listener)
+		} else {
+			testPorts.next = port + blockSize
 		}
 	}
+	panic("all test ports are in use")
 }
 
 // canBind does not listen. A process that another test is starting inherits the socket until it calls exec, and an

@@ -1,6 +1,5 @@
 """Real members for the tests. $QUORATE_PROGRAMS is the directory of quorate-node and quorate-backup."""
 
-import itertools
 import os
 import select
 import shutil
@@ -9,6 +8,7 @@ import subprocess
 import threading
 import time
 import urllib.request
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -19,15 +19,30 @@ pytest_plugins = ["quorate.pytest_plugin"]
 
 PROGRAMS = Path(os.environ["QUORATE_PROGRAMS"])
 os.environ["QUORATE_NODE"] = str(PROGRAMS / "quorate-node")
-_ports = itertools.count(os.getpid() * 397)
+
+
+def reserve_ports() -> Iterator[int]:
+    """Yield ports from blocks that are reserved by a listener on their first port. The Go tests use the same blocks.
+
+    The ports are below the ephemeral range and that of `quorate.testing`, so they stay free while a server restarts.
+    """
+    with ExitStack() as reservations:
+        for first in range(6_000, 10_000, 50):
+            try:
+                reservations.enter_context(socket.create_server(("127.0.0.1", first)))
+            except OSError:
+                continue
+            yield from range(first + 1, first + 50)
+
+
+_ports = reserve_ports()
 
 
 def free_address():
-    """The port is below the ephemeral range, so it stays free while its server restarts."""
-    while True:
-        port = 10_000 + next(_ports) % 10_000
+    for port in _ports:
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
             return f"127.0.0.1:{port}"
+    raise RuntimeError("all test ports are in use")
 
 
 def wait_for(check):

@@ -88,7 +88,12 @@ def test_cancellation_at_every_await_leaks_nothing(
     quorate_client: Client,
     work: Callable[[aio.Client], Coroutine[Any, Any, None]],
     caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    # A lease whose grant or revocation times out is left to expire, which would look like a leak on a slow machine.
+    for timeout in "_lock.BUSY_GRACE", "_lock.ABANDON_TIMEOUT", "_lease.CLOSE_TIMEOUT":
+        monkeypatch.setattr(f"quorate.{timeout}", 30.0)
+
     def other_tasks() -> list[str]:
         return sorted(task.get_name() for task in asyncio.all_tasks() - {asyncio.current_task()})
 

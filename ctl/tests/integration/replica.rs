@@ -249,7 +249,9 @@ async fn the_status_and_a_switchover_name_the_reason_why_a_replica_is_stuck() {
     b.wait_for_revision(put(&client, "first").await);
     b.wait_for_revision(client.put("large", vec![b'v'; 400_000]).await.unwrap().header.unwrap().revision);
     let last = put(&client, "refused").await;
-    let status = wait_for("the report", || Some(b.status()).filter(|status| status["source"]["revision"] == last));
+    let status = wait_for("the report", || {
+        Some(b.status()).filter(|status| status["source"]["revision"] == last && status["problem"].is_string())
+    });
     let problem = status["problem"].as_str().unwrap_or_default();
     assert!(problem.starts_with("replica: the replica needs more than its quota"), "{status}");
     b.fail(&format!("replica switchover --timeout=3s {}", a.as_source()), "--quota-backend-bytes");

@@ -62,7 +62,8 @@ fn a_hangup_reaches_the_command_unless_it_is_ignored() {
 fn no_process_of_a_command_outlives_the_lock() {
     let cluster = Testbed::start(1, &[]);
     for (signal, status) in [("QUIT", 131), ("USR1", 138), ("ALRM", 142), ("XCPU", 152), ("RTMIN", 143)] {
-        let command = format!("bash -c 'ulimit -c 0; kill -{signal} $PPID; exec sleep 150'");
+        // Not Bash, which ignores a SIGQUIT that is forwarded before its `exec`.
+        let command = format!("sh -c 'ulimit -c 0; kill -{signal} $PPID; exec sleep 150'");
         let script = format!("env --default-signal quoratectl lock l --ttl 600 -- {command} | cat");
         check(&cluster, &[(&script, status, ""), ("quoratectl get l/ --prefix", 0, "")]);
     }
