@@ -93,15 +93,18 @@ impl Cluster {
         let deleted = self.mine(&[&["delete", "pod", "--wait=false", "--output=name"], args].concat()).await?;
         let names: Vec<&str> = deleted.lines().filter_map(|line| line.strip_prefix("pod/")).collect();
         for old in before.iter().filter(|pod| names.contains(&text(pod, "/metadata/name").as_str())) {
-            let name = text(old, "/metadata/name");
-            poll::until(&format!("the pod {name} to be deleted"), LIMIT, DELETION_POLL, async || {
-                let now = self.pod(&name).await?;
-                ensure!(now.is_none_or(|pod| pod["metadata"]["uid"] != old["metadata"]["uid"]), "it still exists");
-                Ok(())
-            })
-            .await?;
+            self.await_pod_gone(&text(old, "/metadata/name"), &text(old, "/metadata/uid")).await?;
         }
         Ok(())
+    }
+
+    /// Waits until the pod with this name and UID is deleted or replaced.
+    pub async fn await_pod_gone(&self, name: &str, uid: &str) -> Result<()> {
+        poll::until(&format!("the pod {name} to be deleted"), LIMIT, DELETION_POLL, async || {
+            ensure!(self.pod(name).await?.is_none_or(|pod| pod["metadata"]["uid"] != uid), "it still exists");
+            Ok(())
+        })
+        .await
     }
 
     pub async fn apply(&self, object: &Value) -> Result<String> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::cmd::{cache_dir, root};
-use crate::tools::run::{Run, step, wait_for};
+use crate::tools::run::{Run, last_lines, step, wait_for};
 use crate::tools::{apt, as_root, is_root};
 
 /// Directory of the private engine's socket and PID file. It is outside the cache because socket paths are limited to 107 bytes.
@@ -269,9 +269,7 @@ fn bounding_set(status: &str) -> Option<u64> {
 }
 
 fn tail(path: &Path) -> String {
-    let text = fs::read_to_string(path).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(20)..].join("\n")
+    last_lines(&fs::read_to_string(path).unwrap_or_default(), "")
 }
 
 #[cfg(test)]

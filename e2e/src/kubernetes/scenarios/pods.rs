@@ -11,7 +11,7 @@ use crate::kubernetes::api::is_code;
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, text};
 use crate::poll;
 
-async fn delete_pods(cluster: &Cluster, count: usize) -> Result<()> {
+async fn kill_members(cluster: &Cluster, count: usize) -> Result<()> {
     let names: Vec<String> = pods(cluster).await?.into_iter().map(|p| p.name).take(count).collect();
     let mut args = vec!["delete", "pod", "--wait=false", "--grace-period=1"];
     args.extend(names.iter().map(String::as_str));
@@ -22,12 +22,12 @@ async fn delete_pods(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 pub async fn two_of_three(cluster: &Cluster) -> Result<String> {
-    delete_pods(cluster, 2).await?;
+    kill_members(cluster, 2).await?;
     cluster.ready(3).await
 }
 
 pub async fn all_pods(cluster: &Cluster) -> Result<String> {
-    delete_pods(cluster, 3).await?;
+    kill_members(cluster, 3).await?;
     cluster.ready(3).await
 }
 
@@ -55,7 +55,7 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
     for node in cluster.nodes().await? {
         cluster.kubectl(&["cordon", &node], None).await?;
     }
-    delete_pods(cluster, 2).await?;
+    kill_members(cluster, 2).await?;
     let reported = poll::until("the quorum loss to be reported", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         ensure!(condition(&status, "Available") == "False", "{}", conditions(&status));
@@ -199,17 +199,13 @@ pub async fn evict_unhealthy(cluster: &Cluster) -> Result<String> {
     // Resume the process, so that it can terminate promptly.
     signal("-CONT").await?;
     outcome?;
-    replaced(cluster, &text(&pod, "/metadata/uid")).await?;
+    replaced(cluster, &text(&pod, "/metadata/name"), &text(&pod, "/metadata/uid")).await?;
     Ok(format!("{sick} was evicted"))
 }
 
 /// Waits until an evicted pod has been replaced. The old pod may keep serving for a while after the eviction.
-async fn replaced(cluster: &Cluster, uid: &str) -> Result<()> {
-    poll::until("the evicted pod to be gone", LIMIT, POLL, async || {
-        ensure!(pods(cluster).await?.iter().all(|pod| pod.uid != uid), "it is still there");
-        Ok(())
-    })
-    .await?;
+async fn replaced(cluster: &Cluster, name: &str, uid: &str) -> Result<()> {
+    cluster.await_pod_gone(name, uid).await?;
     cluster.ready(3).await.map(drop)
 }
 
@@ -234,7 +230,7 @@ pub async fn evictions(cluster: &Cluster) -> Result<String> {
     }
     let names: Vec<&str> = evicted.iter().map(|pod| pod.name.as_str()).collect();
     ensure!(names.len() == 1, "expected exactly one eviction to succeed; evicted {names:?}, {refused} refused");
-    replaced(cluster, &evicted[0].uid).await?;
+    replaced(cluster, &evicted[0].name, &evicted[0].uid).await?;
     Ok(format!("1 evicted, {refused} refused"))
 }
 
