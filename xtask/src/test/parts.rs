@@ -22,7 +22,7 @@ pub enum Needs {
     Rustfmt,
     /// The test build of the whole workspace.
     Build,
-    /// The servers and clients that Cargo tests start: MinIO, PostgreSQL, curl and etcdctl.
+    /// The servers and clients that Cargo tests start: MinIO, PostgreSQL, curl, etcd and etcdctl.
     Servers,
     Go,
     Python,
@@ -40,7 +40,7 @@ impl Needs {
         match self {
             Needs::Servers => {
                 super::prerequisites::install_servers()?;
-                tools::minio().and_then(|_| tools::etcdctl()).map(drop)
+                tools::minio().and_then(|_| tools::etcdctl()).and_then(|_| tools::etcd()).map(drop)
             }
             Needs::Python => release::packages::python_tools().map(drop),
             Needs::Browser => console::install(),
