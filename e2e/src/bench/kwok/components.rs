@@ -24,6 +24,9 @@ const STAGES: [&str; 4] = [
     "pod/fast/pod-ready.yaml",
     "pod/fast/pod-delete.yaml",
 ];
+/// On a busy machine, kwok can renew a node's lease late. The node controller then marks the node's pods as not ready, and kwok never
+/// makes them ready again. These periods are as long as [`POPULATE_LIMIT`].
+const NODE_GRACE_PERIODS: [&str; 2] = ["--node-monitor-grace-period=20m", "--node-startup-grace-period=20m"];
 const POPULATE_LIMIT: Duration = Duration::from_secs(1_200);
 
 pub struct KwokCluster {
@@ -57,10 +60,10 @@ impl KwokCluster {
         let api = KubeApi::from_file(&kubeconfig).await?;
         wait_for("kube-apiserver", async || api.get_once("/api/v1/namespaces/default").await).await?;
 
-        for name in ["kube-controller-manager", "kube-scheduler"] {
+        for (name, flags) in [("kube-controller-manager", &NODE_GRACE_PERIODS[..]), ("kube-scheduler", &[])] {
             let mut command = Command::new(options.kubernetes.join(name));
             command.args(["--leader-elect=false", "--secure-port=0", "--kube-api-qps=200", "--kube-api-burst=200"]);
-            components.push(spawn(name, command.arg("--kubeconfig").arg(&kubeconfig))?);
+            components.push(spawn(name, command.args(flags).arg("--kubeconfig").arg(&kubeconfig))?);
         }
         let mut kwok = Command::new(&options.kwok);
         kwok.args(["--manage-all-nodes", "--node-lease-duration-seconds=40", "--cidr=10.128.0.0/10"]);
