@@ -61,17 +61,25 @@ impl<T> PairedRounds<T> {
     }
 }
 
-/// Returns the given percentiles of `durations` in milliseconds. The results are NaN if `durations` is empty.
+/// Returns the given nearest-rank percentiles of `durations` in milliseconds. The results are NaN if `durations` is empty.
 pub fn percentiles_ms<const N: usize>(durations: impl IntoIterator<Item = Duration>, percents: [usize; N]) -> [f64; N] {
     let mut sorted: Vec<_> = durations.into_iter().collect();
     sorted.sort_unstable();
-    let last = sorted.len().checked_sub(1);
-    percents.map(|percent| last.map_or(f64::NAN, |last| sorted[last * percent / 100].as_secs_f64() * 1e3))
+    let at = |percent: usize| sorted.get((sorted.len() * percent).div_ceil(100).saturating_sub(1));
+    percents.map(|percent| at(percent).map_or(f64::NAN, |duration| duration.as_secs_f64() * 1e3))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn at_least_the_given_share_of_the_samples_is_within_a_percentile() {
+        let first = |count: u64| (1..=count).rev().map(Duration::from_secs);
+        assert_eq!(percentiles_ms(first(7), [50, 99, 100]), [4e3, 7e3, 7e3]);
+        assert_eq!(percentiles_ms(first(200), [50, 99, 100]), [100e3, 198e3, 200e3]);
+        assert!(percentiles_ms(first(0), [50])[0].is_nan());
+    }
 
     #[tokio::test]
     async fn sides_alternate_and_ratios_are_taken_within_rounds() {

@@ -85,7 +85,7 @@ func (w workload) measure(ctx context.Context, duration time.Duration, servers, 
 		Failures:       w.failed(),
 		Rate:           float64(count-(w.failed()-earlier)) / elapsed.Seconds(),
 		P50Us:          latencies[(count-1)/2].Microseconds(),
-		P99Us:          latencies[(count-1)*99/100].Microseconds(),
+		P99Us:          latencies[(count*99-1)/100].Microseconds(),
 		ServerCPUUs:    (serversAfter - serversBefore) / float64(count),
 		GeneratorCPUUs: (generatorsAfter - generatorsBefore) / float64(count),
 	}, errors.Join(err, serversErr, generatorsErr)
