@@ -21,11 +21,14 @@ impl ClusterVersion {
     /// The version of release 0.4. Its set of features is final.
     pub const V0_4: ClusterVersion = ClusterVersion::new(0, 4);
 
-    /// The first version after release 0.4. [`Feature::since`] must return this version for any newly added [`Feature`].
+    /// The version of release 0.5. Its set of features is final.
     pub const V0_5: ClusterVersion = ClusterVersion::new(0, 5);
 
+    /// The first version after release 0.5. [`Feature::since`] must return this version for any newly added [`Feature`].
+    pub const V0_6: ClusterVersion = ClusterVersion::new(0, 6);
+
     /// The highest version that this program supports. A test checks that it equals the package version.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_5;
+    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_6;
 }
 
 impl fmt::Display for ClusterVersion {
