@@ -836,6 +836,15 @@ impl Merge {
     }
 }
 
+/// Whether `start` is the beginning of a run that was written in a later format, or at a cluster version above `version`. Returns false
+/// if `start` is damaged, or ends before the run header does.
+pub fn is_newer_than(start: &[u8], version: ClusterVersion) -> bool {
+    let Some((head, mut body)) = start.split_at_checked(CHUNK_HEADER_BYTES) else { return false };
+    let is_newer_format = head[VERSION_AT] > FORMAT_VERSION;
+    head.starts_with(&MAGIC.to_le_bytes())
+        && (is_newer_format || RunHeader::get(&mut body).is_ok_and(|header| header.cluster_version > version))
+}
+
 /// Loads a full run that was split into parts at arbitrary offsets. Returns `None` if it is damaged or incomplete.
 pub(crate) fn load_seed(parts: &[Bytes]) -> Option<State<TreeStore>> {
     let (mut restorer, mut unread) = (Restorer::default(), BytesMut::new());

@@ -48,6 +48,10 @@ async fn write_register(member: &Member) -> Result<(), Status> {
 }
 
 async fn copy(from: &Member, to: &Member, discard_revision: Option<i64>) {
+    try_copy(from, to, discard_revision).await.unwrap();
+}
+
+async fn try_copy(from: &Member, to: &Member, discard_revision: Option<i64>) -> Result<(), Status> {
     let snapshot = ArchiveClient::new(from.client_channel()).snapshot(pb::ArchiveSnapshotRequest {}).await;
     let messages: Vec<_> = snapshot.unwrap().into_inner().map(Result::unwrap).collect().await;
     let pb::LogHistory { cluster_id, incarnation, dataset_id } = messages[0].history.unwrap();
@@ -55,8 +59,14 @@ async fn copy(from: &Member, to: &Member, discard_revision: Option<i64>) {
     service(to).follow(pb::ReplicaFollowRequest { source, discard_revision, ..Default::default() }).await.unwrap();
     let data = messages.iter().flat_map(|message| message.chunk.iter().copied()).collect();
     let part = pb::ReplicaSeedRequest { source, upload: 1, ..Default::default() };
-    service(to).seed(pb::ReplicaSeedRequest { data, ..part.clone() }).await.unwrap();
-    service(to).seed(pb::ReplicaSeedRequest { number: 1, install: true, ..part }).await.unwrap();
+    service(to).seed(pb::ReplicaSeedRequest { data, ..part.clone() }).await?;
+    service(to).seed(pb::ReplicaSeedRequest { number: 1, install: true, ..part }).await.map(drop)
+}
+
+fn log_contains(cluster: &Cluster, text: &str) -> bool {
+    let files = std::fs::read_dir(cluster.data_dir(0).join("log")).unwrap();
+    let mut contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
+    contents.any(|bytes| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
 }
 
 /// Pushes the rest of the source cluster's log to the replica cluster. Each request is sent twice, to simulate two follower processes.
@@ -188,7 +198,10 @@ async fn a_replica_appends_no_entry_that_members_of_its_cluster_version_cannot_d
     source.flags.clear();
     source.run(0, "new");
     let from = &source.members[0];
-    until("the version rises", || async { from.status().await.filter(|status| status.cluster_version == "0.5") }).await;
+    until("the version rises", || async {
+        from.status().await.filter(|status| status.cluster_version.as_str() > "0.4")
+    })
+    .await;
     let put = with_headers(put_request("key", "2"), &[("x-quorate-actor", "a-named-person")]);
     etcd::kv_client::KvClient::new(channel(from.admin_address().port())).put(put).await.unwrap();
 
@@ -202,12 +215,27 @@ async fn a_replica_appends_no_entry_that_members_of_its_cluster_version_cannot_d
     let response = service(to).apply(request).await.unwrap().into_inner();
     assert!(!response.accepted && format!("{response:?}").contains("upgrade the replica"), "{response:?}");
 
-    let has_name = |cluster: &Cluster| {
-        let files = std::fs::read_dir(cluster.data_dir(0).join("log")).unwrap();
-        let mut contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
-        contents.any(|bytes| bytes.windows(14).any(|window| window == b"a-named-person"))
-    };
-    assert_eq!([&source, &replica].map(has_name), [true, false]);
+    assert_eq!([&source, &replica].map(|cluster| log_contains(cluster, "a-named-person")), [true, false]);
+}
+
+#[tokio::test]
+async fn a_replica_appends_no_part_of_a_seed_from_a_higher_cluster_version() {
+    let (source, mut replica) = (Cluster::start(1, &[]), Cluster::start(1, &["--max-cluster-version=0.5"]));
+    let from = &source.members[0];
+    from.put_surely("key", "a-value-of-the-source").await;
+    replica.leader().await;
+    let refused = try_copy(from, &replica.members[0], None).await.unwrap_err();
+    assert!(refused.message().contains("upgrade this cluster first"), "{refused:?}");
+    assert_eq!(status(&replica.members[0]).await.staged_bytes, 0);
+    assert!(!log_contains(&replica, "a-value-of-the-source"));
+
+    replica.flags.clear();
+    replica.run(0, "new");
+    let to = &replica.members[0];
+    until("the version rises", || async { to.status().await.filter(|status| status.cluster_version.as_str() > "0.5") })
+        .await;
+    copy(from, to, None).await;
+    assert!(log_contains(&replica, "a-value-of-the-source"));
 }
 
 #[tokio::test]

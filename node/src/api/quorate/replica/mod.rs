@@ -12,8 +12,10 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::replica_demote_request::Successor;
 use quorate_proto::quorate::v1::replica_promote_request::Proof;
 use quorate_proto::quorate::v1::replica_server::Replica;
-use quorate_state::replica::{ClusterRole, FollowRequest, RejoinTicket, ReplicaCommand};
-use quorate_state::{Command, Feature, Machine, Overview, View};
+use quorate_state::replica::{
+    ClusterRole, FollowRequest, RejoinTicket, ReplicaCommand, ReplicaRefusal, ReplicaSourceKind,
+};
+use quorate_state::{Command, Feature, Machine, Overview, StateError, View, snapshot};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -126,6 +128,11 @@ impl Replica for Call<ReplicaApi> {
         let command = if install {
             ReplicaCommand::Install { source, upload, parts: number, reseed }
         } else {
+            // Installing would refuse a newer seed too, but only after all of it had entered the log.
+            let is_first = number == 0 && source.kind == ReplicaSourceKind::Quorate;
+            if is_first && snapshot::is_newer_than(&data, overview.cluster_version()) {
+                return Err(of_state(StateError::Replica(ReplicaRefusal::SourceNewer)));
+            }
             // The uploaded copy of the source's data replaces this cluster's existing data, so only the upload has to fit in the quota.
             let staged = overview.catalog().site().followed().filter(|followed| followed.upload.id == upload);
             self.check_replica_space(staged.map_or(0, |followed| followed.upload.bytes) + data.len() as u64)?;
