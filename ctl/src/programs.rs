@@ -37,6 +37,7 @@ struct BackupArgs {
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn backup_main() -> ExitCode {
+    quorate_process::restrict_name_services();
     let args = BackupArgs::parse();
     match backup::run(&args.command, &args.connection, args.write_out).await {
         Ok(()) => ExitCode::SUCCESS,
@@ -49,11 +50,13 @@ pub async fn backup_main() -> ExitCode {
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn tx_main() -> ExitCode {
+    quorate_process::restrict_name_services();
     QuorateTx::parse().run().await
 }
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn ctl_main() -> ExitCode {
+    quorate_process::restrict_name_services();
     Quoratectl::try_parse().unwrap_or_else(|error| with_equivalent(error).exit()).run().await
 }
 

@@ -93,6 +93,14 @@ fn pure_crates_use_no_clock_randomness_async_code_or_hash_ordering() {
     }
 }
 
+#[test]
+fn only_the_call_that_configures_name_services_is_unsafe() {
+    let lint = ["unsafe", "code"].join("_");
+    let mut files = rust_files(&root());
+    files.retain(|file| std::fs::read_to_string(file).expect("source files are text").contains(&lint));
+    assert_eq!(files, [root().join("common/process/src/name_services.rs")]);
+}
+
 /// The top-level directories as layers, lowest first. A crate may depend on crates in its own directory and in the directories of
 /// earlier rows.
 const DIRECTORY_ORDER: [&[&str]; 5] =

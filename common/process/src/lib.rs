@@ -1,8 +1,10 @@
 //! Process setup shared by all programs: file permissions, resource limits, logging and output.
 
 mod log;
+mod name_services;
 
 pub use log::{Log, log, lost_lines};
+pub use name_services::restrict_name_services;
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,8 +15,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// Sets the umask so that new files are private to the user, and raises the soft limits on open files and file size to
-/// the hard limits. Service managers and shells commonly leave the open-file limit at 1024 for compatibility.
+/// the hard limits. Service managers and shells commonly leave the open-file limit at 1024 for compatibility. Also calls
+/// [`restrict_name_services`].
 pub fn prepare() {
+    restrict_name_services();
     umask(Mode::RWXG | Mode::RWXO);
     for resource in [Resource::Nofile, Resource::Fsize] {
         let limit = getrlimit(resource);
