@@ -134,7 +134,7 @@ impl Wiring {
         Wiring { handle, options, monitoring, transactions, load, diagnostics, leases, tenants, kv }
     }
 
-    fn call<A>(&self, caller: &Caller, api: A) -> Call<A> {
+    fn call<A: Send + Sync + 'static>(&self, caller: &Caller, api: A) -> Call<A> {
         Call::new(api, caller.clone(), self.handle.clone(), self.options.clone(), self.tenants.clone())
     }
 

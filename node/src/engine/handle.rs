@@ -29,7 +29,7 @@ use crate::system::durations::Durations;
 use crate::system::memory::Memory;
 use crate::transport::Traffic;
 
-pub(crate) use super::shared::Shared;
+pub(crate) use super::shared::{Shared, SharedParts};
 pub use super::status::{Identity, NodeStatus};
 pub(crate) use super::transaction_notices::TransactionNotice;
 pub use crate::mailbox::channels::EventBatch;

@@ -23,11 +23,14 @@ use crate::engine::disk::{DiskHealth, Fullness};
 use crate::mailbox::channels::EventBatch;
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
+use crate::system::opaque::Opaque;
 use crate::transport::Traffic;
 
 /// State that threads share for reading.
+pub(crate) type Shared = Opaque<SharedParts>;
+
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedParts {
     pub identity: Identity,
     /// The marker file which records that this member is activated and may serve clients.
     pub activated: PathBuf,
@@ -110,7 +113,7 @@ impl Shared {
     pub(crate) fn of(node: &quorate_raft::Node, volume: &std::path::Path) -> Shared {
         let status = NodeStatus::at_start(node.status(), 0, true);
         let (member_id, state) = (node.id(), quorate_state::StateWriter::new(quorate_state::Machine::new()).reader());
-        Shared {
+        Opaque::new(SharedParts {
             identity: Identity { cluster_id: 1, member_id, incarnation: 1, generation: 1, name: String::new() },
             activated: volume.join("activated"),
             state,
@@ -142,7 +145,7 @@ impl Shared {
             journal: SharedJournal::default(),
             apply_time: SharedApplyTime::default(),
             stages: StageTimes::default(),
-        }
+        })
     }
 
     pub(super) fn reading(&self) -> Result<Reading<'_>, CallError> {

@@ -14,14 +14,15 @@ use quorate_member::{CallError, ReadLevel, WakeCondition};
 use quorate_raft::io::ReadMode;
 
 use crate::mailbox::channels::{DriverInput, InputUrgency};
+use crate::system::opaque::Opaque;
 
 /// The sending side of the driver's queues.
 #[derive(Clone, Debug)]
-pub struct Inbox(Arc<Mailbox>);
+pub struct Inbox(Arc<Opaque<Mailbox>>);
 
 /// The receiving side, owned by the driver.
 #[derive(Debug)]
-pub(crate) struct Inputs(Arc<Mailbox>);
+pub(crate) struct Inputs(Arc<Opaque<Mailbox>>);
 
 #[derive(Debug, Default)]
 struct Mailbox {
@@ -97,7 +98,7 @@ impl Mailbox {
 }
 
 pub(crate) fn channel() -> (Inbox, Inputs) {
-    let shared = Arc::<Mailbox>::default();
+    let shared = Arc::new(Opaque::new(Mailbox::default()));
     (Inbox(shared.clone()), Inputs(shared))
 }
 

@@ -33,7 +33,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::engine::disk;
 use crate::engine::findings::CheckFindings;
-use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared};
+use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared, SharedParts};
 use crate::engine::leader_watch::LeaderWatch;
 use crate::engine::stages::StageTimes;
 use crate::engine::status::KeyChanges;
@@ -57,7 +57,7 @@ use crate::system::memory::Memory;
 use crate::system::tasks;
 use crate::system::threads::spawn;
 use crate::tls::Tls;
-use crate::transport::{ConnectionPurpose, Hello, Identities, Local, Peers};
+use crate::transport::{ConnectionPurpose, Hello, Identities, Local, LocalParts, Peers};
 use crate::{api, random, transport};
 
 /// How long an exiting process waits for its last responses to be sent.
@@ -317,7 +317,7 @@ impl Origin<'_> {
         let activated = self.args.data_dir.join("activated");
         let is_noted = activated.try_exists().with_context(|| format!("cannot look for {}", activated.display()))?;
         let is_activated = !self.args.await_activation || is_noted;
-        Ok(Shared {
+        Ok(Shared::new(SharedParts {
             identity: Identity {
                 cluster_id: self.opened.identity.cluster_id,
                 member_id: self.id(),
@@ -357,7 +357,7 @@ impl Origin<'_> {
             journal: Default::default(),
             apply_time: Default::default(),
             stages: StageTimes::default(),
-        })
+        }))
     }
 
     fn settings(&self, shared: &Shared) -> MemberSettings {
@@ -396,7 +396,7 @@ impl Origin<'_> {
         let newest = node.status().committed_config;
         let own_starts =
             starts::load_and_extend(&self.args.data_dir, &hello.before).context("cannot record earlier starts")?;
-        Ok(Local {
+        Ok(Local::new(LocalParts {
             hello,
             inbox: inbox.clone(),
             snapshots: shared.snapshots.clone(),
@@ -408,7 +408,7 @@ impl Origin<'_> {
             peer_restarts: transport::PeerRestarts::default(),
             peer_tls: tls.peer.clone(),
             handlers: transport::PeerHandlers::default(),
-        })
+        }))
     }
 
     fn scrubber(&self, inbox: &Inbox, shared: &Arc<Shared>, local: &Arc<Local>, runtime: &Runtime) -> repair::Scrubber {

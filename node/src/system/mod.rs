@@ -9,5 +9,6 @@ pub(crate) mod ids;
 pub(crate) mod log_file;
 pub mod memory;
 pub(crate) mod notify;
+pub(crate) mod opaque;
 pub(crate) mod tasks;
 pub(crate) mod threads;

@@ -65,6 +65,7 @@ use shared::SharedSocket;
 pub(crate) use traffic::{PeerTraffic, Traffic};
 
 use crate::mailbox::inbox::Inbox;
+use crate::system::opaque::Opaque;
 use crate::tls::ListenerGroup;
 use crate::transport::versions::ConnectedVersions;
 
@@ -79,8 +80,10 @@ const PORTION_BYTES: usize = 1 << 20;
 const REMOVED_PEER_KEPT_US: u64 = 60_000_000;
 
 /// The state that all peer connections share.
+pub(crate) type Local = Opaque<LocalParts>;
+
 #[derive(Debug)]
-pub(crate) struct Local {
+pub(crate) struct LocalParts {
     pub hello: Hello,
     pub inbox: Inbox,
     pub snapshots: Arc<Snapshots>,

@@ -51,7 +51,7 @@ pub(crate) fn small_member(keys: usize) -> CheckpointedMember {
 
 /// The connection state of a member that knows no peers yet.
 pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
-    Local {
+    Local::new(super::LocalParts {
         hello: Hello { member: MemberId(1), ..Hello::anonymous(ConnectionPurpose::Control, 0) },
         inbox,
         snapshots: member.snapshots.clone(),
@@ -63,5 +63,5 @@ pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
         peer_restarts: PeerRestarts::default(),
         peer_tls: Arc::new(ListenerGroup::plain(Role::Peer)),
         handlers: PeerHandlers::default(),
-    }
+    })
 }

@@ -16,6 +16,7 @@ use crate::api::request::status;
 use crate::api::{ForLearner, Options, is_learner};
 use crate::engine::handle::Handle;
 use crate::features::tenants::Tenants;
+use crate::system::opaque::Opaque;
 
 /// How long a call that needs a newer cluster version waits for that version. The cluster version rises shortly after the last member
 /// starts.
@@ -25,7 +26,7 @@ const VERSION_POLL: Duration = Duration::from_millis(100);
 /// One RPC to the service `A`, such as `KvApi`. It dereferences to that service, which holds the parts of the member that its handlers
 /// use. Each RPC gets its own copy, so the streams and tasks of the RPC retain the caller's identity. Cheap to clone.
 pub(crate) struct Call<A> {
-    target: Arc<CallTarget<A>>,
+    target: Arc<Opaque<CallTarget<A>>>,
     pub requester: Requester,
 }
 
@@ -51,12 +52,14 @@ impl<A> Deref for Call<A> {
     }
 }
 
-impl<A> Call<A> {
+impl<A: Send + Sync + 'static> Call<A> {
     pub(crate) fn new(api: A, caller: Caller, handle: Handle, options: Arc<Options>, tenants: Arc<Tenants>) -> Self {
-        let target = Arc::new(CallTarget { handle, options, tenants, api });
+        let target = Arc::new(Opaque::new(CallTarget { handle, options, tenants, api }));
         Call { target, requester: Requester { caller, record: None } }
     }
+}
 
+impl<A> Call<A> {
     pub(crate) fn acting_as(&self, caller: Caller) -> Self {
         Call { target: self.target.clone(), requester: Requester { caller, record: self.requester.record.clone() } }
     }
