@@ -62,6 +62,8 @@ pub(crate) struct SharedParts {
     pub initialized: tokio::sync::watch::Sender<bool>,
     /// True once this member has been removed, or is stopping and is not the leader. Clients are then disconnected.
     pub leaving: tokio::sync::watch::Sender<bool>,
+    /// True once the process is about to exit. The exit waits, for a limited time, until every receiver is dropped.
+    pub exiting: tokio::sync::watch::Sender<bool>,
     /// Whether the log has been unchanged for a while, so that background tasks need not poll.
     pub resting: tokio::sync::watch::Sender<bool>,
     /// The number of reads that are waiting for a view.
@@ -136,6 +138,7 @@ impl Shared {
             ending: Arc::default(),
             initialized: tokio::sync::watch::Sender::new(true),
             leaving: tokio::sync::watch::Sender::new(false),
+            exiting: tokio::sync::watch::Sender::new(false),
             resting: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use quorate_state::{Event, EventKind, KeyRange};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
@@ -277,6 +278,14 @@ impl Hub {
         let mut reported = ResumePoint { revision: *self.resume_point.borrow(), at: Instant::now() };
         let mut check_interval = tokio::time::interval(SNAPSHOT_CHECK_INTERVAL);
         check_interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut report_if_due = |compact_revision: i64| {
+            let (now, revision) = (Instant::now(), *self.moved.borrow());
+            if reported.is_due(now, revision, compact_revision, *self.handle.shared.leaving.borrow()) {
+                reported = ResumePoint { revision, at: now };
+                self.resume_point.send_replace(revision);
+            }
+        };
+        let mut left = std::pin::pin!(self.handle.shared.left().fuse());
         while self.act(WatchState::keep_subscription) {
             tokio::select! {
                 biased;
@@ -286,6 +295,8 @@ impl Hub {
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
                 },
+                // Report at once, because on a busy machine the process can exit before the next check.
+                () = &mut left => report_if_due(0),
                 _ = check_interval.tick() => {
                     // The batches up to revision `seen` have had a whole check interval to arrive. Batches that are still missing will
                     // never arrive, so skip them.
@@ -297,11 +308,7 @@ impl Hub {
                     if !overview.catalog().site().is_primary() {
                         self.not_primary.notify_waiters();
                     }
-                    let (now, revision) = (Instant::now(), *self.moved.borrow());
-                    if reported.is_due(now, revision, overview.compact_revision(), *self.handle.shared.leaving.borrow()) {
-                        reported = ResumePoint { revision, at: now };
-                        self.resume_point.send_replace(revision);
-                    }
+                    report_if_due(overview.compact_revision());
                     seen = self.handle.shared.published_revision.load(Ordering::Relaxed);
                 }
             }

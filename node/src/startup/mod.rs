@@ -60,10 +60,12 @@ use crate::tls::Tls;
 use crate::transport::{ConnectionPurpose, Hello, Identities, Local, LocalParts, Peers};
 use crate::{api, random, transport};
 
-/// How long an exiting process waits for its last responses to be sent.
-const LAST_ANSWERS: Duration = Duration::from_millis(50);
+/// The longest time that an exiting process waits for its connections to send their last responses.
+const LAST_RESPONSES_WITHIN: Duration = Duration::from_secs(1);
+/// The time that an exiting process gives its last peer messages and log lines.
+const LAST_MESSAGES: Duration = Duration::from_millis(50);
 /// A shutdown that takes longer than an election timeout plus this is considered hung.
-const STOPS_WITHIN: Duration = Duration::from_secs(2);
+const STOPS_WITHIN: Duration = Duration::from_secs(3);
 /// The default size limit for the recent log entries that are kept in memory for slow followers. If `--snapshot-catchup-entries` is
 /// raised above its default, the Raft core's larger limit applies instead.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
@@ -127,13 +129,14 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     start_services(&args, &handle, &local, &tls, &leases, &registers)?;
     let identity = handle.identity();
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
+    let exiting = handle.shared.exiting.clone();
     let served = async {
         let services = api::Services { leases, registers, holds, load };
         api::serve(handle, services, options, tls, listeners.api).await.context("serving ended")?;
         inbox.post(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };
-    until_the_end(driver, served, interrupts, &inbox).await
+    until_the_end(driver, served, interrupts, &inbox, &exiting).await
 }
 
 /// Locks the data directory and installs the signal handlers.
@@ -348,6 +351,7 @@ impl Origin<'_> {
             ending: ending.clone(),
             initialized: tokio::sync::watch::Sender::new(false),
             leaving: tokio::sync::watch::Sender::new(false),
+            exiting: tokio::sync::watch::Sender::new(false),
             resting: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
@@ -474,6 +478,7 @@ async fn until_the_end(
     served: impl Future<Output = Result<()>>,
     mut interrupts: Interrupts,
     inbox: &Inbox,
+    exiting: &tokio::sync::watch::Sender<bool>,
 ) -> Result<()> {
     let second_signal = async {
         interrupts.next().await;
@@ -485,8 +490,10 @@ async fn until_the_end(
     tokio::select! {
         ended = tokio::task::spawn_blocking(move || driver.join()) => {
             let result = ended?.map_err(|_| anyhow::anyhow!("the driver panicked: a broken invariant"))?;
-            // Wait briefly, because the last responses may not have been sent yet.
-            tokio::time::sleep(LAST_ANSWERS).await;
+            exiting.send_replace(true);
+            // After a fatal error, exit soon: the peers notice the exit, and elect a leader at once.
+            let limit = if result.is_ok() { LAST_RESPONSES_WITHIN } else { LAST_MESSAGES };
+            let _ = tokio::join!(tokio::time::timeout(limit, exiting.closed()), tokio::time::sleep(LAST_MESSAGES));
             result
         }
         served = served => served,
@@ -502,7 +509,7 @@ async fn exit_after_deadline(mut interrupts: Interrupts, within: Duration) {
     tracing::error!(
         "shutdown did not finish within {ms} ms of the stop signal: exiting now; no acknowledged write is lost"
     );
-    tokio::time::sleep(LAST_ANSWERS).await;
+    tokio::time::sleep(LAST_MESSAGES).await;
     std::process::exit(1);
 }
 

@@ -48,11 +48,17 @@ const PENDING_RESETS_MAX: usize = 4_096;
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
 /// The time that an evicted connection gets to receive its last responses.
 const EVICTED_WITHIN: Duration = Duration::from_secs(2);
+/// The time that a connection gets to send its last responses before the process exits. It begins when the connection's task runs, so
+/// a thread that waits for a CPU loses none of it.
+const LAST_RESPONSES: Duration = Duration::from_millis(50);
 
-/// The listener's shutdown waits until every clone of this value is dropped. Each HTTP/1 request carries a clone, so that the shutdown
-/// also waits for connections that were upgraded to WebSocket.
+/// The listener's shutdown and the exit of the process wait until every clone of this value is dropped. Each HTTP/1 request carries a
+/// clone, so that they also wait for connections that were upgraded to WebSocket.
 #[derive(Clone, Debug)]
-pub(super) struct ShutdownGuard(watch::Receiver<()>);
+pub(super) struct ShutdownGuard {
+    listener: watch::Receiver<()>,
+    exiting: watch::Receiver<bool>,
+}
 
 /// Serves connections until `leave` completes and the last connection is closed. `shares` is set on client ports, which refuse a
 /// connection that the memory budget cannot cover.
@@ -76,7 +82,7 @@ pub(crate) async fn serve_on(
                 owner,
                 logins.clone(),
                 routes.clone(),
-                ShutdownGuard(shutdown.subscribe()),
+                ShutdownGuard { listener: shutdown.subscribe(), exiting: routes.handle.shared.exiting.subscribe() },
             ));
         }
     }
@@ -93,7 +99,8 @@ async fn serve_connection(
     routes: Gated,
     guard: ShutdownGuard,
 ) {
-    let (client, mut shutdown) = (ClientContext { owner: owner.clone(), ..stream.connect_info() }, guard.0.clone());
+    let client = ClientContext { owner: owner.clone(), ..stream.connect_info() };
+    let ShutdownGuard { listener: mut shutdown, mut exiting } = guard.clone();
     let state = routes.handle.shared.state.clone();
     let evicted = async {
         match &owner {
@@ -136,16 +143,27 @@ async fn serve_connection(
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(None);
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let served = async {
+        tokio::select! {
+            ended = &mut connection => ended,
+            () = drained => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+            () = evicted => {
+                connection.as_mut().graceful_shutdown();
+                tokio::time::timeout(EVICTED_WITHIN, connection).await.unwrap_or(Ok(()))
+            }
+        }
+    };
+    let exited = async {
+        drop(exiting.wait_for(|is_exiting| *is_exiting).await);
+        tokio::time::sleep(LAST_RESPONSES).await;
+    };
     let ended = tokio::select! {
-        ended = &mut connection => ended,
-        () = drained => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-        () = evicted => {
-            connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(EVICTED_WITHIN, connection).await.unwrap_or(Ok(()))
-        }
+        biased;
+        ended = served => ended,
+        () = exited => Ok(()),
     };
     if let Err(error) = ended {
         tracing::debug!("a connection failed: {error}");
