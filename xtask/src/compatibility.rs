@@ -1,7 +1,7 @@
 //! Runs the compatibility suites against earlier versions, and records the fixtures that they read.
 //!
-//! - `cargo xtask e2e fixtures`: The current build opens the fixtures of `c8fc396`, 0.1, 0.3 and
-//!   0.4 with the recorded state, and has every public name of those releases.
+//! - `cargo xtask e2e fixtures`: The current build opens the fixtures of `c8fc396`, 0.1, 0.3, 0.4
+//!   and 0.5 with the recorded state, and has every public name of those releases.
 //! - `cargo xtask e2e upgrade`: Each mix of old and current members under either leader, snapshots
 //!   and learners in both directions, rollback, and the hold. Clients use every pattern, and audits
 //!   must reach every member. From 0.3 or later, it also covers logins, permissions, restores, the
@@ -18,7 +18,7 @@
 //!
 //! # Fixtures
 //!
-//! `cargo xtask fixtures RELEASE` builds one release, such as `0.4`, and regenerates its directory
+//! `cargo xtask fixtures RELEASE` builds one release, such as `0.5`, and regenerates its directory
 //! in `e2e/fixtures`. Do not edit these files.
 //!
 //! - `data.tar.gz`, `state.txt` (since `c8fc396`): The data directories of three killed members
@@ -32,13 +32,14 @@
 //!   `quorate-postgres`, a prepared transaction, and the adapter's responses.
 //! - `roles.tar.gz`, `roles.txt` (since 0.4): Clusters after a switchover, a migration, a move back
 //!   and a demotion.
+//! - `audit.jsonl` (since 0.5): The audit records of a fixed sequence of requests.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4};
+use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
 use crate::{suite, tools};
@@ -51,11 +52,12 @@ const TOOLS_0_1: [&str; 4] = ["quorate-backup", "quorate-tx", "quorate-audit", "
 const TOOLS_SINCE_0_3: [&str; 2] = ["quoratectl", "quorate-postgres"];
 
 /// Each version that has fixtures, with the programs that record them.
-const FIXTURES: [(&Baseline, &[&[&str]]); 4] = [
+const FIXTURES: [(&Baseline, &[&[&str]]); 5] = [
     (&PRERELEASE, &[&["quorate-node"]]),
     (&RELEASE_0_1, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1]),
     (&RELEASE_0_3, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
     (&RELEASE_0_4, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
+    (&RELEASE_0_5, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
 ];
 
 pub fn rolling_upgrade(programs: &Programs, from: &Baseline) -> Result<()> {
@@ -76,7 +78,9 @@ pub fn check_fixtures(programs: &Programs) -> Result<()> {
             names.arg("--list").arg(names_file(baseline));
         }
     }
-    cmd::run(names.arg("--source").arg(cmd::root()))
+    cmd::run(names.arg("--source").arg(cmd::root()))?;
+    println!("{} passed, 0 failed", FIXTURES.len());
+    Ok(())
 }
 
 /// Regenerates the fixtures of the version that has this number or short commit.

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::cluster::MixedCluster;
 use super::rolling::{RollingArgs, audit};
-use super::{CURRENT_VERSION, contents, eventually, users};
+use super::{CURRENT_VERSION, contents, eventually, origins, users};
 use crate::chaos::members::Program;
 
 const USER: &str = "shop";
@@ -89,6 +89,21 @@ impl<'a> AuthenticatedUpgrade<'a> {
             self.expect_everywhere(&token, ALLOWED_KEY, Code::Ok).await?;
         }
         Ok(String::new())
+    }
+
+    /// Checks that all members have one founding ID, and that they name the administrator of a write through either release.
+    pub async fn origins(&self) -> Result<String> {
+        let expected = self.founding_id(OLD).await?;
+        for (writer, reader, key) in [(NEW, OLD, "named/by-new"), (OLD, NEW, "named/by-old")] {
+            origins::put_as_administrator(&self.cluster.connect_as_root(writer).await?, key).await?;
+            origins::expect_administrator(&self.cluster.connect_as_root(reader).await?, key).await?;
+            ensure!(self.founding_id(reader).await? == expected, "m{reader} has another founding ID than m{OLD}");
+        }
+        Ok(format!("founding ID {expected}"))
+    }
+
+    async fn founding_id(&self, at: usize) -> Result<String> {
+        eventually("a founding ID", async || origins::founding_id(&self.cluster.connect_as_root(at).await?).await).await
     }
 
     /// Checks that an auth token issued by the current build survives a rollback, and that a token issued by the previous release

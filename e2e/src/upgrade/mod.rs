@@ -7,6 +7,7 @@ mod contents;
 pub mod fixtures;
 pub mod kubernetes;
 pub mod names;
+mod origins;
 mod patterns;
 mod quotas;
 mod repository;
@@ -38,6 +39,8 @@ enum EarlierRelease {
     V0_3,
     #[value(name = "0.4")]
     V0_4,
+    #[value(name = "0.5")]
+    V0_5,
 }
 
 impl EarlierRelease {
@@ -47,6 +50,7 @@ impl EarlierRelease {
             EarlierRelease::V0_1 => "0.1",
             EarlierRelease::V0_3 => "0.3",
             EarlierRelease::V0_4 => "0.4",
+            EarlierRelease::V0_5 => "0.5",
         }
     }
 }

@@ -27,7 +27,7 @@ pub struct RollingArgs {
     #[arg(long)]
     pub(super) previous: PathBuf,
     /// The version of those programs
-    #[arg(long, default_value = "0.4")]
+    #[arg(long, default_value = "0.5")]
     pub(super) previous_version: EarlierRelease,
     /// Directory with the current programs
     #[arg(long)]
@@ -65,6 +65,9 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
         report.scenario("mixed_members_enforce_permissions", test.permissions()).await?;
         report.scenario("mixed_members_restore_keys_and_users", test.restores()).await?;
         report.scenario("mixed_members_obey_the_corruption_alarm", test.corruption_alarm()).await?;
+        if from >= EarlierRelease::V0_5 {
+            report.scenario("mixed_members_agree_on_founding_id_and_administrators", test.origins()).await?;
+        }
         report.scenario("tokens_and_users_survive_rollback_and_upgrade", test.roll_back_and_upgrade()).await?;
     }
 
