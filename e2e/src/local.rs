@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RangeRequest};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
@@ -30,9 +31,9 @@ pub struct LocalSuiteArgs {
     /// Path of the quorate-node binary
     #[arg(long)]
     node: PathBuf,
-    /// Path of etcdctl
+    /// Path of etcdctl. Without it, the scenario that uses it is left out
     #[arg(long)]
-    etcdctl: PathBuf,
+    etcdctl: Option<PathBuf>,
     /// The manifest to run; the test edits only a copy of this file
     #[arg(long)]
     manifest: PathBuf,
@@ -75,7 +76,12 @@ async fn suite(local: &mut LocalCluster, report: &mut ScenarioReport) -> Result<
             local.ready(3).await
         })
         .await?;
-    report.scenario("etcdctl_puts_gets_watches_txns_and_lists_on_every_member", etcdctl_tour(local)).await?;
+    let tour = "etcdctl_puts_gets_watches_txns_and_lists_on_every_member";
+    if local.args.etcdctl.is_some() {
+        report.scenario(tour, etcdctl_tour(local)).await?;
+    } else {
+        report.left_out(tour, "needs --etcdctl");
+    }
     let writer = Writer::start(local.writer_args()?)?;
     writer.workers.progress(100, READY_LIMIT).await?;
     report.scenario("leader_killed_writes_go_on", leader_killed(local, &writer.workers)).await?;
@@ -249,15 +255,18 @@ async fn alarms_reported(local: &LocalCluster) -> Result<String> {
 }
 
 async fn restarted(local: &mut LocalCluster) -> Result<String> {
-    let endpoint = local.endpoints()?.join(",");
-    local.etcdctl(&endpoint, &["put", "kept", "over the restart"], None).await?;
+    let kv = async |local: &LocalCluster| anyhow::Ok(KvClient::new(channel(&local.endpoints()?[0], STOP_LIMIT).await?));
+    let put = PutRequest { key: "kept".into(), value: "over the restart".into(), ..Default::default() };
+    poll::until("a put", READY_LIMIT, POLL, async || Ok(kv(local).await?.put(put.clone()).await?)).await?;
     local.stop().await?;
     ensure!(local.members_running() == 0, "members still run after the operator exited");
     local.start()?;
     local.ready(3).await?;
-    let endpoint = local.endpoints()?.join(",");
-    let kept = local.etcdctl(&endpoint, &["get", "kept", "--print-value-only"], None).await?;
-    ensure!(kept.trim() == "over the restart", "after the restart the key has the value {kept:?}");
+    let range = RangeRequest { key: put.key, ..Default::default() };
+    let read =
+        poll::until("a read", READY_LIMIT, POLL, async || Ok(kv(local).await?.range(range.clone()).await?)).await?;
+    let kept = read.into_inner().kvs.pop().map(|kv| kv.value);
+    ensure!(kept == Some(put.value), "after the restart the key has the value {kept:?}");
     Ok("data kept".to_owned())
 }
 
@@ -368,15 +377,19 @@ impl LocalCluster {
         poll::until("etcdctl", limit, POLL, async || self.etcdctl_once(endpoints, args, stdin).await).await
     }
 
+    fn etcdctl_command(&self) -> Result<Command> {
+        Ok(Command::new(self.args.etcdctl.as_ref().context("this suite needs --etcdctl")?))
+    }
+
     /// Starts a long-running etcdctl command.
     fn etcdctl_start(&self, endpoint: &str, args: &[&str]) -> Result<Child> {
-        let mut command = Command::new(&self.args.etcdctl);
+        let mut command = self.etcdctl_command()?;
         command.arg("--endpoints").arg(endpoint).args(args).stdout(Stdio::piped()).kill_on_drop(true);
         command.spawn().context("cannot start etcdctl")
     }
 
     async fn etcdctl_once(&self, endpoints: &str, args: &[&str], stdin: Option<&str>) -> Result<String> {
-        let mut command = Command::new(&self.args.etcdctl);
+        let mut command = self.etcdctl_command()?;
         command.arg("--endpoints").arg(endpoints).args(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("cannot start etcdctl")?;

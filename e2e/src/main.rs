@@ -86,6 +86,7 @@ enum Command {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    quorate_process::restrict_name_services();
     match Cli::parse().command {
         Command::Local(args) => local::run(args).await,
         Command::Monitoring(args) => monitoring::run(args).await,

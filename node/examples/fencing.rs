@@ -134,9 +134,9 @@ async fn number_at(client: &Client, key: &str) -> Result<u64> {
 /// Pauses this process for a while, as a hypervisor might pause a VM.
 fn freeze() -> Result<()> {
     let pid = std::process::id();
-    let mut alarm = Command::new("sh").args(["-c", &format!("sleep {FROZEN_SECONDS}; kill -s CONT {pid}")]).spawn()?;
-    Command::new("kill").args(["-s", "STOP", &pid.to_string()]).status()?;
-    alarm.wait()?;
+    Command::new("sh")
+        .args(["-c", &format!("kill -s STOP {pid}; sleep {FROZEN_SECONDS}; kill -s CONT {pid}")])
+        .status()?;
     Ok(())
 }
 

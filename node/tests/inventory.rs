@@ -11,6 +11,7 @@ mod inventory;
 use std::process::{Child, Command, Output, Stdio};
 
 use common::Cluster;
+use libtest_mimic::{Arguments, Trial};
 
 const NAME: &str = "frozen_holders_oversell_only_without_the_fence";
 /// The name of an environment variable and its default value. The variable sets the minimum number of times that a lock holder is
@@ -20,17 +21,14 @@ const SELLERS: u64 = 4;
 const FROZEN_EVERY: u64 = 4;
 
 fn main() -> anyhow::Result<()> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    if args.iter().any(|arg| arg == "--endpoint") {
+    if std::env::args().any(|arg| arg == "--endpoint") {
         return inventory::main();
     }
-    // Honor Cargo's test name filter, as the standard harness would.
-    let mut names = args.iter().filter(|arg| !arg.starts_with('-')).peekable();
-    if names.peek().is_none() || names.any(|name| NAME.contains(name.as_str())) {
+    let test = Trial::test(NAME, || {
         tokio::runtime::Runtime::new()?.block_on(frozen_holders_oversell_only_without_the_fence());
-        println!("test {NAME} ... ok");
-    }
-    Ok(())
+        Ok(())
+    });
+    libtest_mimic::run(&Arguments::from_args(), vec![test]).exit()
 }
 
 /// Starts the example in the background.

@@ -212,6 +212,7 @@ async fn a_writer_a_watch_and_a_lock_survive_a_switchover_and_a_switchback() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_replica_copies_writes_above_its_own_request_limit() {
     let a = Site::new(Testbed::start(1, &["--max-request-bytes=8388608"]));
     let b = Site::new(Testbed::start(3, &["--max-request-bytes=100000"]));
@@ -259,6 +260,7 @@ async fn the_status_and_a_switchover_name_the_reason_why_a_replica_is_stuck() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_replica_fills_a_log_gap_from_the_archive_and_can_then_fail_over() {
     let mut a = Site::new(Testbed::start(1, &["--snapshot-count=5", "--snapshot-catchup-entries=25"]));
     let b = Site::new(Testbed::start(1, &[]));
@@ -308,7 +310,7 @@ async fn a_replica_fills_a_log_gap_from_the_archive_and_can_then_fail_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes; run it with --ignored"]
+#[ignore = "takes minutes: `cargo xtask test replicas`"]
 async fn ten_switchovers_lose_nothing_while_commands_followers_and_members_are_killed() {
     let test_ca = TempCa::generate();
     let mut sites = [Site::with_tls(3, &test_ca), Site::with_tls(3, &test_ca)];

@@ -1,4 +1,4 @@
-//! A private PostgreSQL server, installed with apt if it is missing.
+//! A private PostgreSQL server.
 #![expect(clippy::unwrap_used, reason = "test support panics on failure")]
 
 use std::fs::{self, File, Permissions};
@@ -16,20 +16,14 @@ use crate::{free_port, wait_for};
 /// The user ID that PostgreSQL runs as when the tests run as root, because PostgreSQL refuses to run as root.
 const UNPRIVILEGED_UID: u32 = 65534;
 
+/// The directory of PostgreSQL's programs: the newest in Debian's layout, or else the one in `PATH`.
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
-    installed().unwrap_or_else(|| {
-        let sudo = if geteuid().is_root() { "" } else { "sudo -n" };
-        let apt = format!("{sudo} env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=300");
-        let script = format!("{apt} update && {apt} install -y --no-install-recommends postgresql");
-        output(Command::new("sh").args(["-c", &script])).expect("PostgreSQL can be installed");
-        installed().expect("the postgresql package provides initdb")
-    })
+    let has_server = |dir: &PathBuf| dir.join("initdb").exists();
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let debian = versions.map(|version| version.path().join("bin")).filter(has_server).max();
+    let in_path = || std::env::split_paths(&std::env::var_os("PATH")?).find(has_server);
+    debian.or_else(in_path).expect("PostgreSQL is installed; `cargo xtask test --install postgres` installs it")
 });
-
-fn installed() -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
-    versions.map(|version| version.path().join("bin")).filter(|dir| dir.join("initdb").exists()).max()
-}
 
 /// Runs a command. Returns its standard output on success, and its standard error on failure.
 pub fn output(command: &mut Command) -> Result<String, String> {

@@ -376,6 +376,7 @@ async fn compacted_revisions_are_rejected_for_reads_and_watches() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_slow_watcher_loses_no_events() {
     let member = Member::ready();
     let channel = member.channel().await;

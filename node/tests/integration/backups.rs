@@ -65,6 +65,7 @@ pub fn in_directory(path: &Path) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn backup_and_restore_preserve_the_keys_despite_member_failures() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
@@ -100,6 +101,7 @@ async fn backup_and_restore_preserve_the_keys_despite_member_failures() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_without_a_quorum_can_still_be_backed_up() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("last");

@@ -241,6 +241,7 @@ async fn a_learner_serves_local_requests() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_can_join_while_another_is_down_and_the_down_member_can_then_be_replaced() {
     let mut cluster = Cluster::start(3, &["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]);
     for n in 0..100 {

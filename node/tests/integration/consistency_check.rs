@@ -49,6 +49,7 @@ async fn assert_all_well(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn consistency_checks_report_no_false_violations_when_leaders_crash() {
     let mut cluster = Cluster::start(3, &FLAGS);
     for round in 0..4 {
@@ -113,6 +114,7 @@ fn forget_writes(checkpoints: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_silently_diverged_member_is_identified_and_quarantined() {
     let mut cluster = Cluster::start(3, &[FLAGS[0], "--snapshot-count=100"]);
     let leader = cluster.leader().await;
@@ -174,7 +176,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
 /// One member has an injected bug: it serves a read before it has applied the writes that the client has already seen. The check must
 /// identify that member.
 #[tokio::test]
-#[ignore = "needs a member with a bug; `cargo xtask mutants token-not-awaited` builds one and runs this test"]
+#[ignore = "needs a member with the mutant token-not-awaited: `cargo xtask test mutants`"]
 async fn a_member_that_gives_stale_answers_is_named() {
     let mut cluster = Cluster::start(3, &FLAGS);
     let odd = (cluster.leader().await + 1) % 3;

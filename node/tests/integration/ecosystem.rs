@@ -40,7 +40,7 @@ fn restart_after_kill(cluster: &mut Testbed) {
 }
 
 #[test]
-#[ignore = "needs Java and Maven"]
+#[ignore = "needs Java and Maven: `cargo xtask test ecosystem`"]
 fn jetcd_gets_fences_request_ids_and_sessions() {
     run_example("java", "mvn", |endpoints| {
         ["-q", "-B", "exec:java", &format!("-Dexec.args={endpoints}")].map(String::from).into()
@@ -48,7 +48,7 @@ fn jetcd_gets_fences_request_ids_and_sessions() {
 }
 
 #[test]
-#[ignore = "needs packages from npm"]
+#[ignore = "needs packages from npm: `cargo xtask test ecosystem`"]
 fn etcd3_gets_fences_request_ids_and_sessions() {
     run_example("typescript", "npm", |endpoints| ["start", "--", &endpoints].map(String::from).into());
 }
@@ -105,7 +105,7 @@ impl Drop for Patroni {
 }
 
 #[test]
-#[ignore = "needs Patroni"]
+#[ignore = "needs Patroni: `cargo xtask test ecosystem`"]
 fn patroni_keeps_its_primary_through_restarts_and_fails_over_when_the_primary_dies() {
     let mut cluster = Testbed::start(3, &[]);
     let first = Patroni::start("first", &cluster);

@@ -48,17 +48,19 @@ async fn put(member: &Member, key: &str, lease: i64) -> Result<(), Status> {
 
 #[tokio::test]
 async fn every_member_serves_every_lease_call() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;
     for (at, member) in members.iter().enumerate() {
+        let before = Instant::now();
         let id = until("a lease is granted", || async { grant(member, 0, 100).await.ok() }).await;
         assert!(id > 0);
         let key = format!("k{at}");
         put(member, &key, id).await.expect("the lease is there");
         for other in members {
             let found = time_to_live(other, id).await.expect("the leader answers");
-            assert!((90..=100).contains(&found.ttl) && found.granted_ttl == 100, "{found:?}");
+            let ttl_min = 99 - i64::try_from(before.elapsed().as_secs()).expect("short");
+            assert!((ttl_min..=100).contains(&found.ttl) && found.granted_ttl == 100, "{found:?}");
             assert_eq!(found.keys, [&key[..]]);
             assert_eq!(keep_alive(other, [id, 77]).await.expect("the leader answers"), [100, 0]);
         }
@@ -79,6 +81,7 @@ async fn list(member: &Member) -> Option<usize> {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn leases_expire_but_never_before_their_ttl_even_if_leaders_are_killed() {
     const KILLS: usize = 4;
     /// The maximum number of times that the test kills the leader. If this machine was too slow to renew the leases in time after a
@@ -132,8 +135,9 @@ async fn leases_expire_but_never_before_their_ttl_even_if_leaders_are_killed() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn abandoned_leases_expire_despite_frequent_leader_changes() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_steady(3, &[]);
     until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
     let granted = futures::future::join_all((1..=200).map(|id| grant(&cluster.members[0], id, 3))).await;
     assert!(granted.iter().all(Result::is_ok), "{granted:?}");

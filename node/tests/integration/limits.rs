@@ -231,6 +231,7 @@ async fn watchers_beyond_the_memory_budget_are_refused_and_the_stream_continues(
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn streams_beyond_the_memory_budget_are_refused_and_other_calls_are_served() {
     let cluster = small_member().await;
     let (member, channel) = (&cluster.members[0], connect(&cluster.members[0]));

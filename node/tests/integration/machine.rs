@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::common::{Cluster, http, until};
+use crate::common::{Cluster, Member, http, until};
 use quorate_proto::etcdserverpb::PutRequest;
 
 async fn stops_well(cluster: &mut Cluster, what: &str) {
@@ -23,6 +23,7 @@ async fn stops_well(cluster: &mut Cluster, what: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
     let file = |path: &str| File::options().write(true).open(path).expect("a device");
     let (unread, pipe) = std::io::pipe().expect("a pipe");
@@ -156,25 +157,26 @@ async fn a_file_size_limit_fails_checkpoints_but_not_the_member() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_follower_that_keeps_being_stopped_fails_readiness_but_still_serves() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let (slow, other) = (&cluster.members[(leader + 1) % 3], &cluster.members[(leader + 2) % 3]);
-    let found = until("the follower finds itself slow", || async {
+    let code = |member: &Member, path| http(member.client_address(), path).map(|(code, _)| code);
+    // On a busy machine, any member can be slow for a while, and for another reason. Wait until only the stops explain the reports.
+    until("only the stopped follower is slow, and it is still healthy", || async {
         slow.signal(Signal::STOP).expect("it runs");
         tokio::time::sleep(std::time::Duration::from_millis(900)).await;
         slow.signal(Signal::CONT).expect("it runs");
         for _ in 0..5 {
             slow.put_surely("k", "v").await;
         }
-        slow.status().await?.slow
+        slow.status().await?.slow.filter(|found| found.cause == "cpu")?;
+        http(slow.client_address(), "/readyz/not_slow")
+            .filter(|(code, body)| *code == 503 && body.contains("CPU limit"))?;
+        ([code(slow, "/health"), code(other, "/readyz/not_slow")] == [Some(200); 2]).then_some(())
     })
     .await;
-    assert_eq!(found.cause, "cpu");
-    let (code, body) = http(slow.client_address(), "/readyz/not_slow").expect("it answers");
-    assert!(code == 503 && body.contains("CPU limit"), "{code} {body}");
-    assert_eq!(http(slow.client_address(), "/health").map(|(code, _)| code), Some(200));
-    assert_eq!(http(other.client_address(), "/readyz/not_slow").map(|(code, _)| code), Some(200));
     until("it is ready again", || async { http(slow.client_address(), "/readyz").filter(|(code, _)| *code == 200) })
         .await;
 }

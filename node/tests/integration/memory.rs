@@ -67,6 +67,7 @@ async fn concurrent_writes_cannot_exceed_the_quota_on_any_member() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn compaction_releases_memory_without_further_writes() {
     let cluster = Cluster::start(1, &["--snapshot-catchup-entries", "5"]);
     let member = &cluster.members[0];

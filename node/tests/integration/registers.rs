@@ -125,6 +125,7 @@ async fn call(client: &mut RegisterClient<Channel>, key: &str, value: Option<&st
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn registers_work_without_a_leader_and_survive_member_crashes() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
@@ -156,6 +157,7 @@ async fn registers_work_without_a_leader_and_survive_member_crashes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn registers_survive_membership_changes_under_load() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
@@ -201,6 +203,7 @@ async fn registers_survive_membership_changes_under_load() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_without_its_register_file_stops_serving_registers() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
@@ -249,6 +252,7 @@ async fn a_member_without_its_register_file_stops_serving_registers() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_that_lost_its_disk_does_not_count_toward_quorums() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;

@@ -40,6 +40,7 @@ async fn assert_serves_no_state(member: &Member) {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_serves_no_state_until_it_has_caught_up_even_if_its_log_is_empty() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "1").await;

@@ -64,6 +64,7 @@ fn keys(survivor: &Survivor) -> BTreeMap<Bytes, Bytes> {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn recovery_after_any_flipped_byte_returns_all_data_or_reports_the_loss() {
     let cluster = stopped_member().await;
     let data_dir = cluster.data_dir(0);

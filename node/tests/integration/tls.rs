@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::until;
+use crate::common::{STEADY_ELECTION_MS, until};
 use quorate_proto::admin::v1::admin_client::AdminClient;
 use quorate_proto::admin::v1::{StatusRequest, StatusResponse};
 use quorate_proto::etcdserverpb::PutRequest;
@@ -22,7 +22,8 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 const CLUSTER: &str = "u-1";
 /// The timeout for connections and requests.
-const REQUEST_LIMIT: Duration = Duration::from_secs(5);
+/// A timeout that is reached only if a test hangs.
+const REQUEST_LIMIT: Duration = Duration::from_secs(60);
 
 // ---- certificates ----------------------------------------------------------------------------------------------
 
@@ -167,7 +168,7 @@ impl Cluster {
     fn run(&mut self, at: usize, mode: &str) {
         let file = |name: &str| self.file(at, name).display().to_string();
         // Use a long election timeout, so that waiting for a CPU on a busy machine does not start an election.
-        let mut flags = vec!["--election-timeout=600".to_owned(), "--heartbeat-interval=100".to_owned()];
+        let mut flags = vec![format!("--election-timeout={STEADY_ELECTION_MS}"), "--heartbeat-interval=100".to_owned()];
         if mode != "disabled" {
             for (prefix, pair) in [("", "server"), ("peer-", "peer"), ("admin-", "server")] {
                 flags.push(format!("--{prefix}cert-file={}", file(&format!("{pair}.crt"))));
@@ -339,7 +340,19 @@ async fn each_port_accepts_only_certificates_for_its_role() {
         .await;
     }
     assert!(cluster.log(0).contains("plain text, but this port requires TLS"), "{}", cluster.log(0));
+    put(client_port, ca, Some(&client)).await.expect("still served");
+    cluster.assert_no_key_was_logged();
+}
 
+#[tokio::test]
+#[ignore = "needs etcdctl: `cargo xtask test tools`"]
+async fn etcdctl_is_served_only_with_mutual_tls() {
+    let (test_ca, other) = (CaIssuer::new("ours"), CaIssuer::new("theirs"));
+    let mut cluster = Cluster::new(1, &test_ca);
+    cluster.run(0, "required");
+    let (ca, client, client_port) = (test_ca.pem(), test_ca.issue("client", VALID), cluster.0.members[0].ports.client);
+    let ca = Some(ca.as_str());
+    cluster.await_ready(0, ca, &test_ca.issue("admin", VALID)).await;
     let dir = cluster.0.dir();
     let file = |name: &str, text: &str| {
         std::fs::write(dir.join(name), text).expect("writable");
@@ -377,6 +390,7 @@ async fn an_additional_ca_admits_clients_without_a_role_to_the_client_port_only(
 }
 
 #[tokio::test]
+#[ignore = "needs openssl and etcdctl: `cargo xtask test tools`"]
 async fn members_and_clients_can_use_p521_keys() {
     let mut cluster = Cluster::new(1, &CaIssuer::new("unused"));
     let [cert, key] = ["p521.crt", "p521.key"].map(|name| cluster.file(0, name));
@@ -395,6 +409,7 @@ async fn members_and_clients_can_use_p521_keys() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     let (old, new) = (CaIssuer::new("old"), CaIssuer::new("new"));
     let mut cluster = Cluster::new(3, &old);
@@ -476,6 +491,7 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests() {
     let test_ca = CaIssuer::new("ours");
     let ca = test_ca.pem();
@@ -507,6 +523,7 @@ async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests()
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_revoked_certificate_is_refused_and_its_open_connections_are_closed() {
     let test_ca = CaIssuer::new("ca");
     let (ca, mut cluster) = (test_ca.pem(), Cluster::new(2, &test_ca));

@@ -329,6 +329,7 @@ async fn after_a_restore_an_in_doubt_transaction_accepts_only_a_safe_manual_deci
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn in_doubt_transactions_of_a_lost_coordinator_do_not_delay_other_transactions() {
     const LOST: u64 = 400;
     let clusters = [Cluster::start(1, &[])];
@@ -365,6 +366,7 @@ async fn watched(member: &Member, id: &str) -> Vec<Transaction> {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_transaction_watch_reports_every_state_until_the_transaction_ends() {
     const WINDOW_BYTES: u32 = 4_096;
     let clusters = [Cluster::start(1, &[])];
@@ -594,6 +596,7 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
 /// Each round starts six transactions at once, and each transaction needs a key in both clusters. Sometimes a younger transaction locks
 /// the key in one cluster while an older transaction locks the key in the other cluster. The two transactions are then deadlocked.
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn deadlocked_transactions_all_finish() {
     const ROUNDS: usize = 5;
     const REASON: &str = "it holds a lock that the older transaction";
@@ -672,6 +675,7 @@ async fn clusters_reach_each_other_over_tls() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn three_phase_participants_finish_without_the_coordinator() {
     let names = ["a", "b", "c", "coordinator"];
     let mut clusters: Vec<Cluster> = names.iter().map(|_| Cluster::start(1, &[])).collect();

@@ -68,6 +68,7 @@ async fn a_half_closed_stream_stays_open_until_its_last_watcher_ends() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn watches_created_during_writes_receive_every_event_once() {
     const WATCHES: i64 = 300;
     let cluster = Cluster::start(1, &[]);
@@ -137,6 +138,7 @@ async fn a_watch_resumes_from_its_revision_after_all_members_crash() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn unread_watch_events_do_not_block_other_calls_on_the_connection() {
     let cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "v").await;

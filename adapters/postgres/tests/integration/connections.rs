@@ -10,6 +10,7 @@ use crate::protocol::request;
 use crate::shop::{Shop, sale, share};
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn a_hung_host_is_skipped_and_abandoned_backends_count_against_the_limit() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     // The kernel accepts connections to this port, and nothing ever responds.

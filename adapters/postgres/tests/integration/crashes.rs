@@ -47,6 +47,7 @@ fn crash_at_every_step(crash: impl Fn(&mut Shop)) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn transactions_stay_atomic_when_the_coordinator_is_killed_at_any_step() {
     crash_at_every_step(|shop| {
         let member = &mut shop.cluster.members[0];
@@ -57,16 +58,19 @@ fn transactions_stay_atomic_when_the_coordinator_is_killed_at_any_step() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn transactions_stay_atomic_when_the_adapter_is_killed_at_any_step() {
     crash_at_every_step(Shop::restart_adapter);
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn transactions_stay_atomic_when_the_database_is_killed_at_any_step() {
     crash_at_every_step(|shop| shop.postgres.crash());
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn recovery_fetches_a_decision_that_the_coordinator_could_not_deliver() {
     let mut shop = Shop::open();
     shop.postgres.sql("BEGIN; PREPARE TRANSACTION 'another manager'");
@@ -92,6 +96,7 @@ fn recovery_fetches_a_decision_that_the_coordinator_could_not_deliver() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn a_restored_coordinator_leaves_the_decision_to_the_administrator() {
     let mut shop = Shop::open();
     shop.execute(sale("fig")).unwrap();

@@ -28,6 +28,7 @@ fn inspect(shop: &Shop, number: u64) -> (ShareState, Option<bool>) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn repeated_late_and_contradictory_protocol_messages_do_not_change_the_outcome() {
     let mut shop = Shop::open();
     assert_eq!(inspect(&shop, 1), (ShareState::Absent, None));
@@ -71,6 +72,7 @@ fn repeated_late_and_contradictory_protocol_messages_do_not_change_the_outcome()
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     shop.config["statements"]["hang"] = serde_json::json!({"sql": "SELECT pg_sleep(600)::text"});
@@ -109,6 +111,7 @@ fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn row_lock_waits_time_out_and_do_not_block_commit_or_abort_decisions() {
     let mut shop = Shop::open();
     assert!(prepare(&shop, 1).yes);

@@ -41,6 +41,7 @@ fn check_modes(shop: &mut Shop, test_ca: &TempCa, untrusted_ca: &TempCa) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn client_and_server_certificates_are_verified() {
     let (test_ca, untrusted_ca) = (TempCa::generate(), TempCa::generate());
     let (own, database) = (test_ca.issue("adapter"), test_ca.issue("database"));
@@ -84,6 +85,7 @@ fn client_and_server_certificates_are_verified() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn a_statement_can_require_a_role() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &["--bcrypt-cost=4"]));
     shop.config["statements"]["charge"]["roles"] = json!(["cashier"]);

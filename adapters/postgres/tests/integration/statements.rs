@@ -9,6 +9,7 @@ use crate::protocol::request;
 use crate::shop::{Shop, assert_contains, sale, share};
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn a_failed_statement_aborts_the_transaction_in_cluster_and_database_and_reports_the_cause() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     shop.config["statements"]["large"] = json!({"sql": "SELECT repeat('x', 1000) FROM generate_series(1, 300)"});
@@ -49,6 +50,7 @@ fn a_failed_statement_aborts_the_transaction_in_cluster_and_database_and_reports
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn check_command_reports_a_cluster_that_recovery_cannot_query() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     for (cluster, cause) in [
@@ -62,6 +64,7 @@ fn check_command_reports_a_cluster_that_recovery_cannot_query() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn values_round_trip_and_bad_statements_prevent_startup() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     let sql = "SELECT $1::numeric a, $2::text[] b, $3::json c, $4::date d, $5::bool e, $6::int f, $7::int[] g,
@@ -97,6 +100,7 @@ fn values_round_trip_and_bad_statements_prevent_startup() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: `cargo xtask test postgres`"]
 fn session_settings_roles_and_locks_do_not_leak_to_the_next_caller() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     shop.config["database"]["connections"] = 1.into();

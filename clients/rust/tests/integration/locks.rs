@@ -72,6 +72,7 @@ async fn is_lost_becomes_true_after_the_lock_key_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_leader_that_cannot_renew_its_lease_stops_before_its_successor_is_elected() {
     let cluster = Testbed::start(3, &[]);
     let leader = cluster.leader();

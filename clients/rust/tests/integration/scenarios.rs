@@ -137,6 +137,7 @@ struct Runner<'a> {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn the_client_passes_the_scenarios_shared_by_all_client_libraries() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../scenarios.json");
     let table: Table = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();

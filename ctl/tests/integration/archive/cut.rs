@@ -53,6 +53,7 @@ fn fetched_total(rig: &ArchiveRig, selector: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_restored_multi_cluster_backup_is_transactionally_consistent() {
     let (clusters, rig) = (NAMES.map(|_| Testbed::start(1, &[])), ArchiveRig::new());
     let (clients, cut) = (introduce(&clusters).await, cut_of(clusters.each_ref()));

@@ -10,6 +10,7 @@ use super::{ArchiveRig, all_keys, connect, files_below, put};
 const SHORT_LOG: [&str; 2] = ["--snapshot-count=5", "--snapshot-catchup-entries=2"];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn two_archivers_keep_one_restore_window_while_leaders_are_frozen_and_killed() {
     let (mut cluster, rig) = (Testbed::start(3, &SHORT_LOG), ArchiveRig::new());
     let archivers = ["--max-lag 1s", "--max-lag 2s"].map(|flags| {
@@ -127,6 +128,7 @@ async fn a_deleted_base_snapshot_is_replaced_and_a_damaged_one_is_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs MinIO and curl: `cargo xtask test tools`"]
 async fn a_hung_bucket_or_a_wrong_key_is_reported_and_loses_no_writes() {
     let (cluster, server, mut rig) = (Testbed::start(1, &SHORT_LOG), S3Server::start(), ArchiveRig::new());
     rig.env = [server.env(), vec![("QUORATE_REPOSITORY", server.url("orders"))]].concat();

@@ -94,6 +94,7 @@ async fn an_archiver_detects_damage_that_occurred_before_it_started() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn scans_distinguish_missing_and_damaged_backups_from_unreachable_storage() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     fs::write(rig.dir.path().join("key"), "secret".repeat(8)).unwrap();

@@ -126,6 +126,7 @@ async fn the_archiver_continues_in_a_new_backup_history_after_the_cluster_is_res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn archiving_starts_once_the_cluster_version_allows_it_and_continues_across_an_upgrade() {
     let (mut cluster, rig) = (Testbed::start(1, &["--max-cluster-version=0.1"]), ArchiveRig::new());
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));

@@ -66,6 +66,7 @@ async fn one_flipped_byte_fails_verification_and_the_last_good_backup_survives()
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn verification_compares_the_backup_with_the_data_that_the_scratch_member_restored() {
     let cluster = Testbed::start(1, &[]);
     let shell = BackupShell::new().cluster(&cluster);
@@ -93,6 +94,7 @@ async fn verification_compares_the_backup_with_the_data_that_the_scratch_member_
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn retention_of_one_backup_history_does_not_expire_the_backups_of_another() {
     let (original, unrelated) = (Testbed::start(1, &[]), Testbed::start(1, &[]));
     let shell = BackupShell::new().cluster(&original);
@@ -139,6 +141,7 @@ async fn a_cluster_whose_keys_are_all_deleted_keeps_its_revision_and_dataset_id_
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn encrypted_backups_hide_the_data_and_a_command_with_a_wrong_key_changes_nothing() {
     let cluster = Testbed::start(1, &[]);
     let shell = BackupShell::new().cluster(&cluster).with([("QUORATE_ENCRYPTION_KEY_FILE", "key")]);

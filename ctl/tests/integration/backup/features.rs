@@ -19,6 +19,7 @@ fn quoratectl(endpoints: &str, line: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_cluster_with_users_registers_and_a_prepared_transaction_is_verified_and_restored() {
     let (source, target) = (Testbed::start(1, &[]), Testbed::start(1, &[]));
     let (shell, url) = (BackupShell::new().cluster(&source), source.endpoints().remove(0));
@@ -52,6 +53,7 @@ async fn a_cluster_with_users_registers_and_a_prepared_transaction_is_verified_a
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_backup_needs_a_quorum_but_not_every_synchronous_replica() {
     let mut cluster = Testbed::start(3, &[]);
     let shell = BackupShell::new().cluster(&cluster);

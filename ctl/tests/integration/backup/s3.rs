@@ -18,6 +18,7 @@ async fn fill(cluster: &Testbed) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs MinIO and curl: `cargo xtask test tools`"]
 async fn an_encrypted_backup_is_restored_from_a_bucket_with_a_private_ca() {
     let test_ca = TempCa::generate();
     let (server, source, target) = (S3Server::start_tls(&test_ca), Testbed::start(1, &[]), Testbed::start(1, &[]));
@@ -57,6 +58,7 @@ async fn an_encrypted_backup_is_restored_from_a_bucket_with_a_private_ca() {
 }
 
 #[tokio::test]
+#[ignore = "needs MinIO and curl: `cargo xtask test tools`"]
 async fn storage_failures_and_killed_commands_neither_lose_backups_nor_block_writes() {
     let (server, cluster) = (S3Server::start(), Testbed::start(1, &[]));
     let shell = BackupShell::new().bucket(&server).cluster(&cluster);
@@ -96,6 +98,7 @@ async fn storage_failures_and_killed_commands_neither_lose_backups_nor_block_wri
 }
 
 #[tokio::test]
+#[ignore = "needs MinIO and curl: `cargo xtask test tools`"]
 async fn only_expired_backups_are_removed_from_a_full_bucket() {
     let (server, cluster) = (S3Server::start(), Testbed::start(1, &[]));
     let shell = BackupShell::new().bucket(&server).cluster(&cluster);

@@ -64,6 +64,7 @@ fn no_peer_is_examined_below_cluster_version_0_5() {
 }
 
 #[test]
+#[ignore = "needs strace: `cargo xtask test tools`"]
 fn a_member_with_a_slow_disk_is_named() {
     let mut cluster = Testbed::configure(3, "http", &[]);
     let delay = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_exit=400000";
@@ -80,6 +81,7 @@ fn a_member_with_a_slow_disk_is_named() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn a_starved_member_is_named() {
     let cluster = Testbed::start(3, &[]);
     let victim = &cluster.members[cluster.leader()];
@@ -111,6 +113,7 @@ fn a_slow_write_and_a_full_store_are_explained_and_the_report_has_no_data() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn a_replica_without_a_follower_is_reported() {
     let (source, replica) = (Testbed::start(1, &[]), Testbed::start(1, &[]));
     let follow = format!("timeout 5 quoratectl replica follow --source-endpoints {}; true", source.endpoints()[0]);
@@ -119,6 +122,7 @@ fn a_replica_without_a_follower_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn users_are_managed_and_locks_and_floods_name_their_user() {
     let cluster = Testbed::start(1, &["--bcrypt-cost=4"]);
     let held = |command: &str| format!("{SHOP} lock shop/job -- {command}");
@@ -160,6 +164,7 @@ async fn users_are_managed_and_locks_and_floods_name_their_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn an_expiring_certificate_and_a_transaction_in_doubt_are_reported() {
     let mut test_ca = TempCa::generate();
     test_ca.not_after = Some(SystemTime::now() + Duration::from_secs(9_000));

@@ -90,6 +90,7 @@ fn the_commands_for_a_replica_and_a_switchover_work() {
 }
 
 #[test]
+#[ignore = "needs etcd: `cargo xtask test tools`"]
 fn the_commands_for_a_migration_work() {
     let cluster = Testbed::start(1, &[]);
     let [client, peer] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));

@@ -89,6 +89,7 @@ fn a_mistaken_write_is_found_previewed_and_undone() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn an_undo_obeys_request_limits_replication_policies_and_the_quota() {
     const UNDO: &str = "quoratectl undo a/ --prefix --revision 33 --yes";
     let missing_replica = "--ack 'ANY 1 (z)' --ack-timeout 10ms";
@@ -297,6 +298,7 @@ async fn revisions_that_span_several_pages_and_prefixes_are_undone_completely() 
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn an_undo_under_a_rate_limit_finishes_without_blocking_the_application() {
     // The application writes until the undo ends, and once more afterwards.
     const UNDO_BESIDE_WRITES: &str = "quoratectl --user deploy:p undo a/ --prefix --revision $(<deletion) --yes & \
@@ -354,6 +356,7 @@ pub(crate) fn forget_writes(cluster: &mut Testbed, index: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn times_and_users_come_from_any_member_that_has_them() {
     let mut cluster = Testbed::start(3, &["--bcrypt-cost=4", "--snapshot-count=5"]);
     enable_auth(&cluster).await;

@@ -55,6 +55,7 @@ async fn enable_authentication(client: &Client) {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn du_and_top_cover_all_members_obey_permissions_and_need_no_quorum() {
     let mut cluster = Testbed::start(3, &["--bcrypt-cost=4"]);
     let client = connect(&cluster, 0).await;

@@ -53,6 +53,7 @@ fn regression_seeds_pass() {
 
 /// Money moves between several clusters, each of which has its own faults.
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn transactions_across_clusters_are_atomic() {
     let options = Options { transactions: true, ..Options::default() };
     let mut unseen = vec!["reads that found a prepared write", "votes delayed by a read", "calls denied"];

@@ -22,6 +22,7 @@ fn assert_all_pass(cells: impl IntoIterator<Item = (u64, Slowdown, SlowMembers)>
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn writes_continue_and_only_a_single_slow_leader_is_replaced() {
     let loss = Link(SlowConnections { delay_us: 0, loss_per_mille: 50 });
     let delay = Link(SlowConnections { delay_us: 50_000, loss_per_mille: 0 });

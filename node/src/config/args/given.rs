@@ -20,13 +20,14 @@ const CONFIG_FILE: &str = "config-file";
 const QUESTIONS: [&str; 4] = ["h", "help", "V", "version"];
 
 /// Environment variables that belong to other programs. They are not reported as unknown.
-const OF_OTHERS: [&str; 11] = [
+const OF_OTHERS: [&str; 12] = [
     "QUORATE_ADMIN_ENDPOINTS",
     "QUORATE_ENDPOINTS",
     "QUORATE_FENCE",
     "QUORATE_SECRET_DIR",
     "QUORATE_TLS_SERVER_NAME",
     "QUORATE_CACHE",
+    "QUORATE_PROGRAMS",
     "QUORATE_LOG",
     "QUORATE_MEMBER",
     "QUORATE_MEMBERS",

@@ -110,6 +110,7 @@ async fn a_snapshot_of_etcd_keeps_its_users_and_passwords() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     admin.ok("KV/Put", key("ro/k")).await;

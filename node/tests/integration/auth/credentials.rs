@@ -75,20 +75,40 @@ async fn a_token_works_on_lagging_and_restarted_members() {
     }
 }
 
+/// Logs in and makes a call with a token that lives for three seconds. The member may refuse the token only if it can have expired, in
+/// which case a client logs in again.
+async fn with_new_token<T>(
+    anonymous: &RpcCaller,
+    call: impl AsyncFn(&RpcCaller) -> Result<T, String>,
+) -> (RpcCaller, T) {
+    // A JWT states its expiry in whole seconds.
+    const LIFETIME_MIN: Duration = Duration::from_secs(2);
+    loop {
+        let before = std::time::Instant::now();
+        let app = anonymous.log_in("app").await;
+        match call(&app).await {
+            Ok(result) => return (app, result),
+            Err(error) => assert!(error == INVALID && before.elapsed() >= LIFETIME_MIN, "{error}"),
+        }
+    }
+}
+
 #[tokio::test]
 async fn token_expiry_refuses_new_calls_but_keeps_open_streams() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
     let check = async |flag: &str| {
         let Secured { bed: _bed, anonymous, .. } = secured(1, &[flag]).await;
-        let app = anonymous.log_in("app").await;
-        let (requests, stream) = futures::channel::mpsc::unbounded();
-        let mut watch = app.open("Watch/Watch", stream).await.unwrap();
+        let (app, (requests, mut watch)) = with_new_token(&anonymous, async |app| {
+            let (requests, stream) = futures::channel::mpsc::unbounded();
+            Ok((requests, app.open("Watch/Watch", stream).await?))
+        })
+        .await;
         tokio::time::sleep(Duration::from_millis(4_100)).await;
         assert_eq!(app.error("KV/Put", key("app/k")).await, INVALID);
         requests.unbounded_send(json!({"create_request": key("app/k")})).unwrap();
         assert_eq!(next(&mut watch).await.unwrap()["canceled"], Value::Null);
-        app.log_in("app").await.ok("KV/Put", key("app/k")).await;
+        with_new_token(&anonymous, async |app| app.call("KV/Put", key("app/k")).await).await;
         assert_eq!(next(&mut watch).await.unwrap()["events"][0]["kv"]["version"], "1");
     };
     let jwt = format!("--auth-token=jwt,sign-method=ES256,ttl=3s,priv-key={}", file.path().display());
@@ -137,6 +157,7 @@ async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
 
 /// kube-apiserver reads its certificate only when it connects.
 #[tokio::test]
+#[ignore = "needs etcdctl: `cargo xtask test tools`"]
 async fn a_connection_is_drained_when_its_login_is_replaced_or_deleted() {
     let test_ca = TempCa::generate();
     let bed = Testbed::start_tls(1, &test_ca, &["--bcrypt-cost=4"]);

@@ -25,6 +25,7 @@ async fn final_error(caller: &RpcCaller, name: &str, request: &Value) -> String 
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_restart_without_a_quorum_does_not_disable_authentication() {
     let mut bed = Testbed::start(3, &["--bcrypt-cost=4"]);
     let at = bed.leader();

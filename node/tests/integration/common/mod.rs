@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::ops::{Deref, DerefMut};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use tonic::{Request, Status};
 
 /// A timeout that is reached only if a test hangs.
 const LIMIT: Duration = Duration::from_secs(90);
+/// The election timeout of tests in which no leader fails. No stall of a busy machine is long enough to start an election.
+pub const STEADY_ELECTION_MS: u64 = 5_000;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Chooses the size of a test: `short` by default, and `long` if the variable `ALL_FAULTS` is set.
@@ -183,11 +185,17 @@ pub struct Cluster {
 impl Cluster {
     /// Bootstraps a cluster, with extra flags for each member.
     pub fn start(count: usize, flags: &[&str]) -> Cluster {
-        let mut cluster = Cluster::unstarted(count, flags);
-        for at in 0..count {
-            cluster.run(at, "new");
-        }
-        cluster
+        Cluster::unstarted(count, flags).run_all()
+    }
+
+    /// Like [`Cluster::start`], for a test whose calls must not meet an election.
+    pub fn start_steady(count: usize, flags: &[&str]) -> Cluster {
+        Cluster { election_timeout: STEADY_ELECTION_MS, ..Cluster::unstarted(count, flags) }.run_all()
+    }
+
+    fn run_all(mut self) -> Cluster {
+        (0..self.members.len()).for_each(|at| self.run(at, "new"));
+        self
     }
 
     pub fn unstarted(count: usize, flags: &[&str]) -> Cluster {
@@ -207,8 +215,8 @@ impl Cluster {
     /// Adds a member without starting it.
     pub fn add(&mut self) -> usize {
         let at = self.members.len();
-        let program = Path::new(env!("CARGO_BIN_EXE_quorate-node"));
-        let member = TestbedMember::new(program, self.dir.path(), &format!("m{at}"), LOOPBACK, MemberPorts::free());
+        let program = quorate_testbed::program("quorate-node");
+        let member = TestbedMember::new(&program, self.dir.path(), &format!("m{at}"), LOOPBACK, MemberPorts::free());
         self.members.push(Member(member));
         at
     }

@@ -1,14 +1,12 @@
 //! Runs the tutorial's `sh` code blocks in one shell. Each `text` block must match the output of the preceding `sh` block exactly.
 //!
 //! The test uses the built programs instead of the tutorial's installation step, and free ports instead of its fixed ports.
-//! `quoratectl` is in another package, so run this test with `--workspace` or build `quoratectl` first.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::{read, root};
-use quorate_testbed::free_port;
+use quorate_testbed::{free_port, program};
 
 const HOST: &str = "127.0.0.1:";
 /// Shell commands that make the script stop at the first failure and kill all members on exit.
@@ -42,7 +40,7 @@ fn the_tutorial_commands_print_the_documented_output() {
     assert!(expected.len() >= 5, "found only {} outputs", expected.len());
 
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let programs = Path::new(env!("CARGO_BIN_EXE_quorate-node")).parent().expect("a directory");
+    let programs = program("quoratectl").with_file_name("");
     let run = Command::new("timeout")
         .args([LIMIT, "bash", "-xc", script.as_str()])
         .current_dir(dir.path())

@@ -117,6 +117,7 @@ impl StalledTransaction {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_commit_completes_after_a_restore_even_if_the_backup_lacks_the_decision() {
     for (holds_decision, token) in [(true, None), (true, Some("other")), (false, None), (false, Some("other"))] {
         let mut stalled = StalledTransaction::start().await;
@@ -140,6 +141,7 @@ async fn a_commit_completes_after_a_restore_even_if_the_backup_lacks_the_decisio
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_transaction_waits_for_an_administrator_if_no_cluster_knows_its_outcome() {
     for (resolver, token) in [(COORDINATOR, None), (B, Some("other"))] {
         let mut stalled = StalledTransaction::start().await;
@@ -161,8 +163,9 @@ async fn a_transaction_waits_for_an_administrator_if_no_cluster_knows_its_outcom
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_manual_decision_is_refused_while_a_reachable_participant_has_no_quorum() {
-    let clusters = [1, 2, 1].map(|size| Cluster::start(size, &[]));
+    let clusters = [1, 2, 1].map(|size| Cluster::start_steady(size, &[]));
     let mut stalled = StalledTransaction::start_on(clusters).await;
     stalled.backup(COORDINATOR, "save");
     stalled.commit_without_b().await;

@@ -34,6 +34,7 @@ fn every_scenario_converges_without_violations() {
 const FAILURES_MAX: usize = 30;
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn fault_at_any_step_leads_to_the_same_state_as_a_fault_free_run() {
     // Each worker thread takes the next scenario from a shared queue.
     let scenarios = Mutex::new(chosen().into_iter());
@@ -118,6 +119,7 @@ fn the_cluster_converges_to_a_second_edit_made_after_any_step() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn two_concurrent_operators_reach_the_same_state_as_one() {
     let mut failures = Vec::new();
     // Skip scenarios that depend on an exact step count, which a second operator changes.

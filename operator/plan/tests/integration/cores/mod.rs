@@ -278,6 +278,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn planner_converges_on_real_raft_members_under_random_edits_and_faults() {
     let usual = if crate::is_long() { SEEDS_LONG } else { SEEDS };
     let (start, seeds) = (number("START", 1), number("SEEDS", usual));
