@@ -38,7 +38,7 @@ metadata:
 spec:
   terminationGracePeriodSeconds: 0
   nodeSelector:
-    kubernetes.io/hostname: quorate-worker
+    kubernetes.io/hostname: @NAME@-worker
   securityContext:
     runAsNonRoot: true
     runAsUser: 65532
@@ -65,7 +65,7 @@ spec:
   terminationGracePeriodSeconds: 0
   restartPolicy: Never
   nodeSelector:
-    kubernetes.io/hostname: quorate-worker2
+    kubernetes.io/hostname: @NAME@-worker2
   containers:
     - name: client
       image: @BUSYBOX@

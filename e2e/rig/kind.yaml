@@ -2,7 +2,7 @@
 # @…@ is filled in by xtask: paths on this machine, and what this machine's cgroup version asks for.
 kind: Cluster
 apiVersion: kind.x-k8s.io/v1alpha4
-name: quorate
+name: @NAME@
 networking:
   ipFamily: @IP_FAMILY@
   kubeProxyMode: nftables

@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
+use crate::build::BuildProfile;
 use crate::cmd::{self, Programs};
 use crate::suite::PROGRAMS;
 use crate::{baseline, chaos, tools};
@@ -38,8 +39,9 @@ Benchmarks:
   failover         The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:
-  --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3, 0.4) or a build of quorate-node instead of etcd
+  --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3, 0.4, 0.5) or a build of quorate-node instead of etcd
   --programs <DIR>             Use the programs in this directory instead of building them
+  --release                    Build as in a release instead of incrementally. Benchmarks that update a page always do
   --sections <NAME,...>        With all: measure only these sections
   --alone                      With failover: leave etcd out
 
@@ -68,12 +70,19 @@ fn command(args: &[String]) -> Result<Command> {
     let has = |flags: &[&str]| args.iter().any(|word| flags.contains(&word.as_str()));
     let wants_help = has(&["--help", "-h"]);
     let prebuilt = take_value(&mut words, "--programs")?;
+    let is_exact = words.extract_if(.., |word| word == "--release").count() > 0;
+    // An earlier release is built with the release profile, so a comparison with it needs the same profile.
+    let against = take_value(&mut words.clone(), "--against")?;
+    let is_exact = is_exact
+        || has(&["--policies", "--levels"])
+        || against.is_some_and(|name| baseline::release_named(&name).is_some());
     let mut provided = if wants_help { Vec::new() } else { provide(subject, &mut words)? };
     let programs = match prebuilt {
         Some(dir) => Programs { dir: dir.into(), is_static: false },
         // These invocations measure nothing, so they need no optimized build.
         None if wants_help || has(&["--redraw"]) => cmd::build_programs(&["quorate-e2e"])?,
-        None => cmd::release_programs(&PROGRAMS)?,
+        None if is_exact => cmd::release_programs(&PROGRAMS)?,
+        None => BuildProfile::Optimized.build(&PROGRAMS, &[])?,
     };
     let mut command = Command::new(programs.e2e());
     if matches!(subject, Some("failover" | "slow-machines")) && !wants_help {
@@ -137,7 +146,7 @@ fn other_member(name: &str) -> Result<PathBuf> {
     let program = baseline::optimized_member(name)?.unwrap_or_else(|| name.into());
     ensure!(
         program.is_file(),
-        "--against {name}: specify a release, such as 0.4, or the path of a quorate-node binary"
+        "--against {name}: specify a release, such as 0.5, or the path of a quorate-node binary"
     );
     Ok(std::path::absolute(program)?)
 }

@@ -1,25 +1,25 @@
 //! Builds the workspace's programs.
 //!
-//! Every build selects the whole workspace and then names its targets. Cargo therefore resolves the same features each time, and
-//! compiles each dependency only once for `cargo xtask up`, the tests and the builds of earlier releases.
-//!
-//! There are three kinds of build:
+//! There are four kinds of build:
 //!
 //! - The quick build serves `up` and the earlier releases in upgrade tests. It is unoptimized, and
 //!   for `up` it lacks the Cargo features `jemalloc`, `jwt`, `kubernetes` and `backups`.
 //! - The test build serves `test`, `e2e`, `chaos`, `conformance` and `up --kubernetes`. It
 //!   optimizes the simulator and the crates that it runs. Clippy is the compiler driver, so linting
 //!   needs no second pass.
-//! - The release build serves `--release`, `bench`, `sim`, `plugin` and `release`. It is fully
-//!   optimized and statically linked.
+//! - The optimized build serves `bench` and `sim`. It is the release build, but incremental.
+//! - The release build serves `--release`, `plugin`, `release` and the published benchmarks. It is
+//!   fully optimized and statically linked.
+//!
+//! The first three select the whole workspace and then name their targets. Cargo therefore resolves the same features each time, and
+//! compiles each dependency only once for `cargo xtask up`, the tests and the builds of earlier releases.
+//!
+//! The simulated disk, the fuzz targets and other test code in the member's crates need the Cargo feature `test-support`. The simulator
+//! and the fuzzer enable it, so every build of the whole workspace has it. The release build of a released program selects only the
+//! released packages, as the Dockerfile does, and does not compile that code.
 //!
 //! The packaged Rust client is built separately, so that it cannot rely on a feature that it does
 //! not declare.
-//!
-//! The simulated disk, the fuzz targets and other test code in the member's crates need the Cargo
-//! feature `test-support`. The simulator and the fuzzer enable it, so every build of the whole
-//! workspace has it. The image's build selects only the shipped packages, and does not compile that
-//! code.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,11 +27,13 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
+use crate::release::{LINUX_PACKAGES, LINUX_PROGRAMS};
 use crate::{cmd, tools};
 
 /// The C compiler flags for jemalloc in test builds. jemalloc's makefile ignores Cargo's profile and uses `-O3 -g3`, which takes twice
 /// as long to compile.
-const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
+pub const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
+pub const STATIC_FLAGS: &str = "-C target-feature=+crt-static";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BuildProfile {
@@ -40,6 +42,8 @@ pub enum BuildProfile {
     Quick,
     /// The profile of the tests. Only the crates that the simulator exercises are optimized.
     Test,
+    /// Like `Release`, but compiled incrementally, which makes a rebuild several times faster and the programs slightly slower.
+    Optimized,
     /// Optimized and statically linked.
     Release,
 }
@@ -47,8 +51,12 @@ pub enum BuildProfile {
 impl BuildProfile {
     /// A cargo subcommand for the whole workspace.
     pub fn cargo(self, subcommand: &str) -> Result<Command> {
+        self.cargo_for(subcommand, &["--workspace".to_owned()])
+    }
+
+    fn cargo_for(self, subcommand: &str, selection: &[String]) -> Result<Command> {
         let mut command = cmd::cargo();
-        command.args([subcommand, "--workspace", "--locked"]);
+        command.arg(subcommand).args(selection).arg("--locked");
         match self {
             BuildProfile::Quick => command
                 .args(["--no-default-features", "--jobs", &quick_jobs().to_string()])
@@ -57,26 +65,40 @@ impl BuildProfile {
             // dependency again.
             BuildProfile::Test => command
                 .arg("--profile=test")
-                .env("RUSTC_WORKSPACE_WRAPPER", cmd::root().join("xtask/clippy-wrapper.sh"))
-                .env("CLIPPY_DRIVER", clippy_driver()?)
+                .envs(clippy_driver().into_iter().flat_map(|driver| {
+                    [
+                        ("RUSTC_WORKSPACE_WRAPPER", cmd::root().join("xtask/clippy-wrapper.sh")),
+                        ("CLIPPY_DRIVER", driver),
+                    ]
+                }))
                 .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS)
                 // CI builds once, so it gains nothing from the incremental cache, which makes a first build 15% slower.
                 .envs(std::env::var_os("CI").map(|_| ("CARGO_INCREMENTAL", "0"))),
             // Pass `--target` explicitly. Otherwise the flag for static linking would also apply to procedural macros, which must be
             // linked dynamically.
-            BuildProfile::Release => command
-                .args(["--release", "--target", &host_triple()?])
-                .env("RUSTFLAGS", "-C target-feature=+crt-static"),
+            BuildProfile::Optimized | BuildProfile::Release => command
+                .args(["--profile", self.directory_name(), "--target", &host_triple()?])
+                .env("RUSTFLAGS", STATIC_FLAGS),
         };
         Ok(command)
     }
 
     /// Where the programs are, relative to the target directory.
     pub fn output_dir(self) -> Result<PathBuf> {
-        Ok(match self {
-            BuildProfile::Quick | BuildProfile::Test => PathBuf::from("debug"),
-            BuildProfile::Release => PathBuf::from(host_triple()?).join("release"),
-        })
+        let target = if self.is_static() { host_triple()? } else { String::new() };
+        Ok(Path::new(&target).join(self.directory_name()))
+    }
+
+    fn directory_name(self) -> &'static str {
+        match self {
+            BuildProfile::Quick | BuildProfile::Test => "debug",
+            BuildProfile::Optimized => "optimized",
+            BuildProfile::Release => "release",
+        }
+    }
+
+    fn is_static(self) -> bool {
+        matches!(self, BuildProfile::Optimized | BuildProfile::Release)
     }
 
     /// Builds the named programs and examples. If `QUORATE_PROGRAMS` is set, the programs in that directory are used instead.
@@ -85,14 +107,27 @@ impl BuildProfile {
             return Ok(programs);
         }
         let started = Instant::now();
-        let optimization = if self == BuildProfile::Release { "optimized" } else { "unoptimized" };
+        let optimization = if self.is_static() { "optimized" } else { "unoptimized" };
         eprintln!("[build] {} ({optimization}) …", [programs, examples].concat().join(", "));
-        let mut command = self.cargo("build")?;
-        command.args(programs.iter().flat_map(|name| ["--bin", name]));
-        cmd::run(command.args(examples.iter().flat_map(|name| ["--example", name])))?;
+        let (released, others): (Vec<&str>, Vec<&str>) =
+            programs.iter().partition(|name| self == BuildProfile::Release && LINUX_PROGRAMS.contains(name));
+        if !released.is_empty() {
+            cmd::run(self.cargo_for("build", &released_packages())?.args(named("--bin", &released)))?;
+        }
+        if !others.is_empty() || !examples.is_empty() {
+            cmd::run(self.cargo("build")?.args(named("--bin", &others)).args(named("--example", examples)))?;
+        }
         eprintln!("[build] done in {} s", started.elapsed().as_secs());
-        Ok(Programs { dir: cmd::target_dir().join(self.output_dir()?), is_static: self == BuildProfile::Release })
+        Ok(Programs { dir: cmd::target_dir().join(self.output_dir()?), is_static: self.is_static() })
     }
+}
+
+fn named(flag: &str, names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| format!("{flag}={name}")).collect()
+}
+
+fn released_packages() -> Vec<String> {
+    named("--package", &LINUX_PACKAGES)
 }
 
 /// Returns the number of Cargo jobs for a quick build, which may exceed the number of cores. With one job per core, Cargo builds the
@@ -102,10 +137,12 @@ fn quick_jobs() -> usize {
     cmd::processors().max(6)
 }
 
-pub fn clippy_driver() -> Result<PathBuf> {
-    let sysroot = cmd::output(Command::new("rustc").args(["--print", "sysroot"]))?;
+/// The path of Clippy's compiler driver, if Clippy is installed.
+pub fn clippy_driver() -> Option<PathBuf> {
+    let sysroot = cmd::output(Command::new("rustc").args(["--print", "sysroot"])).ok()?;
     let bundled = Some(PathBuf::from(sysroot.trim()).join("bin/clippy-driver")).filter(|path| path.exists());
-    bundled.or_else(|| tools::found("clippy-driver")).context("Clippy is missing: run `rustup component add clippy`")
+    // rustup puts a proxy in PATH even if the component is not installed.
+    bundled.or_else(|| tools::found("clippy-driver").filter(|path| cmd::output(Command::new(path).arg("-V")).is_ok()))
 }
 
 /// A program or test program that Cargo built.
@@ -210,10 +247,14 @@ mod tests {
 
     /// Lists each third-party crate that a Cargo package selection builds, with its features.
     fn dependencies(selection: &[&str]) -> BTreeSet<String> {
+        crates(selection).into_iter().filter(|line| !line.contains("(/")).collect()
+    }
+
+    fn crates(selection: &[impl AsRef<std::ffi::OsStr>]) -> BTreeSet<String> {
         let mut tree = cmd::cargo();
         tree.args(["tree", "--locked", "--prefix=none", "--format={p} {f}"]).args(selection);
         let tree = cmd::output(&mut tree).unwrap();
-        tree.lines().filter(|line| !line.contains("(/")).map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
     }
 
     #[test]
@@ -224,17 +265,43 @@ mod tests {
         assert_eq!(version.split('.').filter_map(|number| number.parse::<u32>().ok()).count(), 3, "{version}");
         assert!(read("Dockerfile").contains(&format!("/rust:{version}-")), "the Dockerfile must use Rust {version}");
         for file in ["actions/setup/action", "workflows/programs", "workflows/release", "workflows/test"] {
-            for line in read(&format!(".github/{file}.yaml")).lines().filter(|line| line.contains("rustup")) {
+            for line in read(&format!(".github/{file}.yaml"))
+                .lines()
+                .filter(|line| line.contains("rustup") && !line.contains("target add"))
+            {
                 assert!(line.ends_with("rustup toolchain install --no-self-update"), "{file} names a compiler: {line}");
             }
         }
     }
 
     #[test]
+    fn the_release_files_and_the_dockerfile_build_the_same_crates_without_test_support() {
+        let dockerfile = std::fs::read_to_string(cmd::root().join("Dockerfile")).unwrap();
+        let in_image: Vec<&str> = dockerfile
+            .split(" -p ")
+            .filter_map(|rest| rest.split_whitespace().next())
+            .filter(|name| name.starts_with("quorate"))
+            .collect();
+        let [mut released, in_image] = [released_packages(), named("--package", &in_image)]
+            .map(|selection| crates(&[selection, vec!["--edges=no-dev".to_owned()]].concat()));
+        assert!(released.iter().any(|line| line.starts_with("quorate-node ")), "{released:?}");
+        released.retain(|line| line.contains("test-support") || !in_image.contains(line));
+        assert_eq!(released, BTreeSet::new());
+    }
+
+    #[test]
     fn every_build_resolves_the_same_features() {
-        let tests = dependencies(&["--workspace"]);
-        for selection in [&["--package=xtask"][..], &["--workspace", "--no-default-features"]] {
-            let build = dependencies(&[selection, &["--edges=no-dev"]].concat());
+        // Compare without procedural macros and build scripts too. Their copy of a crate could hide a difference in the other copy.
+        let selections = [&["--package=xtask"][..], &["--workspace", "--no-default-features"]];
+        let edges = [
+            ("--edges=normal,build,dev", "--edges=no-dev"),
+            ("--edges=normal,dev,no-proc-macro", "--edges=normal,no-proc-macro"),
+        ];
+        for (selection, (with_tests, without)) in
+            selections.into_iter().flat_map(|selection| edges.map(|edges| (selection, edges)))
+        {
+            let tests = dependencies(&["--workspace", with_tests]);
+            let build = dependencies(&[selection, &[without]].concat());
             let different: Vec<_> = build.difference(&tests).collect();
             assert!(build.len() > 20, "cargo tree printed {build:?}");
             assert!(

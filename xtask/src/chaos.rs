@@ -13,7 +13,7 @@ use crate::suite::PROGRAMS;
 use crate::{cmd, tools};
 
 /// The system tools that inject the faults, with their Debian packages.
-const SYSTEM_TOOLS: [(&str, &str); 8] = [
+pub const SYSTEM_TOOLS: [(&str, &str); 8] = [
     ("unshare", "util-linux"),
     ("ip", "iproute2"),
     ("iptables", "iptables"),

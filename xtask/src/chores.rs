@@ -8,17 +8,19 @@ use clap::Args;
 use serde_json::Value;
 
 use crate::build::BuildProfile;
-use crate::{cmd, console};
+use crate::{cmd, console, tools};
+
+const CARGO_DENY_VERSION: &str = "0.22.3";
 
 pub fn check_format() -> Result<()> {
     cmd::run(cmd::cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Fails on any warning from the test build, which is compiled through Clippy. Cargo replays the cached warnings of crates that are up
+/// Fails on any warning for these targets of the test build, which is compiled through Clippy. Cargo replays the cached warnings of crates that are up
 /// to date.
-pub fn lints() -> Result<()> {
-    let mut build = BuildProfile::Test.cargo("build")?;
-    build.args(["--all-targets", "--keep-going", "--message-format=json"]).stderr(Stdio::inherit());
+pub fn lints(subcommand: &str, targets: &[&str]) -> Result<()> {
+    let mut build = BuildProfile::Test.cargo(subcommand)?;
+    build.args(targets).arg("--message-format=json").stderr(Stdio::inherit());
     let output = build.output().context("cannot start Cargo")?;
     let warnings = diagnostics(&String::from_utf8_lossy(&output.stdout));
     warnings.iter().for_each(|warning| eprint!("{warning}"));
@@ -34,6 +36,13 @@ fn diagnostics(messages: &str) -> std::collections::BTreeSet<String> {
         message["message"]["rendered"].as_str().map(str::to_owned)
     };
     messages.lines().filter_map(rendered).collect()
+}
+
+/// Checks the licenses, versions and sources of the dependencies. The test workflow also checks advisories, which needs the network.
+pub fn check_dependencies() -> Result<()> {
+    let program = tools::found("cargo-deny").map_or_else(|| tools::cargo_tool("cargo-deny", CARGO_DENY_VERSION), Ok)?;
+    let mut deny = Command::new(program);
+    cmd::run(deny.args(["--locked", "--all-features", "check", "licenses", "bans", "sources"]).current_dir(cmd::root()))
 }
 
 pub fn verify() -> Result<()> {
@@ -66,7 +75,7 @@ pub fn generate() -> Result<()> {
 }
 
 pub fn sim(args: &[String]) -> Result<()> {
-    cmd::run(Command::new(cmd::release_programs(&["quorate-sim"])?.sim()).args(args))
+    cmd::run(Command::new(BuildProfile::Optimized.build(&["quorate-sim"], &[])?.sim()).args(args))
 }
 
 #[derive(Args, Debug)]

@@ -34,9 +34,11 @@ pub fn report_path(name: &str) -> Result<PathBuf> {
 }
 
 /// Returns a command that runs xtask again. It uses `/proc/self/exe` instead of the executable's path, because the test build replaces
-/// the file at that path.
+/// the file at that path. The user's consent to change the machine is passed on.
 pub fn xtask() -> Command {
-    Command::new("/proc/self/exe")
+    let mut command = Command::new("/proc/self/exe");
+    command.args(crate::tools::host::has_consent().then_some("--install"));
+    command
 }
 
 /// A cargo command in the workspace root.

@@ -17,6 +17,7 @@ pub const NODE_MISSING: &str = "Node.js or npm is missing or too old: install No
 const BROWSERS: [&str; 3] = ["google-chrome", "chromium", "chromium-browser"];
 /// The files and directories in `ctl/console` that the tools format and check.
 const SOURCES: [&str; 5] = ["web", "tests", "eslint.config.js", "package.json", "tsconfig.json"];
+pub const BROWSER_PACKAGES: [(&str, &str); 1] = [("chromium", "chromium fonts-inter")];
 const SCREENSHOT: &str = "docs/console.png";
 
 fn source_dir() -> PathBuf {
@@ -31,13 +32,13 @@ pub fn find_browser() -> Option<PathBuf> {
 /// Returns the path of a browser, installing Debian's Chromium if none is found.
 fn browser() -> Result<PathBuf> {
     if find_browser().is_none() {
-        tools::apt(&[("chromium", "chromium fonts-inter")])?;
+        tools::apt(&BROWSER_PACKAGES)?;
     }
     find_browser().context("Chromium is not in PATH: set QUORATE_BROWSER to its path")
 }
 
 /// Installs the packages of the lock file once, and returns the directory that contains `node_modules`.
-fn node_tools() -> Result<PathBuf> {
+pub fn node_tools() -> Result<PathBuf> {
     ensure!(tools::found("node").and(tools::found("npm")).is_some(), NODE_MISSING);
     let _lock = tools::lock("npm")?;
     let locked = fs::read(source_dir().join("package-lock.json"))?;
@@ -50,10 +51,6 @@ fn node_tools() -> Result<PathBuf> {
         tools::write(&dir.join("complete"), "")?;
     }
     Ok(dir)
-}
-
-pub fn install() -> Result<()> {
-    node_tools().and_then(|_| browser()).map(drop)
 }
 
 /// A copy of the sources in a directory from which Node.js finds the installed packages.

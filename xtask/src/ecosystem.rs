@@ -1,14 +1,16 @@
-//! Installs Patroni, jetcd and microsoft/etcd3, and runs the tests that use them.
+//! Prepares the tests with Patroni, jetcd and microsoft/etcd3.
 
 use std::process::Command;
 
 use anyhow::Result;
+use tempfile::TempDir;
 
-use crate::build::BuildProfile;
-use crate::{cmd, tools};
+use crate::cmd;
 
-pub fn suite() -> Result<()> {
-    tools::apt(&[("patroni", "patroni python3-etcd"), ("mvn", "maven default-jdk-headless")])?;
+pub const PACKAGES: [(&str, &str); 2] = [("patroni", "patroni python3-etcd"), ("mvn", "maven default-jdk-headless")];
+
+/// Builds the Java and TypeScript examples, and returns their directory.
+pub fn build_examples() -> Result<TempDir> {
     // Build copies of the examples, so that the checkout gets no downloaded packages.
     let examples = tempfile::tempdir()?;
     cmd::run(Command::new("cp").arg("-RT").arg(cmd::root().join("examples/clients")).arg(examples.path()))?;
@@ -19,7 +21,5 @@ pub fn suite() -> Result<()> {
     ] {
         cmd::run(Command::new(program).args(args).current_dir(examples.path().join(language)))?;
     }
-    let mut tests = BuildProfile::Test.cargo("test")?;
-    tests.args(["--test=integration", "--", "--ignored", "ecosystem::"]);
-    cmd::run(tests.env("QUORATE_EXAMPLES", examples.path()))
+    Ok(examples)
 }

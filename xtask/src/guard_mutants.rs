@@ -9,7 +9,7 @@
 //! signatures, password hashing and the calls of the checks in `node/src` are not mutated.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -30,7 +30,7 @@ const TARGETS: [(&str, &str); 4] = [
 ];
 
 pub fn run() -> Result<()> {
-    let program = install()?;
+    let program = tools::cargo_tool("cargo-mutants", VERSION)?;
     let mut survivors = String::new();
     for (package, target) in TARGETS {
         survivors += &survivors_in(&program, package, target)?;
@@ -40,18 +40,6 @@ pub fn run() -> Result<()> {
         "these mutants survived; add a test, or exclude an equivalent mutant in .cargo/mutants.toml:\n{survivors}"
     );
     Ok(())
-}
-
-fn install() -> Result<PathBuf> {
-    let dir = cmd::cache_dir().join(format!("cargo-mutants-{VERSION}"));
-    let program = dir.join("bin/cargo-mutants");
-    let _lock = tools::lock("cargo-mutants")?;
-    if !program.exists() {
-        let mut install = cmd::cargo();
-        install.args(["install", "cargo-mutants", "--locked", "--debug", "--version", VERSION, "--root"]).arg(&dir);
-        cmd::run(install.env_remove("CARGO_TARGET_DIR").env("CARGO_PROFILE_DEV_DEBUG", "false"))?;
-    }
-    Ok(program)
 }
 
 /// Mutates one package in a temporary copy of the tree. Returns one line for each survivor.

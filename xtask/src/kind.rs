@@ -1,6 +1,7 @@
 //! Runs a local Kubernetes cluster with kind: one control plane node and two workers, with Quorate's images loaded.
 //!
 //! Only the Go toolchain and Debian's packages are required; an existing Docker engine or registry is used if available.
+//! The tests and `cargo xtask up --kubernetes` each have a cluster of their own.
 //! `up` returns a cluster that has passed a smoke test, and `down` removes everything except the cache.
 //! This module is independent of the tests that run on the cluster.
 
@@ -8,21 +9,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::cmd::{Programs, cache_dir, root};
 use crate::tools::run::{Run, step, wait_for};
 use crate::tools::{self, content_hash, write};
 
 mod engine;
+mod firewall;
 pub mod kubeadm;
 mod node_image;
 
 use engine::Engine;
 use node_image::NodeImage;
-pub use node_image::{BUSYBOX, copy, copy_libraries, fresh_dir};
+pub use node_image::{BUSYBOX, DEBOOTSTRAP_PACKAGES, copy, copy_libraries, debian_root, fresh_dir};
 
-const NAME: &str = "quorate";
 /// kubeadm's `imageRepository` and `imageTag` for the cluster's own store.
 const STORE_REPOSITORY: &str = "quorate.dev/kubeadm";
 const STORE_TAG: &str = env!("CARGO_PKG_VERSION");
@@ -31,8 +32,6 @@ const IMPORT_STORE: &str =
     "[Service]\nExecStartPost=/bin/sh -c 'ctr --namespace k8s.io images import /kind/store/store.tar'\n";
 /// Serializes changes to the cluster among xtask processes.
 const CLUSTER_LOCK: &str = "kind-cluster";
-/// The nodes in kind's naming, in the order of their zones a, b and c.
-pub const NODES: [&str; 3] = ["quorate-control-plane", "quorate-worker", "quorate-worker2"];
 /// Selects the IP family of pods and Services: `ipv4` (the default), `ipv6` or `dual`.
 const IP_FAMILY_VARIABLE: &str = "QUORATE_IP_FAMILY";
 /// The time limit for creating the cluster. Creation takes a minute on an idle machine with two cores, and several minutes on a busy
@@ -44,9 +43,73 @@ const LOAD_LIMIT_SECONDS: u64 = 180;
 /// The timeout for an API server response. A healthy server responds within it even on a busy machine.
 const ANSWER_LIMIT_SECONDS: u64 = 15;
 
+/// The owner of a cluster. The two clusters share only the Docker engine and its images.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KindSlot {
+    Up,
+    Test,
+}
+
+impl KindSlot {
+    pub const ALL: [KindSlot; 2] = [KindSlot::Test, KindSlot::Up];
+
+    fn name(self) -> &'static str {
+        match self {
+            KindSlot::Up => "quorate",
+            KindSlot::Test => "quorate-test",
+        }
+    }
+
+    /// The nodes in kind's naming, in the order of their zones a, b and c.
+    const fn nodes(self) -> [&'static str; 3] {
+        match self {
+            KindSlot::Up => ["quorate-control-plane", "quorate-worker", "quorate-worker2"],
+            KindSlot::Test => ["quorate-test-control-plane", "quorate-test-worker", "quorate-test-worker2"],
+        }
+    }
+
+    fn state_dir(self) -> PathBuf {
+        cache_dir().join(match self {
+            KindSlot::Up => "kind",
+            KindSlot::Test => "kind-test",
+        })
+    }
+
+    fn kubeconfig(self) -> PathBuf {
+        self.state_dir().join("kubeconfig")
+    }
+
+    fn audit_dir(self) -> PathBuf {
+        self.state_dir().join("audit")
+    }
+
+    /// The directory with the image of the cluster's own store, and with the systemd settings that import it.
+    fn store_dir(self) -> PathBuf {
+        self.state_dir().join("store")
+    }
+
+    /// kind's configuration. It is written before the cluster is created, so it shows that the cluster is xtask's.
+    fn config_file(self) -> PathBuf {
+        self.state_dir().join("kind.yaml")
+    }
+
+    /// The file that records the configuration and image from which the running cluster was created.
+    fn identity_file(self) -> PathBuf {
+        self.state_dir().join("identity")
+    }
+
+    /// Whether the cluster is running and its nodes are ready. This starts and builds nothing.
+    fn is_up(self) -> bool {
+        self.kubeconfig().exists()
+            && Engine::answering().is_some()
+            && ready_nodes(self, &cache_dir().join("bin/kubectl")).is_ok()
+    }
+}
+
 /// A cluster that is up.
 #[derive(Debug)]
 pub struct KindCluster {
+    slot: KindSlot,
     pub kubeconfig: PathBuf,
     /// The API server's audit log, on this machine; one JSON object a line.
     pub audit_log: PathBuf,
@@ -56,22 +119,19 @@ pub struct KindCluster {
 }
 
 /// Starts the kind cluster with a member from `programs` as its store. A running cluster is reused, and keeps the store that it has.
-pub fn up(programs: &Programs) -> Result<KindCluster> {
+pub fn up(slot: KindSlot, programs: &Programs) -> Result<KindCluster> {
     let started = Instant::now();
     let _lock = tools::lock(CLUSTER_LOCK)?;
-    let (kind, kubectl) = (tools::kind()?, tools::kubectl()?);
-    let engine = Engine::ensure()?;
-    let image = node_image::ensure(&engine)?;
-    let cluster =
-        KindCluster { kubeconfig: kubeconfig(), audit_log: audit_dir().join("audit.log"), engine, kubectl, kind };
-    let (config, identity) = configuration(&image)?;
-    if fs::read_to_string(identity_file()).is_ok_and(|found| found == identity) && is_up() {
+    let cluster = KindCluster::new(slot, Engine::ensure()?)?;
+    let image = node_image::ensure(&cluster.engine)?;
+    let (config, identity) = configuration(slot, &image)?;
+    if fs::read_to_string(slot.identity_file()).is_ok_and(|found| found == identity) && slot.is_up() {
         eprintln!("[kind] reusing the running cluster ({:.1} s)", started.elapsed().as_secs_f64());
         return Ok(cluster);
     }
     cluster.delete()?;
     cluster.create(&image, &config, programs).inspect_err(|_| cluster.show_logs())?;
-    write(&identity_file(), identity)?;
+    write(&slot.identity_file(), identity)?;
     node_image::remove_others(&cluster.engine, &image)?;
     eprintln!("[kind] up after {:.1} s; KUBECONFIG={}", started.elapsed().as_secs_f64(), cluster.kubeconfig.display());
     if let Some(host) = cluster.engine.host() {
@@ -87,48 +147,55 @@ pub fn prepare() -> Result<()> {
     node_image::ensure(&Engine::ensure()?).map(drop)
 }
 
-/// Whether a Docker engine responds, in which case no engine has to be installed.
-pub fn has_engine() -> bool {
-    Engine::answering().is_some()
+/// Returns the change to the machine that [`prepare`] would need the user's consent for, if any.
+pub fn change_needed() -> Option<&'static str> {
+    match Engine::answering() {
+        None => Some(engine::START_ENGINE),
+        Some(engine) => node_image::must_be_built(&engine).then_some(node_image::BUILD_IMAGE),
+    }
 }
 
-/// Removes the cluster, and stops the Docker engine if xtask started it. The cache is kept.
-pub fn down() -> Result<()> {
-    let lock = tools::lock(CLUSTER_LOCK)?;
-    // Without a state directory, no cluster was ever created here, so there is no need to contact an engine.
-    if let Some(engine) = state_dir().exists().then(Engine::answering_or_restarted).flatten() {
-        let own = engine.is_own();
-        let cluster = KindCluster {
-            kubeconfig: kubeconfig(),
-            audit_log: audit_dir().join("audit.log"),
-            engine,
-            kubectl: tools::kubectl()?,
-            kind: tools::kind()?,
-        };
-        cluster.delete()?;
-        if own {
-            // kind does not delete its Docker network, so remove the network explicitly if xtask started the Docker engine. Ignore a
-            // failure, because the network does not exist if no cluster was ever created.
-            let network = cluster.engine.docker("removing kind's network").args(["network", "rm", "kind"]);
-            network.end()?;
-        }
+/// Removes a cluster. If xtask started the Docker engine and the other cluster does not exist, also stops the engine. The cache is kept.
+pub fn down(slot: KindSlot) -> Result<()> {
+    let _lock = tools::lock(CLUSTER_LOCK)?;
+    // Without a configuration, no cluster was created, so there is no need to contact an engine.
+    if slot.config_file().exists() {
+        let engine = Engine::answering_or_restarted().with_context(|| {
+            format!(
+                "no Docker engine responds, so the cluster {} was not removed; start the engine and run `cargo xtask down`, or \
+                 delete {} if the engine is gone",
+                slot.name(),
+                slot.state_dir().display()
+            )
+        })?;
+        KindCluster::new(slot, engine)?.delete()?;
     }
-    engine::stop_own()?;
-    drop(lock);
-    if state_dir().exists() {
-        fs::remove_dir_all(state_dir()).with_context(|| format!("cannot remove {}", state_dir().display()))?;
+    if slot.state_dir().exists() {
+        fs::remove_dir_all(slot.state_dir())
+            .with_context(|| format!("cannot remove {}", slot.state_dir().display()))?;
     }
-    Ok(())
+    if KindSlot::ALL.iter().any(|other| other.config_file().exists()) {
+        return Ok(());
+    }
+    engine::stop_own()
 }
 
-/// Removes the kind cluster if it still contains this namespace. The namespace shows that a suite was interrupted, and that suite may
-/// have left other objects behind too.
+/// Like [`down`], for the end of a test run, whose result does not depend on the removal.
+pub fn down_or_warn(slot: KindSlot) {
+    if let Err(error) = down(slot) {
+        eprintln!("[kind] not taken down (`cargo xtask down` tries again): {error:#}");
+    }
+}
+
+/// Removes the cluster of the tests if it still contains this namespace. The namespace shows that a suite was interrupted, and that
+/// suite may have left other objects behind too.
 pub fn down_if_left(namespace: &str) -> Result<()> {
-    if !is_up() {
+    let slot = KindSlot::Test;
+    if !slot.is_up() {
         return Ok(());
     }
     let found = Run::new(cache_dir().join("bin/kubectl"), "checking for objects from an earlier run")
-        .env("KUBECONFIG", kubeconfig())
+        .env("KUBECONFIG", slot.kubeconfig())
         .args(["get", "namespace", namespace, "--ignore-not-found", "-o=name", "--request-timeout=10s"])
         .limit(ANSWER_LIMIT_SECONDS)
         .output()?;
@@ -136,34 +203,7 @@ pub fn down_if_left(namespace: &str) -> Result<()> {
         return Ok(());
     }
     eprintln!("[kind] an interrupted run left the namespace {namespace}: recreating the cluster");
-    down()
-}
-
-/// Whether the cluster is running and its nodes are ready. This starts and builds nothing.
-pub fn is_up() -> bool {
-    kubeconfig().exists() && Engine::answering().is_some() && ready_nodes(&cache_dir().join("bin/kubectl")).is_ok()
-}
-
-fn state_dir() -> PathBuf {
-    cache_dir().join("kind")
-}
-
-fn kubeconfig() -> PathBuf {
-    state_dir().join("kubeconfig")
-}
-
-fn audit_dir() -> PathBuf {
-    state_dir().join("audit")
-}
-
-/// The directory with the image of the cluster's own store, and with the systemd settings that import it.
-fn store_dir() -> PathBuf {
-    state_dir().join("store")
-}
-
-/// The file that records the configuration and image from which the running cluster was created.
-fn identity_file() -> PathBuf {
-    state_dir().join("identity")
+    down(slot)
 }
 
 fn rig_file(name: &str) -> Result<String> {
@@ -180,10 +220,10 @@ fn ip_family() -> Result<String> {
 }
 
 /// Returns kind's configuration for this machine and image, and a string that identifies clusters created from that configuration.
-fn configuration(image: &NodeImage) -> Result<(String, String)> {
+fn configuration(slot: KindSlot, image: &NodeImage) -> Result<(String, String)> {
     let policy = rig_file("audit-policy.yaml")?;
     // The nodes mount this file, so it must be outside the checkout, which may be deleted while the cluster runs.
-    let policy_path = state_dir().join("audit-policy.yaml");
+    let policy_path = slot.state_dir().join("audit-policy.yaml");
     let cgroup_v1 = !Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     let mut kubelet = Vec::new();
     if cgroup_v1 {
@@ -193,23 +233,29 @@ fn configuration(image: &NodeImage) -> Result<(String, String)> {
         kubelet.push("cgroupDriver: cgroupfs");
     }
     let config = rig_file("kind.yaml")?
+        .replace("@NAME@", slot.name())
         .replace("@IP_FAMILY@", &ip_family()?)
         .replace("@KUBELET@", &kubelet.join("\n    "))
         .replace("@AUDIT_POLICY@", &policy_path.display().to_string())
-        .replace("@STORE_DIR@", &store_dir().display().to_string())
+        .replace("@STORE_DIR@", &slot.store_dir().display().to_string())
         .replace("@STORE_REPOSITORY@", STORE_REPOSITORY)
         .replace("@STORE_TAG@", STORE_TAG)
-        .replace("@AUDIT_DIR@", &audit_dir().display().to_string());
+        .replace("@AUDIT_DIR@", &slot.audit_dir().display().to_string());
     let hash = content_hash([config.as_bytes(), policy.as_bytes()]);
     Ok((config, format!("{} {hash}\n", image.name)))
 }
 
 impl KindCluster {
+    fn new(slot: KindSlot, engine: Engine) -> Result<KindCluster> {
+        let (kubeconfig, audit_log) = (slot.kubeconfig(), slot.audit_dir().join("audit.log"));
+        Ok(KindCluster { slot, kubeconfig, audit_log, engine, kubectl: tools::kubectl()?, kind: tools::kind()? })
+    }
+
     /// Loads an image from the Docker engine onto every node.
     pub fn load_image(&self, image: &str) -> Result<()> {
         step("kind", &format!("loading {image} onto the nodes"), || {
             self.kind("loading an image")
-                .args(["load", "docker-image", "--name", NAME, image])
+                .args(["load", "docker-image", "--name", self.slot.name(), image])
                 .limit(LOAD_LIMIT_SECONDS)
                 .run()
         })
@@ -218,7 +264,8 @@ impl KindCluster {
     /// Loads an image archive onto every node.
     pub fn load_archive(&self, archive: &Path) -> Result<()> {
         step("kind", &format!("loading {} onto the nodes", archive.display()), || {
-            let load = self.kind("loading an image archive").args(["load", "image-archive", "--name", NAME]);
+            let load =
+                self.kind("loading an image archive").args(["load", "image-archive", "--name", self.slot.name()]);
             load.arg(archive).limit(LOAD_LIMIT_SECONDS).run()
         })
     }
@@ -244,18 +291,23 @@ impl KindCluster {
     }
 
     fn create(&self, image: &NodeImage, config: &str, programs: &Programs) -> Result<()> {
-        fresh_dir(&audit_dir())?;
-        fresh_dir(&store_dir().join("image"))?;
-        crate::release::kubeadm_image(programs, STORE_REPOSITORY, STORE_TAG, &store_dir().join("image/store.tar"))?;
-        write(&store_dir().join("unit/store.conf"), IMPORT_STORE)?;
-        let policy = state_dir().join("audit-policy.yaml");
+        fresh_dir(&self.slot.audit_dir())?;
+        fresh_dir(&self.slot.store_dir().join("image"))?;
+        crate::release::kubeadm_image(
+            programs,
+            STORE_REPOSITORY,
+            STORE_TAG,
+            &self.slot.store_dir().join("image/store.tar"),
+        )?;
+        write(&self.slot.store_dir().join("unit/store.conf"), IMPORT_STORE)?;
+        let policy = self.slot.state_dir().join("audit-policy.yaml");
         // If `down` ran while the engine was stopped, the engine later restarts the old nodes and creates their missing mounts as
         // directories.
         if policy.is_dir() {
             fs::remove_dir(&policy).with_context(|| format!("cannot remove {}", policy.display()))?;
         }
         write(&policy, rig_file("audit-policy.yaml")?)?;
-        let config_path = state_dir().join("kind.yaml");
+        let config_path = self.slot.config_file();
         write(&config_path, config)?;
         step("kind", &format!("creating a cluster of three nodes from {}", image.name), || {
             self.kind("kind create cluster")
@@ -267,7 +319,7 @@ impl KindCluster {
         })?;
         self.engine.weigh_containers()?;
         if image.local {
-            for node in NODES {
+            for node in self.slot.nodes() {
                 let make = ["exec", node, "pod-network", &ip_family()?];
                 self.docker("creating the pod network").args(make).run()?;
             }
@@ -291,27 +343,36 @@ impl KindCluster {
 
     fn delete(&self) -> Result<()> {
         let nodes = self.kind("listing clusters").args(["get", "clusters", "-q"]).output()?;
-        if !nodes.lines().any(|line| line == NAME) {
+        if !nodes.lines().any(|line| line == self.slot.name()) {
             return Ok(());
         }
+        ensure!(
+            self.slot.config_file().exists(),
+            "a kind cluster named {0} exists, but was not created with the cache {1}; if it is no longer needed, remove it with \
+             `{2}{3} delete cluster --name {0}`",
+            self.slot.name(),
+            cache_dir().display(),
+            self.engine.host().map(|host| format!("DOCKER_HOST={host} ")).unwrap_or_default(),
+            self.kind.display()
+        );
         step("kind", "deleting the cluster", || {
             // Unpause the nodes first, because a node that a test has paused cannot be removed.
-            for node in NODES {
+            for node in self.slot.nodes() {
                 self.docker("resuming a node").args(["unpause", node]).end()?;
             }
             self.kind("kind delete cluster")
-                .args(["delete", "cluster", "--name", NAME])
+                .args(["delete", "cluster", "--name", self.slot.name()])
                 .limit(DELETE_LIMIT_SECONDS)
                 .run()
         })?;
-        if identity_file().exists() {
-            fs::remove_file(identity_file()).context("cannot remove the cluster's identity file")?;
+        if self.slot.identity_file().exists() {
+            fs::remove_file(self.slot.identity_file()).context("cannot remove the cluster's identity file")?;
         }
         Ok(())
     }
 
     fn nodes_ready(&self) -> Result<()> {
-        ready_nodes(&self.kubectl)
+        ready_nodes(self.slot, &self.kubectl)
     }
 
     /// Pins DNS to the node that tests never drain or stop, so that a node failure does not also break name resolution.
@@ -327,7 +388,7 @@ impl KindCluster {
         self.kubectl("waiting for CoreDNS").args(dns).limit(130).run()?;
         // Remove the objects that an earlier, failed check left behind.
         self.clear_check(true)?;
-        let manifest = rig_file("check.yaml")?.replace("@BUSYBOX@", BUSYBOX);
+        let manifest = rig_file("check.yaml")?.replace("@BUSYBOX@", BUSYBOX).replace("@NAME@", self.slot.name());
         self.kubectl("creating the check's pods").args(["apply", "-f", "-"]).input(manifest).run()?;
         let wait =
             ["-n", "quorate-check", "wait", "pod/client", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=150s"];
@@ -361,7 +422,7 @@ impl KindCluster {
 
     /// Prints the logs that explain most failures to start the cluster.
     fn show_logs(&self) {
-        for node in NODES {
+        for node in self.slot.nodes() {
             let log = self.docker("log").args(["logs", "--tail", "15", node]).end();
             if let Ok(log) = log {
                 eprintln!("--- log of {node}\n{}{}", log.stdout, log.stderr);
@@ -371,7 +432,7 @@ impl KindCluster {
                 eprintln!("--- journal of {node}\n{}{}", log.stdout, log.stderr);
             }
         }
-        if kubeconfig().exists() {
+        if self.slot.kubeconfig().exists() {
             let pods = self.kubectl("pods").args(["get", "pods", "-A", "-o", "wide", "--request-timeout=5s"]).end();
             if let Ok(pods) = pods {
                 eprintln!("--- pods\n{}{}", pods.stdout, pods.stderr);
@@ -381,16 +442,16 @@ impl KindCluster {
     }
 }
 
-fn ready_nodes(kubectl: &Path) -> Result<()> {
+fn ready_nodes(slot: KindSlot, kubectl: &Path) -> Result<()> {
     let template = r#"{range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
     let list = Run::new(kubectl, "asking for the nodes")
-        .env("KUBECONFIG", kubeconfig())
+        .env("KUBECONFIG", slot.kubeconfig())
         .args(["get", "nodes", &format!("-o=jsonpath={template}"), "--request-timeout=10s"])
         .limit(ANSWER_LIMIT_SECONDS)
         .output()?;
     let ready = list.lines().filter(|line| line.ends_with(" True")).count();
-    if ready != NODES.len() {
-        bail!("{ready} of {} nodes are ready:\n{list}", NODES.len());
+    if ready != slot.nodes().len() {
+        bail!("{ready} of {} nodes are ready:\n{list}", slot.nodes().len());
     }
     Ok(())
 }
@@ -503,7 +564,7 @@ mod tests {
     fn the_kind_configuration_has_no_unfilled_placeholder() {
         for local in [true, false] {
             let image = NodeImage { name: "n".to_owned(), local };
-            let (config, _) = configuration(&image).unwrap();
+            let (config, _) = configuration(KindSlot::Test, &image).unwrap();
             let open = config.lines().find(|line| !line.trim_start().starts_with('#') && line.contains('@'));
             assert_eq!(open, None);
             assert_eq!(config.contains("cgroupDriver: cgroupfs"), local);

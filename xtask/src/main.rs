@@ -32,9 +32,12 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
     name = "cargo xtask",
     bin_name = "cargo xtask",
     about = "Build, run, test and measure Quorate",
-    long_about = "Build, run, test and measure Quorate.\n\nThe two to know:\n  cargo xtask up     a live three-member cluster on this machine\n  cargo xtask test   everything a change must pass"
+    long_about = "Build, run, test and measure Quorate.\n\nThe two to know:\n  cargo xtask up     a live three-member cluster on this machine\n  cargo xtask test   the tests that need only Rust, a C compiler and make"
 )]
 struct Cli {
+    /// Allow changes that need root, without asking: installing Debian packages, and running a private Docker engine for kind
+    #[arg(long, global = true)]
+    install: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -43,12 +46,12 @@ struct Cli {
 enum Command {
     /// Builds both programs and runs examples/orders.yaml as a live cluster: local processes, or kind with --kubernetes
     Up(up::UpArgs),
-    /// Removes the cluster that `up --kubernetes` created
+    /// Removes the kind clusters that `up --kubernetes` and the tests have left running
     Down,
     /// Builds `kubectl-quorate`, the kubectl plugin, and prints where it is
     Plugin(chores::PluginArgs),
-    /// Runs every check that a change must pass: formatting, lints, unit and script tests, simulations, and tests with real processes
-    /// and on kind
+    /// Checks formatting and lints, and runs the unit tests, the simulator and real clusters. `--system` runs the tests that need other
+    /// software
     Test(test::TestArgs),
     /// Runs only the end-to-end suites
     E2e(suite::E2eArgs),
@@ -71,7 +74,7 @@ enum Command {
     Release(release::ReleaseArgs),
     /// Regenerates the fixtures of an earlier version by building and running it
     Fixtures {
-        /// The version, such as 0.4, or its short commit
+        /// The version, such as 0.5, or its short commit
         release: String,
     },
     /// Regenerates docs/console.png, the screenshot of the web console in the README
@@ -82,7 +85,7 @@ enum Command {
     Fix,
     /// Installs third-party tools into the cache and prints their paths
     Tools(tools::command::ToolsArgs),
-    /// Starts only the kind cluster, without installing Quorate
+    /// Starts only the kind cluster of the tests, without installing Quorate
     #[command(hide = true)]
     Kind,
     /// Prints a completion script for a shell
@@ -96,9 +99,18 @@ struct PassArgs {
 }
 
 fn main() -> anyhow::Result<()> {
-    match Cli::parse().command {
+    // Move the flag to the front, because some commands pass everything after their first argument on to another program.
+    let mut words: Vec<_> = std::env::args_os().collect();
+    if words.extract_if(1.., |word| word == "--install").count() > 0 {
+        words.insert(1, "--install".into());
+    }
+    let cli = Cli::parse_from(words);
+    if cli.install {
+        tools::host::grant_consent();
+    }
+    match cli.command {
         Command::Up(args) => up::up(&args),
-        Command::Down => kind::down(),
+        Command::Down => kind::KindSlot::ALL.into_iter().try_for_each(kind::down),
         Command::Plugin(args) => chores::plugin(&args),
         Command::Test(args) => test::test(&args),
         Command::E2e(args) => suite::e2e(&args),

@@ -6,8 +6,9 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
-use crate::baseline::RELEASE_0_4;
+use crate::baseline::LATEST_RELEASE;
 use crate::cmd::{self, Programs};
+use crate::kind::KindSlot;
 use crate::{compatibility, kind, release, tools};
 
 /// The image that the suite builds, loads and passes to the chart.
@@ -94,17 +95,17 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
     }
     let programs = if args.release { cmd::release_programs(&PROGRAMS) } else { cmd::build_programs(&PROGRAMS) }?;
     match args.which {
-        Which::Local => local_suite(&programs),
+        Which::Local => local_suite(&programs, Some(tools::etcdctl()?)),
         Which::Kubernetes => kubernetes_suite(&programs, args),
-        Which::Both => local_suite(&programs).and_then(|()| kubernetes_suite(&programs, args)),
+        Which::Both => local_suite(&programs, Some(tools::etcdctl()?)).and_then(|()| kubernetes_suite(&programs, args)),
         Which::Monitoring => monitoring_suite(&programs),
         Which::Hosted => hosted_suite(&programs, args),
         Which::Clients => crate::clients::suite(&programs).and_then(|()| crate::clients::applications(&programs)),
         Which::Fixtures => compatibility::check_fixtures(&programs),
-        Which::Upgrade => compatibility::rolling_upgrade(&programs, &RELEASE_0_4),
+        Which::Upgrade => compatibility::rolling_upgrade(&programs, &LATEST_RELEASE),
         Which::Release => {
             release::check::files(&programs)?;
-            let result = release::check::on_kind(&programs, &RELEASE_0_4, args.all);
+            let result = release::check::on_kind(&programs, &LATEST_RELEASE, args.all);
             remove_cluster(args);
             result
         }
@@ -113,14 +114,17 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
 
 /// Starts the kind cluster without installing the operator.
 pub fn kind_cluster() -> Result<kind::KindCluster> {
-    kind::up(&cmd::build_programs(&["quorate-node", "quoratectl"])?)
+    kind::up(KindSlot::Test, &cmd::build_programs(&["quorate-node", "quoratectl"])?)
 }
 
-pub fn local_suite(programs: &Programs) -> Result<()> {
+/// Runs the operator in local mode. Without `etcdctl`, the scenario that uses it is left out.
+pub fn local_suite(programs: &Programs, etcdctl: Option<PathBuf>) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.current_dir(cmd::root()).arg("local");
     command.arg("--operator").arg(programs.operator()).arg("--node").arg(programs.node());
-    command.arg("--etcdctl").arg(tools::etcdctl()?);
+    if let Some(etcdctl) = etcdctl {
+        command.arg("--etcdctl").arg(etcdctl);
+    }
     command.args(["--manifest", "examples/orders.yaml"]);
     cmd::run(&mut command)
 }
@@ -154,7 +158,7 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     if !args.current_context {
         kind::down_if_left(TEST_NAMESPACE)?;
     }
-    let target = TestCluster::bring_up(programs, &tools, args.current_context)?;
+    let target = TestCluster::bring_up(KindSlot::Test, programs, &tools, args.current_context)?;
     let audit_from = target.audit_log_bytes();
     // Install and then upgrade, as a user who runs the install command twice would.
     let install = || target.install_chart(&["certManager=true"]);
@@ -164,18 +168,15 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     result
 }
 
-/// Removes the kind cluster. A failure to remove it does not change the result of the tests.
+/// Removes the kind cluster.
 fn remove_cluster(args: &E2eArgs) {
-    if args.keep || args.current_context {
-        return;
-    }
-    if let Err(error) = kind::down() {
-        eprintln!("[kind] not taken down (`cargo xtask down` tries again): {error:#}");
+    if !args.keep && !args.current_context {
+        kind::down_or_warn(KindSlot::Test);
     }
 }
 
 pub fn hosted_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
-    let target = TestCluster::bring_up(programs, &[programs.node()], args.current_context)?;
+    let target = TestCluster::bring_up(KindSlot::Test, programs, &[programs.node()], args.current_context)?;
     let mut command = Command::new(programs.e2e());
     command.current_dir(cmd::root()).arg("hosted").env("KUBECONFIG", &target.kubeconfig);
     command.arg("--kubectl").arg(&target.kubectl).args(["--image", DRIVER_IMAGE, "--operator-namespace", NAMESPACE]);
@@ -199,7 +200,12 @@ pub struct TestCluster {
 
 impl TestCluster {
     /// Starts the test cluster and loads the images. `tools` are added to the end-to-end driver's image, if the driver was built.
-    pub fn bring_up(programs: &Programs, tools: &[PathBuf], current_context: bool) -> Result<TestCluster> {
+    pub fn bring_up(
+        slot: KindSlot,
+        programs: &Programs,
+        tools: &[PathBuf],
+        current_context: bool,
+    ) -> Result<TestCluster> {
         let kubectl = crate::tools::kubectl()?;
         let helm = crate::tools::helm()?;
         if current_context {
@@ -208,7 +214,7 @@ impl TestCluster {
                 .context("--current-context needs KUBECONFIG to name the cluster's file")?;
             return Ok(TestCluster { kubeconfig, kubectl, helm, kind: None });
         }
-        let cluster = kind::up(programs)?;
+        let cluster = kind::up(slot, programs)?;
         kind::build_image(programs, IMAGE)?;
         cluster.load_image(IMAGE)?;
         if programs.e2e().exists() {

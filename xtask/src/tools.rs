@@ -13,23 +13,22 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::cmd::{cache_dir, root};
+use crate::cmd::{self, cache_dir, root};
 
 pub mod command;
+pub mod host;
 mod prebuilt;
 pub mod run;
 
+pub use host::{apt, as_root, is_root};
 use run::{Run, step};
 
 /// The time limit of a Go build. It allows for a cold build of all of Kubernetes on a small, busy machine. A longer build is assumed to
 /// hang.
 const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
-/// The time limit of apt-get. It allows for installing Debian packages from a nearby mirror. A longer installation is assumed to hang.
-const APT_LIMIT_SECONDS: u64 = 10 * 60;
 
 /// The Go flags that turn off optimization, inlining and debug data. All quick builds use these flags, because builds share compiled
 /// packages only if their flags are the same.
@@ -192,6 +191,19 @@ pub fn kubernetes() -> Result<PathBuf> {
 /// The version of the Kubernetes programs, including the leading `v`.
 pub fn kubernetes_version() -> Result<String> {
     prebuilt::package_of(KUBECTL.name).map_or_else(|| KUBECTL.version(), |package| Ok(format!("v{}", package.version)))
+}
+
+/// Installs a program from crates.io into the cache, and returns its path.
+pub fn cargo_tool(name: &str, version: &str) -> Result<PathBuf> {
+    let dir = cache_dir().join(format!("{name}-{version}"));
+    let program = dir.join("bin").join(name);
+    let _lock = lock(name)?;
+    if !program.exists() {
+        let mut install = cmd::cargo();
+        install.args(["install", name, "--locked", "--debug", "--version", version, "--root"]).arg(&dir);
+        cmd::run(install.env_remove("CARGO_TARGET_DIR").env("CARGO_PROFILE_DEV_DEBUG", "false"))?;
+    }
+    Ok(program)
 }
 
 /// Takes a named lock in the cache, so that only one thread or process builds an artifact at a time.
@@ -363,46 +375,6 @@ pub fn found(program: &str) -> Option<PathBuf> {
         .chain(["/usr/sbin".into(), "/sbin".into()])
         .map(|dir| dir.join(program))
         .find(|candidate| candidate.is_file())
-}
-
-pub fn is_root() -> bool {
-    Command::new("id").arg("-u").output().is_ok_and(|output| output.stdout == b"0\n")
-}
-
-/// A command that runs as root: directly if the user is root, and otherwise through non-interactive sudo.
-pub fn as_root(program: &str, purpose: impl Into<String>) -> Run {
-    if is_root() { Run::new(program, purpose) } else { Run::new("sudo", purpose).arg("-n").arg(program) }
-}
-
-/// Installs the Debian package of each listed program that is missing.
-pub fn apt(wanted: &[(&str, &str)]) -> Result<()> {
-    let _lock = lock("apt")?;
-    let packages: Vec<&str> = wanted
-        .iter()
-        .filter(|(program, _)| found(program).is_none())
-        .flat_map(|(_, packages)| packages.split(" "))
-        .collect();
-    if packages.is_empty() {
-        return Ok(());
-    }
-    let list = packages.join(" ");
-    if found("apt-get").is_none() {
-        bail!(
-            "missing on this machine: {list} (Debian package names); apt-get is not available, so install them manually"
-        );
-    }
-    if !is_root() && found("sudo").is_none() {
-        bail!("missing on this machine: {list}; neither root nor sudo: run `apt-get install {list}` as root");
-    }
-    step("tools", &format!("apt-get install {list}"), || {
-        // Always update the package index. Even a day-old index can name files that no longer exist, and an update takes only seconds.
-        as_root("apt-get", "apt-get update").args(["update", "-q"]).limit(APT_LIMIT_SECONDS).run()?;
-        as_root("env", format!("apt-get install {list}"))
-            .args(["DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "-q", "--no-install-recommends"])
-            .args(&packages)
-            .limit(APT_LIMIT_SECONDS)
-            .run()
-    })
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::build::BuildProfile;
+use crate::kind::KindSlot;
 use crate::{cmd, kind, suite, tools};
 
 #[derive(Args, Debug)]
@@ -112,9 +113,9 @@ fn local(args: &UpArgs) -> Result<()> {
 fn kubernetes(args: &UpArgs) -> Result<()> {
     let programs = args.profile(BuildProfile::Test).build(&crate::release::IMAGE_PROGRAMS, &[])?;
     if args.fresh && !args.current_context {
-        kind::down()?;
+        kind::down(KindSlot::Up)?;
     }
-    let target = suite::TestCluster::bring_up(&programs, &[tools::etcdctl()?], args.current_context)?;
+    let target = suite::TestCluster::bring_up(KindSlot::Up, &programs, &[tools::etcdctl()?], args.current_context)?;
     target.install_chart(&[])?;
     let file = cmd::root().join(&args.file).display().to_string();
     target.kubectl(&["apply", "-f", &file])?;

@@ -80,7 +80,7 @@ pub fn measure(mut flags: Vec<String>) -> Result<()> {
     for section in sections.iter().filter(|section| selected.contains(&section.name)) {
         eprintln!("{}: cargo xtask bench {}", section.name, section.args);
         let mut args: Vec<String> = section.args.split_whitespace().map(str::to_owned).collect();
-        args.extend(programs.iter().map(|dir| format!("--programs={dir}")));
+        args.push(programs.as_ref().map_or_else(|| "--release".to_owned(), |dir| format!("--programs={dir}")));
         let output = cmd::output(command(&args)?.current_dir(cmd::root()).stderr(Stdio::inherit()))?;
         println!("{output}");
         if section.results.is_some() {

@@ -69,6 +69,9 @@ enum ConformanceTarget {
     Quorate,
 }
 
+pub const PACKAGES: [(&str, &str); 3] =
+    [("ip", "iproute2"), ("unshare", "util-linux"), ("protoc", "protobuf-compiler libprotobuf-dev")];
+
 #[derive(Args, Debug)]
 pub struct ConformanceArgs {
     /// Suites to run [default: all]
@@ -97,7 +100,7 @@ fn selected<T: ValueEnum + PartialEq>(given: &[T]) -> impl Iterator<Item = T> {
 }
 
 pub fn conformance(args: &ConformanceArgs) -> Result<()> {
-    tools::apt(&[("ip", "iproute2"), ("unshare", "util-linux")])?;
+    tools::apt(&PACKAGES)?;
     let (mut tables, mut summaries, mut problems) = (String::new(), String::new(), Vec::new());
     for suite in selected(&args.suite) {
         let mut columns = Vec::new();

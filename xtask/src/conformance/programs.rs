@@ -75,7 +75,6 @@ fn go_tests(suite: ConformanceSuite) -> Result<PathBuf> {
 }
 
 fn crate_tests() -> Result<Vec<NamedProgram>> {
-    tools::apt(&[("protoc", "protobuf-compiler libprotobuf-dev")])?;
     let dir = work_dir().join("etcd-client-build");
     let download = dir.join("download/Cargo.toml");
     tools::write(&download, CRATE_MANIFEST)?;

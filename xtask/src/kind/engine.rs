@@ -4,14 +4,17 @@
 //! module is independent of Kubernetes.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
+use super::firewall;
 use crate::cmd::{cache_dir, root};
+use crate::tools::host::require_consent;
 use crate::tools::run::{Run, last_lines, step, wait_for};
 use crate::tools::{apt, as_root, is_root};
 
@@ -26,23 +29,14 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// The time limit for stopping the engine, which gives each container ten seconds to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(40);
 
-/// A script that raises the containers' CPU shares under cgroup v1. By default, all containers together have the weight of a single
-/// process (1024), so a concurrent build would starve the members and cause elections. The script does nothing if the cgroup file does
-/// not exist.
-const WEIGH_CONTAINERS: &str = "f=/sys/fs/cgroup/cpu/docker/cpu.shares; [ ! -e $f ] || echo 16384 >$f";
+/// The CPU shares of all containers together under cgroup v1. By default, they have the weight of a single process, so busy processes
+/// beside them would starve the members and cause elections.
+pub(super) const CONTAINER_SHARES: &str = "/sys/fs/cgroup/cpu/docker/cpu.shares";
+const RAISED_SHARES: &str = "16384";
 
-/// A script that saves the IP forwarding setting and the iptables FORWARD policy. Docker changes both, and they are restored at
-/// shutdown.
-const NOTE_FORWARDING: &str = "{ cat /proc/sys/net/ipv4/ip_forward; iptables -S FORWARD | sed -n 's/^-P FORWARD //p'; } \
-     >/run/quorate/forwarding";
-/// A script that restores the saved forwarding settings. Of the iptables rules, it removes only the private engine's chains and the
-/// rules that jump to them.
-const RESTORE_FORWARDING: &str = "set -eu
-    [ -e /run/quorate/forwarding ] || exit 0
-    { read -r forward; read -r policy; } </run/quorate/forwarding
-    iptables-save | grep -v DOCKER | sed \"s/^:FORWARD [A-Z]*/:FORWARD $policy/\" | iptables-restore
-    echo \"$forward\" >/proc/sys/net/ipv4/ip_forward
-    rm /run/quorate/forwarding";
+/// What the user agrees to before the private engine starts.
+pub const START_ENGINE: &str =
+    "install Docker if it is missing, and run a private Docker engine, which changes firewall rules until it stops";
 
 /// A running Docker engine.
 #[derive(Debug, Clone)]
@@ -82,10 +76,13 @@ impl Engine {
                 Engine::answering().context("no answer to `docker version`")
             });
         }
+        refuse_other_engine()?;
+        require_consent(START_ENGINE)?;
         apt(&[("dockerd", "docker.io"), ("iptables", "iptables"), ("jq", "jq"), ("ip", "iproute2")])?;
         // Debian 13 packages the client separately. On Debian 12 and Ubuntu, `docker.io` has already provided it.
         apt(&[("docker", "docker-cli")])?;
-        step("kind", "starting a private Docker engine", start)
+        // With systemd, installing the package also starts the system's engine.
+        Engine::answering().map_or_else(|| step("kind", "starting a private Docker engine", start), Ok)
     }
 
     pub fn is_own(&self) -> bool {
@@ -94,10 +91,10 @@ impl Engine {
 
     /// Raises the CPU shares of the private engine's containers. Call it after they have been created.
     pub fn weigh_containers(&self) -> Result<()> {
-        if !self.is_own() {
+        if !self.is_own() || !Path::new(CONTAINER_SHARES).exists() {
             return Ok(());
         }
-        as_root("sh", "raising the containers' CPU shares").args(["-c", WEIGH_CONTAINERS]).run()
+        as_root("tee", "raising the containers' CPU shares").arg(CONTAINER_SHARES).input(RAISED_SHARES).run()
     }
 
     /// The `DOCKER_HOST` of this engine, or `None` if it is the environment's default.
@@ -130,8 +127,9 @@ impl Engine {
 
     /// Creates an image from a directory tree.
     pub fn import(&self, image: &str, tree: &Path, changes: &[String]) -> Result<()> {
-        // Only tar runs as root, to read protected files. `docker import` runs as the current user.
-        let sudo = if is_root() { "" } else { "sudo -n " };
+        // If the tree belongs to root, tar runs as root to read its protected files. `docker import` runs as the current user.
+        let is_protected = !is_root() && fs::metadata(tree)?.uid() == 0;
+        let sudo = if is_protected { "sudo -n " } else { "" };
         let flags: Vec<String> = changes.iter().map(|change| quoted(&format!("--change={change}"))).collect();
         let script = format!(
             "set -o pipefail; {sudo}tar --create --numeric-owner -C {} . | docker import {} - {}",
@@ -160,13 +158,33 @@ fn data_dir() -> PathBuf {
 }
 
 fn log_file() -> PathBuf {
-    cache_dir().join("kind").join("dockerd.log")
+    cache_dir().join("dockerd.log")
+}
+
+/// Whether a Docker daemon other than the private one runs in this network namespace, or in one that this user cannot inspect.
+fn has_other_engine() -> bool {
+    let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+    let pids =
+        fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.file_name().display().to_string());
+    let own = own_pid();
+    let mut others = pids.filter(|pid| is_dockerd(pid) && Some(pid) != own.as_ref());
+    others.any(|pid| network(&pid).is_none_or(|other| Some(other) == network("self")))
+}
+
+/// Two engines would overwrite each other's firewall rules.
+fn refuse_other_engine() -> Result<()> {
+    ensure!(
+        !has_other_engine(),
+        "a Docker engine is running, but `docker version` cannot reach it; add this user to the group `docker`, or set DOCKER_HOST"
+    );
+    Ok(())
 }
 
 fn start() -> Result<Engine> {
+    refuse_other_engine()?;
     clear_runtime_dir()?;
     as_root("mkdir", format!("making {RUNTIME_DIR}")).args(["-p", RUNTIME_DIR]).run()?;
-    as_root("sh", "saving the IP forwarding settings").args(["-c", NOTE_FORWARDING]).run()?;
+    firewall::save(Path::new(RUNTIME_DIR))?;
     let group = Run::new("id", "asking for this user's group").arg("-gn").output()?;
     let mut arguments = vec![
         format!("--data-root={}", data_dir().display()),
@@ -211,32 +229,52 @@ fn start() -> Result<Engine> {
         if engine.answers() { Ok(()) } else { bail!("no answer at {}", socket().display()) }
     })
     .with_context(|| format!("log of dockerd:\n{}", tail(&log_path)))?;
+    firewall::save_started(Path::new(RUNTIME_DIR))?;
     Ok(engine)
 }
 
 /// Stops the private engine, if any, and removes its files in `/run` and its network interfaces.
 pub fn stop_own() -> Result<()> {
-    let Some(pid) = own_pid() else {
-        return clear_runtime_dir();
+    // An engine that was started with another cache may have clusters that this cache does not know.
+    let uses_this_cache = |pid: String| {
+        let flag = format!("--data-root={}", data_dir().display());
+        fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.split('\0').any(|word| word == flag))
     };
+    if !own_pid().map_or_else(|| log_file().exists(), uses_this_cache) {
+        return Ok(());
+    }
+    if let Some(engine) = Engine::answering().filter(Engine::is_own) {
+        // kind does not delete its network. Ignore a failure, because the network does not exist if no cluster was created.
+        engine.docker("removing kind's network").args(["network", "rm", "kind"]).end()?;
+    }
+    own_pid().map_or(Ok(()), |pid| terminate(&pid))?;
+    clear_runtime_dir()?;
+    if log_file().exists() {
+        fs::remove_file(log_file()).with_context(|| format!("cannot remove {}", log_file().display()))?;
+    }
+    Ok(())
+}
+
+fn terminate(pid: &str) -> Result<()> {
     step("kind", "stopping the private Docker engine", || {
-        as_root("kill", "stopping dockerd").args(["-TERM", &pid]).run()?;
+        as_root("kill", "stopping dockerd").args(["-TERM", pid]).run()?;
         wait_for("the private dockerd to exit", STOP_LIMIT, || match own_pid() {
             None => Ok(()),
             Some(pid) => bail!("process {pid} still runs"),
         })
-        .with_context(|| format!("log of dockerd:\n{}", tail(&log_file())))?;
-        clear_runtime_dir()
+        .with_context(|| format!("log of dockerd:\n{}", tail(&log_file())))
     })
 }
 
 /// The private engine's PID, if that process is alive and is dockerd.
 fn own_pid() -> Option<String> {
-    let pid = fs::read_to_string(pid_file()).ok()?.trim().to_owned();
-    let comm = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
+    Some(fs::read_to_string(pid_file()).ok()?.trim().to_owned()).filter(|pid| is_dockerd(pid))
+}
+
+fn is_dockerd(pid: &str) -> bool {
     // An unreaped zombie does not count as alive.
-    let alive = fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "));
-    (comm.trim() == "dockerd" && alive).then_some(pid)
+    fs::read_to_string(format!("/proc/{pid}/stat"))
+        .is_ok_and(|stat| stat.contains(" (dockerd) ") && !stat.contains(") Z "))
 }
 
 /// Cleans up after a stopped engine: its files, the mount of its data directory, and the mounts of killed containers.
@@ -254,7 +292,10 @@ fn clear_runtime_dir() -> Result<()> {
     for mount in below.into_iter().rev() {
         as_root("umount", format!("unmounting {mount}")).args(["-l", mount]).run()?;
     }
-    as_root("sh", "restoring the IP forwarding settings").args(["-c", RESTORE_FORWARDING]).run()?;
+    // An engine that has started in the meantime depends on the same rules and settings.
+    if !has_other_engine() {
+        firewall::restore(Path::new(RUNTIME_DIR))?;
+    }
     as_root("rm", format!("removing {RUNTIME_DIR}")).args(["-rf", RUNTIME_DIR]).run()
 }
 

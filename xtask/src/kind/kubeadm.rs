@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{KindCluster, NODES, STORE_REPOSITORY, STORE_TAG, store_dir};
+use super::{KindCluster, KindSlot, STORE_REPOSITORY, STORE_TAG};
 use crate::cmd::Programs;
 use crate::tools::run::{step, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(240);
+const SLOT: KindSlot = KindSlot::Test;
+const NODES: [&str; 3] = SLOT.nodes();
 const FIRST: &str = NODES[0];
 const PKI: &str = "/etc/kubernetes/pki";
 const NEWER_TAG: &str = "99.0.0";
@@ -30,8 +32,8 @@ const STEPS: [(&str, KubeadmStep); 6] = [
 ];
 
 pub fn suite(programs: &Programs) -> Result<()> {
-    super::down()?;
-    let test = KubeadmTest(super::up(programs)?);
+    super::down(SLOT)?;
+    let test = KubeadmTest(super::up(SLOT, programs)?);
     for (number, (what, run)) in STEPS.iter().enumerate() {
         step("kubeadm", what, || run(&test))?;
         wait_for("a write", LIMIT, || {
@@ -42,7 +44,7 @@ pub fn suite(programs: &Programs) -> Result<()> {
     }
     let written = (0..STEPS.len()).map(|number| format!("step-{number}"));
     test.0.kubectl("reading the ConfigMaps").args(["get", "configmaps"]).args(written).run()?;
-    super::down()
+    super::down(SLOT)
 }
 
 struct KubeadmTest(KindCluster);
@@ -78,7 +80,7 @@ impl KubeadmTest {
     }
 
     fn join(&self) -> Result<()> {
-        self.0.load_archive(&store_dir().join("image/store.tar"))?;
+        self.0.load_archive(&SLOT.store_dir().join("image/store.tar"))?;
         let key =
             self.sh(FIRST, "kubeadm init phase upload-certs --upload-certs --config /kind/kubeadm.conf | tail -1")?;
         let join = self.sh(FIRST, "kubeadm token create --print-join-command")?;

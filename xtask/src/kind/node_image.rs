@@ -13,6 +13,7 @@ use anyhow::{Context, Result};
 
 use super::engine::Engine;
 use crate::cmd::{cache_dir, root};
+use crate::tools::host::require_consent;
 use crate::tools::run::{Run, step};
 use crate::tools::{self, apt, as_root, content_hash, write};
 
@@ -27,6 +28,7 @@ const CHOICE_VARIABLE: &str = "QUORATE_NODE_IMAGE";
 
 /// The repository name of locally built node images. The tag consists of the Kubernetes version and a hash of the build inputs.
 const REPOSITORY: &str = "quorate.dev/node";
+pub const DEBOOTSTRAP_PACKAGES: [(&str, &str); 1] = [("debootstrap", "debootstrap debian-archive-keyring")];
 const DEBIAN_RELEASE: &str = "bookworm";
 /// The Debian packages that a node needs in addition to the base system.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,\
@@ -53,6 +55,9 @@ const MASKED_UNITS: [&str; 14] = [
 pub const BUSYBOX: &str = "quorate.dev/busybox:1.35";
 const LOCAL_PATH: &str = "quorate.dev/local-path-provisioner:0.0.30";
 const ON_PATH: &str = "ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// What the user agrees to before an image is built.
+pub const BUILD_IMAGE: &str = "build a node image for kind, because the published image cannot be pulled";
 
 /// An image from which kind can create nodes.
 #[derive(Debug)]
@@ -88,6 +93,10 @@ fn is_built_here(engine: &Engine) -> Result<bool> {
     let probe =
         engine.docker("asking the registry").args(["manifest", "inspect", PUBLISHED]).limit(PROBE_LIMIT_SECONDS);
     Ok(!IS_PUBLISHED.get_or_init(|| engine.has_image(PUBLISHED) || probe.end().is_ok_and(|ended| ended.success())))
+}
+
+pub fn must_be_built(engine: &Engine) -> bool {
+    is_built_here(engine).unwrap_or(false) && local_name().is_ok_and(|name| !engine.has_image(&name))
 }
 
 fn published(engine: &Engine) -> Result<NodeImage> {
@@ -157,8 +166,11 @@ fn programs() -> Result<PathBuf> {
 }
 
 fn build(engine: &Engine, name: &str) -> Result<()> {
-    let bin = programs()?;
-    let rootfs = root_file_system()?;
+    require_consent(BUILD_IMAGE)?;
+    let (bin, rootfs) = std::thread::scope(|scope| {
+        let rootfs = scope.spawn(|| debian_root(DEBIAN_RELEASE, PACKAGES));
+        anyhow::Ok((programs()?, rootfs.join().expect("installing Debian does not panic")?))
+    })?;
     busybox(engine)?;
     let overlay = build_dir().join("overlay");
     fresh_dir(&overlay)?;
@@ -199,22 +211,22 @@ pub fn remove_others(engine: &Engine, kept: &NodeImage) -> Result<()> {
     Ok(())
 }
 
-/// Installs Debian's base system and the node's packages into a directory in the cache, unless that directory already exists. Returns
-/// the directory.
-fn root_file_system() -> Result<PathBuf> {
+/// Installs Debian's base system and these comma-separated packages into a directory in the cache, unless that directory already
+/// exists. Returns the directory.
+pub fn debian_root(release: &str, packages: &str) -> Result<PathBuf> {
     let _lock = tools::lock("rootfs")?;
-    let hash = content_hash([DEBIAN_RELEASE.as_bytes(), PACKAGES.as_bytes()]);
+    let hash = content_hash([release.as_bytes(), packages.as_bytes()]);
     let dir = build_dir().join(format!("rootfs-{}", &hash[..12]));
     if dir.exists() {
         return Ok(dir);
     }
-    apt(&[("debootstrap", "debootstrap debian-archive-keyring")])?;
+    apt(&DEBOOTSTRAP_PACKAGES)?;
     let part = dir.with_extension("part");
-    step("kind", &format!("debootstrap {DEBIAN_RELEASE}"), || {
+    step("kind", &format!("debootstrap {release}"), || {
         as_root("rm", "removing an unfinished debootstrap").args(["-rf"]).arg(&part).run()?;
         fs::create_dir_all(build_dir()).context("cannot make the cache's build directory")?;
         as_root("debootstrap", "debootstrap")
-            .args(["--variant=minbase", &format!("--include={PACKAGES}"), DEBIAN_RELEASE])
+            .args(["--variant=minbase", &format!("--include={packages}"), release])
             .arg(&part)
             .limit(DEBOOTSTRAP_LIMIT_SECONDS)
             .run()?;

@@ -16,6 +16,7 @@ use crate::cmd;
 
 /// The name of the simulator's package and of its program.
 pub const SIMULATOR: &str = "quorate-sim";
+const MEMBER: &str = "quorate-node";
 
 const BASELINE_LIMIT: Duration = Duration::from_secs(900);
 /// A check counts as hung if it exceeds its duration without a mutant multiplied by this factor, plus `HANG_MARGIN`.
@@ -126,6 +127,10 @@ impl CheckRunner {
         let mut command = Command::new(&program.path);
         // Remove UPDATE, because script tests would otherwise rewrite their expected output instead of failing.
         command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir).env_remove("UPDATE");
+        // Name the mutated programs, because a test that starts a member would otherwise build them again.
+        if let Some(member) = self.programs.get(&(MEMBER.to_owned(), MEMBER.to_owned())) {
+            command.env("QUORATE_PROGRAMS", member.path.with_file_name(""));
+        }
         Ok(command)
     }
 

@@ -85,6 +85,8 @@ fn package(programs: &Programs, dir: &Path) -> Result<()> {
     let args = ReleaseArgs {
         out: dir.into(),
         image_repository: REPOSITORY.into(),
+        kubeadm_image_repository: None,
+        print_repositories: false,
         download_url: None,
         signing_key: None,
         programs_from: None,
@@ -109,7 +111,7 @@ pub fn on_kind(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
 
     kind::down_if_left(TEST_NAMESPACE)?;
     kind::down_if_left(NAMESPACE)?;
-    let cluster = kind::up(programs)?;
+    let cluster = kind::up(kind::KindSlot::Test, programs)?;
     cluster.load_archive(&dir.join(host.image_archive()))?;
     cluster.load_archive(&old_image)?;
     kind::build_driver_image(&programs.e2e(), &[], DRIVER_IMAGE)?;

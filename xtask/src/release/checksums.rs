@@ -48,8 +48,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs ssh-keygen: `cargo xtask test tools`"]
     fn the_documented_verification_detects_tampering() {
-        crate::tools::apt(&[("ssh-keygen", "openssh-client")]).unwrap();
         let (keys, dist) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (key, dir) = (keys.path().join("key"), dist.path());
         let public_key = generate_key(&key);

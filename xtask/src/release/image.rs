@@ -59,7 +59,30 @@ pub fn parse_repository(repository: &str) -> Result<String> {
         host.is_none_or(|host| valid(host, ".-:")) && path.split('/').all(|part| valid(part, "._-")),
         "expected a lowercase repository without a scheme, tag or digest, such as example.com/team/quorate"
     );
+    ensure!(
+        !is_on_docker_hub(repository) || path.split('/').count() <= 2,
+        "Docker Hub has no nested repositories; use NAMESPACE/NAME, or begin with the host of another registry"
+    );
     Ok(repository.to_owned())
+}
+
+pub fn parse_kubeadm_repository(repository: &str) -> Result<String> {
+    ensure!(
+        repository.ends_with("/etcd"),
+        "kubeadm appends /etcd to its imageRepository, so the name must end in /etcd"
+    );
+    parse_repository(repository)
+}
+
+fn is_on_docker_hub(repository: &str) -> bool {
+    split_registry(repository).0.is_none_or(|host| host == "docker.io" || host.ends_with(".docker.io"))
+}
+
+/// Returns the default repository of the image for kubeadm. It is nested in `repository`, or beside it on Docker Hub.
+pub fn kubeadm_repository(repository: &str) -> String {
+    let has_namespace = split_registry(repository).1.contains('/');
+    let namespace = repository.rsplit_once('/').filter(|_| has_namespace && is_on_docker_hub(repository));
+    format!("{}/etcd", namespace.map_or(repository, |(namespace, _)| namespace))
 }
 
 /// Returns the fully qualified name of an image. The archive must use this name, because the kubelet finds images by their qualified
@@ -147,6 +170,21 @@ fn add_blob(layout: &Path, file: &Path, media_type: &str) -> Result<(Value, Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_image_for_kubeadm_is_not_nested_on_a_registry_without_nested_repositories() {
+        for (repository, expected) in [
+            ("example.com/team/quorate", "example.com/team/quorate/etcd"),
+            ("docker.io/team/quorate", "docker.io/team/etcd"),
+            ("team/quorate", "team/etcd"),
+            ("quorate", "quorate/etcd"),
+        ] {
+            assert_eq!(parse_kubeadm_repository(&kubeadm_repository(repository)).unwrap(), expected);
+        }
+        for refused in ["team/quorate/etcd", "example.com/team/quorate-etcd"] {
+            assert!(parse_kubeadm_repository(refused).is_err(), "{refused}");
+        }
+    }
     use crate::tools::run::Run;
 
     #[test]

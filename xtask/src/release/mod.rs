@@ -8,8 +8,8 @@
 //! - `kubectl-quorate-VERSION-PLATFORM.tar.gz`: The kubectl plugin.
 //! - `quorate-image-VERSION-linux-ARCH.tar`: The image `REPOSITORY:VERSION` as an OCI archive,
 //!   which `docker load` also reads.
-//! - `quorate-kubeadm-image-VERSION-linux-ARCH.tar`: The image `REPOSITORY/etcd:VERSION` for
-//!   kubeadm.
+//! - `quorate-kubeadm-image-VERSION-linux-ARCH.tar`: The image for kubeadm,
+//!   `REPOSITORY/etcd:VERSION` unless `--kubeadm-image-repository` names another repository.
 //! - `quorate-VERSION-PLATFORM.cdx.json`: A CycloneDX SBOM of the linked crates. It omits the Rust
 //!   standard library and the C library.
 //! - `quorate-VERSION.tgz`: The Helm chart, with `REPOSITORY` as its default.
@@ -38,6 +38,7 @@ mod image;
 mod manifests;
 pub mod packages;
 mod platform;
+pub mod portability;
 mod programs;
 mod sbom;
 
@@ -62,13 +63,12 @@ pub const IMAGE_PROGRAMS: [&str; 5] = ["quorate-operator", "quorate-node", PLUGI
 pub const CTL: &str = "quoratectl";
 /// The programs that are released as symbolic links to [`CTL`], which behaves as the name that it is called by.
 pub const CTL_LINKS: [&str; 2] = ["quorate-backup", "quorate-tx"];
-/// The packages that build [`IMAGE_PROGRAMS`].
-const IMAGE_PACKAGES: [&str; 5] =
-    ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres"];
-/// The program of the history checker. It is released but is not part of the image.
-const CHECKER: &str = "quorate-audit";
-/// The package that builds [`CHECKER`].
-const CHECKER_PACKAGE: &str = "quorate-checker";
+/// The programs that are released for Linux: those of the image, and the history checker.
+pub const LINUX_PROGRAMS: [&str; 6] =
+    ["quorate-operator", "quorate-node", PLUGIN, CTL, "quorate-postgres", "quorate-audit"];
+/// The packages that build [`LINUX_PROGRAMS`].
+pub const LINUX_PACKAGES: [&str; 6] =
+    ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres", "quorate-checker"];
 
 #[derive(Args, Debug)]
 pub struct ReleaseArgs {
@@ -78,6 +78,12 @@ pub struct ReleaseArgs {
     /// Repository that the image will be pushed to, without a tag
     #[arg(long, value_name = "REPOSITORY", default_value = "quorate", value_parser = image::parse_repository)]
     image_repository: String,
+    /// Repository of the image for kubeadm, which must end in /etcd [default: REPOSITORY/etcd, or NAMESPACE/etcd on Docker Hub]
+    #[arg(long, value_name = "REPOSITORY", value_parser = image::parse_kubeadm_repository)]
+    kubeadm_image_repository: Option<String>,
+    /// Print the repositories of the two images instead of building a release
+    #[arg(long)]
+    print_repositories: bool,
     /// URL under which the files will be published, for the krew manifest [default: the file URL of --out]
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     download_url: Option<String>,
@@ -88,8 +94,16 @@ pub struct ReleaseArgs {
     #[arg(long, value_name = "DIR")]
     programs_from: Option<PathBuf>,
     /// Only build the host's programs and write them to DIR/PLATFORM, for a later run with --programs-from
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["out", "image_repository", "download_url", "programs_from"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["out", "image_repository", "kubeadm_image_repository", "download_url", "programs_from"])]
     programs_to: Option<PathBuf>,
+}
+
+impl ReleaseArgs {
+    /// The repositories of the standard image and of the image for kubeadm.
+    fn repositories(&self) -> [String; 2] {
+        let kubeadm = self.kubeadm_image_repository.clone();
+        [self.image_repository.clone(), kubeadm.unwrap_or_else(|| image::kubeadm_repository(&self.image_repository))]
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,6 +123,15 @@ fn parse_url(url: &str) -> Result<String> {
 }
 
 pub fn release(args: &ReleaseArgs) -> Result<()> {
+    let [standard, kubeadm] = args.repositories();
+    ensure!(
+        standard != kubeadm,
+        "both images would be pushed to {standard}; set --kubeadm-image-repository to another repository"
+    );
+    if args.print_repositories {
+        println!("{standard}\n{kubeadm}");
+        return Ok(());
+    }
     let host = ReleasePlatform::host()?;
     if let Some(dir) = &args.programs_to {
         return stage(&cmd::release_programs(&host.programs())?, dir, Packaging::Release);
@@ -139,7 +162,7 @@ fn stage(built: &Programs, staged: &Path, packaging: Packaging) -> Result<()> {
     let dir = staged.join(host.to_string());
     programs::check_headers(host, &built.dir, packaging)?;
     step("release", "stripping programs", || programs::strip(built, &host.programs(), &dir, packaging))?;
-    programs::check_native(&dir, packaging)
+    programs::check_runnable(host, &dir, packaging)
 }
 
 /// Copies the programs of every platform in `from` into `staged/PLATFORM` and checks them.
@@ -148,7 +171,7 @@ fn import(from: &Path, staged: &Path) -> Result<()> {
         let dir = staged.join(platform.to_string());
         programs::import(platform, &from.join(platform.to_string()), &dir)?;
         if platform == ReleasePlatform::host()? {
-            programs::check_native(&dir, Packaging::Release)?;
+            programs::check_runnable(platform, &dir, Packaging::Release)?;
         }
     }
     Ok(())
@@ -170,7 +193,7 @@ fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()
     })?;
     for &platform in &platforms {
         step("release", &platform.to_string(), || {
-            package_platform(platform, &staged.join(platform.to_string()), &args.image_repository, dist, packaging)?;
+            package_platform(platform, &staged.join(platform.to_string()), &args.repositories(), dist, packaging)?;
             write(&dist.join(platform.file_name("quorate", "cdx.json")), sbom::generate(platform)?)
         })?;
     }
@@ -195,7 +218,7 @@ pub fn kubeadm_image(built: &Programs, repository: &str, tag: &str, out: &Path) 
 fn package_platform(
     platform: ReleasePlatform,
     bin: &Path,
-    repository: &str,
+    [repository, kubeadm_repository]: &[String; 2],
     dist: &Path,
     packaging: Packaging,
 ) -> Result<()> {
@@ -213,8 +236,8 @@ fn package_platform(
         let programs = [&IMAGE_PROGRAMS[..], &CTL_LINKS].concat();
         let standard = ImageVariant::standard(&programs);
         image::build(platform, bin, &standard, repository, VERSION, &dist.join(platform.image_archive()))?;
-        let (repository, archive) = (format!("{repository}/etcd"), dist.join(platform.kubeadm_image_archive()));
-        image::build(platform, bin, &ImageVariant::KUBEADM, &repository, VERSION, &archive)?;
+        let archive = dist.join(platform.kubeadm_image_archive());
+        image::build(platform, bin, &ImageVariant::KUBEADM, kubeadm_repository, VERSION, &archive)?;
     }
     Ok(())
 }
@@ -265,7 +288,8 @@ mod tests {
         fs::create_dir(&dist).unwrap();
         for platform in platforms {
             let bin = staged.join(platform.to_string());
-            package_platform(platform, &bin, "quorate", &dist, Packaging::Release).unwrap();
+            package_platform(platform, &bin, &["quorate", "team/etcd"].map(String::from), &dist, Packaging::Release)
+                .unwrap();
         }
 
         let tar = |args: &[&str]| Run::new("tar", "reading an archive").args(args).dir(&dist).output().unwrap();
@@ -286,6 +310,7 @@ mod tests {
         };
         assert_eq!(json(json("manifest.json")[0]["Config"].as_str().unwrap())["architecture"], linux.arch);
         assert_eq!(json("index.json")["manifests"][0]["platform"]["architecture"], linux.arch);
+        assert!(tar(&["-xOf", &linux.kubeadm_image_archive(), "manifest.json"]).contains("team/etcd:"));
         assert!(!dist.join(DARWIN_ARM64.image_archive()).exists());
     }
 

@@ -19,14 +19,21 @@ fn source(path: &str) -> PathBuf {
     cmd::root().join("clients").join(path)
 }
 
+/// Debian packages this part of Python separately.
+pub const VENV_PACKAGE: [(&str, &str); 1] = [("ensurepip", "python3-venv")];
+
+pub fn has_venv() -> bool {
+    cmd::output(Command::new("python3").args(["-c", "import ensurepip"])).is_ok()
+}
+
 /// Installs the pinned Python tools once, and returns the directory of their programs.
 pub fn python_tools() -> Result<PathBuf> {
     let _lock = tools::lock("python")?;
     let requirements = source("requirements.txt");
     let venv = cmd::cache_dir().join(format!("python-{}", tools::content_hash([&fs::read(&requirements)?[..]])));
     if !venv.join("complete").exists() {
-        if cmd::output(Command::new("python3").args(["-c", "import ensurepip"])).is_err() {
-            tools::apt(&[("ensurepip", "python3-venv")])?;
+        if !has_venv() {
+            tools::apt(&VENV_PACKAGE)?;
         }
         cmd::run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
         let install = ["install", "-q", "--no-compile", "--disable-pip-version-check", "-r"];

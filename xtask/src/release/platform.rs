@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::{Result, bail};
 
-use super::{CHECKER, CHECKER_PACKAGE, IMAGE_PACKAGES, IMAGE_PROGRAMS, PLUGIN, VERSION};
+use super::{LINUX_PACKAGES, LINUX_PROGRAMS, PLUGIN, VERSION};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReleasePlatform {
@@ -41,16 +41,12 @@ impl ReleasePlatform {
     }
 
     pub fn programs(self) -> Vec<&'static str> {
-        if self.is_linux() { [&IMAGE_PROGRAMS[..], &[CHECKER]].concat() } else { vec!["quoratectl", PLUGIN] }
+        if self.is_linux() { LINUX_PROGRAMS.into() } else { vec!["quoratectl", PLUGIN] }
     }
 
     /// The packages that build [`Self::programs`].
     pub fn packages(self) -> Vec<&'static str> {
-        if self.is_linux() {
-            [&IMAGE_PACKAGES[..], &[CHECKER_PACKAGE]].concat()
-        } else {
-            vec!["quorate-ctl", "quorate-kubectl"]
-        }
+        if self.is_linux() { LINUX_PACKAGES.into() } else { vec!["quorate-ctl", "quorate-kubectl"] }
     }
 
     pub fn file_name(self, stem: &str, extension: &str) -> String {

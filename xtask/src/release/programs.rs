@@ -61,8 +61,8 @@ pub fn check_headers(platform: ReleasePlatform, dir: &Path, packaging: Packaging
     Ok(())
 }
 
-/// Runs the checks that need to execute a program. These checks apply only to programs for the host's platform.
-pub fn check_native(dir: &Path, packaging: Packaging) -> Result<()> {
+/// Runs the checks that need to execute a program. The host must be able to run the programs in `dir`.
+pub fn check_runnable(platform: ReleasePlatform, dir: &Path, packaging: Packaging) -> Result<()> {
     for name in ["quorate-node", "quorate-operator"] {
         let run = Run::new(dir.join(name), format!("running {name}")).arg("--version");
         let ended = run.env("_RJEM_MALLOC_CONF", "stats_print:true").end()?;
@@ -71,7 +71,7 @@ pub fn check_native(dir: &Path, packaging: Packaging) -> Result<()> {
             version.split_whitespace().any(|word| word == VERSION),
             "{name} is not version {VERSION}: it printed {version:?}"
         );
-        if packaging == Packaging::Release && ReleasePlatform::host()? == LINUX_ARM64 {
+        if packaging == Packaging::Release && platform == LINUX_ARM64 {
             check_page_size(name, &ended.stderr)?;
         }
     }

@@ -24,11 +24,7 @@ pub fn generate(platform: ReleasePlatform) -> Result<String> {
     tree.args(["--target", platform.triple]);
     // Select the same packages as the build, because the selection determines the features of shared dependencies.
     let packages = platform.packages();
-    if platform.is_linux() {
-        tree.arg("--workspace");
-    } else {
-        tree.args(packages.iter().flat_map(|package| ["-p", package]));
-    }
+    tree.args(packages.iter().flat_map(|package| ["-p", package]));
     let tree = cmd::output(&mut tree)?;
     let lock = std::fs::read_to_string(cmd::root().join("Cargo.lock"))?;
     Ok(format!("{:#}\n", document(&tree, &lock, &packages)?))

@@ -1,56 +1,65 @@
-//! `cargo xtask test`: selects the test parts, runs them in parallel lanes, and reports their results.
+//! `cargo xtask test`: selects the test parts, runs those whose prerequisites exist, and reports their results.
 //!
-//! Once the programs and tools are built, the parts with real processes run one at a time.
-//! Meanwhile, the tests are compiled and the parts that only compute run at the lowest CPU
-//! priority. Each part writes `target/reports/PART.log`, which is printed when the part ends. The
-//! parts that only `--full` selects run last.
+//! Once the programs and tools are built, the parts run in [lanes](Lane). Each part is a child process that writes
+//! `target/reports/PART.log`.
 
 mod cargo;
+mod inputs;
 mod parts;
 mod passed;
 mod prerequisites;
+mod report;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::process::Stdio;
-use std::sync::Mutex;
-use std::time::Instant;
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 
-use crate::baseline::RELEASE_0_4;
+use crate::baseline::LATEST_RELEASE;
 use crate::compatibility::PREVIOUS_MEMBER;
+use crate::kind::KindSlot;
+use crate::tools::host;
 use crate::tools::run::last_lines;
 use crate::{cmd, kind, suite};
-use parts::{Lane, Needs, PARTS, TestPart, TestRun, Tier};
+use inputs::InputSnapshot;
+use parts::{Lane, PARTS, TestPart, TestRun, Tier};
+use prerequisites::Needs;
+use report::TestReport;
 
-#[derive(Args, Debug)]
+/// Gives the background lane a third of the CPU time of other processes. At the lowest priority, it would stall on a busy machine.
+const BACKGROUND_NICENESS: i32 = 5;
+
+#[derive(Args, Default, Debug)]
 pub struct TestArgs {
     /// Run only these parts
     parts: Vec<String>,
-    /// Skip kind, upgrades, the Go and Python clients, most simulation seeds, and unchanged unit tests that have passed
-    #[arg(long, conflicts_with = "full")]
+    /// Skip most simulation seeds
+    #[arg(long, conflicts_with_all = ["system", "full"])]
     fast: bool,
-    /// Also run the long suites, which take hours
+    /// Run the second tier instead: kind, the upgrade, the Go and Python clients, the browser, and tests with third-party servers
+    #[arg(long, conflicts_with = "full")]
+    system: bool,
+    /// Run both tiers and the long suites, which take hours. Parts that have passed with the same inputs are skipped
     #[arg(long)]
     full: bool,
+    /// With --full: skip no part
+    #[arg(long, requires = "full")]
+    fresh: bool,
     /// Print the names of the selected parts instead of running them
     #[arg(long)]
     list: bool,
     /// Run the parts without setup or report, as a child of another test run
     #[arg(long, hide = true)]
     child: bool,
+    /// With --child: skip the deterministic tests that have passed since their last change
+    #[arg(long, hide = true)]
+    skip_unchanged: bool,
 }
 
 impl TestArgs {
-    fn tier(&self) -> Tier {
-        match (self.fast, self.full) {
-            (true, _) => Tier::Fast,
-            (_, true) => Tier::Full,
-            _ => Tier::Default,
-        }
-    }
-
     fn selected(&self) -> Result<Vec<&'static TestPart>> {
         if let Some(unknown) = self.parts.iter().find(|name| PARTS.iter().all(|part| part.name != *name)) {
             let known: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
@@ -58,144 +67,183 @@ impl TestArgs {
         }
         let is_selected = |part: &&TestPart| {
             if self.parts.is_empty() {
-                part.tier <= self.tier()
+                self.full || part.tier == if self.system { Tier::System } else { Tier::Default }
             } else {
                 self.parts.iter().any(|name| name == part.name)
             }
         };
         Ok(PARTS.iter().filter(is_selected).collect())
     }
-}
 
-struct PartResult {
-    name: &'static str,
-    seconds: u64,
-    error: Option<String>,
-}
-
-struct TestReport {
-    started: Instant,
-    results: Mutex<Vec<PartResult>>,
-}
-
-impl TestReport {
-    /// Runs a part and returns whether it passed.
-    fn run(&self, name: &'static str, body: impl FnOnce() -> Result<()>) -> bool {
-        let started = Instant::now();
-        eprintln!("\n=== {name} (at {} s)", self.started.elapsed().as_secs());
-        let error = body().err().map(|error| format!("{error:#}"));
-        let (seconds, has_passed) = (started.elapsed().as_secs(), error.is_none());
-        match &error {
-            None => eprintln!("=== {name}: ok in {seconds} s"),
-            Some(error) => eprintln!("=== {name}: FAILED after {seconds} s: {error}"),
+    /// Lists the parts of the other tiers, with the command that runs them.
+    fn unselected(&self) -> Vec<String> {
+        if self.full || !self.parts.is_empty() {
+            return Vec::new();
         }
-        self.results.lock().expect("no holder panics").push(PartResult { name, seconds, error });
-        has_passed
+        let other = if self.system { (Tier::Default, "") } else { (Tier::System, " --system") };
+        let line = |(tier, flag): (Tier, &str)| {
+            let names: Vec<&str> = PARTS.iter().filter(|part| part.tier == tier).map(|part| part.name).collect();
+            format!("`cargo xtask test{flag}` runs {}", names.join(", "))
+        };
+        [other, (Tier::Full, " --full")].map(line).into()
     }
 
-    fn finish(self) -> Result<()> {
-        let results = self.results.into_inner().expect("no holder panics");
-        // Repeat the errors here, because CI systems often keep only the end of a long log.
-        let mut failed = Vec::new();
-        for PartResult { name, error, .. } in &results {
-            if let Some(error) = error {
-                eprintln!("\n=== {name} failed: {error}");
-                failed.push(*name);
-            }
-        }
-        eprintln!();
-        for PartResult { name, seconds, error } in &results {
-            eprintln!("{name:<20} {seconds:>5} s  {}", if error.is_none() { "ok" } else { "FAILED" });
-        }
-        eprintln!("total time: {} s", self.started.elapsed().as_secs());
-        println!("{} passed, {} failed", results.len() - failed.len(), failed.len());
-        ensure!(failed.is_empty(), "failed: {}; `cargo xtask test PART` repeats one part", failed.join(", "));
-        Ok(())
+    /// Whether the user asked for specific parts or for a complete result. A missing prerequisite then fails the run, and unchanged
+    /// tests run again.
+    fn is_strict(&self) -> bool {
+        self.full || !self.parts.is_empty() || host::has_consent() || std::env::var_os("CI").is_some()
     }
 }
 
 pub fn test(args: &TestArgs) -> Result<()> {
-    let selected = args.selected()?;
+    let mut parts = args.selected()?;
     if args.list {
-        selected.iter().for_each(|part| println!("{}", part.name));
+        parts.iter().for_each(|part| println!("{}", part.name));
         return Ok(());
     }
-    let run = TestRun::new(args.tier());
     if args.child {
-        return selected.iter().try_for_each(|part| (part.run)(&run));
+        let run = |part| TestRun { part, is_fast: args.fast, skips_unchanged: args.skip_unchanged };
+        return parts.iter().try_for_each(|part| (part.run)(&run(part.name)));
     }
-    let mut needs: Vec<Needs> = selected.iter().flat_map(|part| part.needs).copied().collect();
-    needs.sort();
-    needs.dedup();
-    prerequisites::check(&needs)?;
-    let report = TestReport { started: Instant::now(), results: Mutex::default() };
-    if report.run("setup", || set_up(&needs)) {
-        let (exclusive, concurrent): (Vec<&TestPart>, Vec<&TestPart>) =
-            selected.iter().partition(|part| part.lane == Lane::Exclusive);
-        let in_order = if concurrent.len() > 1 {
-            run_lanes(&report, &concurrent, args.tier());
-            exclusive
-        } else {
-            selected
-        };
-        for part in in_order {
-            report.run(part.name, || (part.run)(&run));
-        }
+    // A run with `--fast` checks less, so it must not count as a pass. The first tier alone must not call the other toolchains.
+    let is_recorded = !args.fast && parts.iter().any(|part| part.tier != Tier::Default);
+    let inputs = if is_recorded { InputSnapshot::take()? } else { None };
+    let skips_unchanged = args.fast || !args.is_strict();
+    let child_flags = [(args.fast, "--fast"), (skips_unchanged, "--skip-unchanged")];
+    let child_flags = child_flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+    let session = TestSession { report: TestReport::start(), child_flags, inputs };
+    if args.full && args.parts.is_empty() && !args.fresh {
+        parts.retain(|part| !session.skips_unchanged(part));
     }
-    if needs.contains(&Needs::Kind)
-        && let Err(error) = kind::down()
-    {
-        eprintln!("[kind] not taken down (`cargo xtask down` tries again): {error:#}");
+    let missing = prerequisites::missing(&needs_of(&parts));
+    session.leave_out(&mut parts, &missing);
+    let (needs, mut failed, is_empty) = (needs_of(&parts), BTreeMap::new(), parts.is_empty());
+    if !is_empty && session.report.run("setup", |_| set_up(&parts, &mut failed)) {
+        session.leave_out(&mut parts, &failed);
+        session.run_all(&parts);
     }
-    report.finish()
+    if needs.contains(&Needs::Kind) {
+        kind::down_or_warn(KindSlot::Test);
+    }
+    // A run must not pass if it could test nothing, or if an installation has failed.
+    let is_strict = args.is_strict() || is_empty || missing.contains_key(&Needs::Build) || !failed.is_empty();
+    session.report.finish(&args.unselected(), is_strict)
 }
 
-/// Builds the programs while the tools are installed. The tests themselves compile later, in parallel with the first suites.
-fn set_up(needs: &[Needs]) -> Result<()> {
-    let build = || {
-        if needs.contains(&Needs::Build) {
+fn needs_of(parts: &[&TestPart]) -> Vec<Needs> {
+    BTreeSet::from_iter(parts.iter().flat_map(|part| part.needs).copied()).into_iter().collect()
+}
+
+/// Builds the workspace while the tools are installed. A prerequisite that cannot be installed is added to `failed`.
+fn set_up(parts: &[&TestPart], failed: &mut BTreeMap<Needs, String>) -> Result<()> {
+    let needs = needs_of(parts);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            failed.extend(needs.iter().filter_map(|need| Some((*need, format!("{:#}", need.install().err()?)))));
+        });
+        if needs.contains(&Needs::Tests) {
+            cargo::build_tests()?;
+        } else if needs.contains(&Needs::Build) {
             cmd::build_programs(&suite::PROGRAMS)?;
         }
-        if needs.contains(&Needs::History) {
-            RELEASE_0_4.programs(&[PREVIOUS_MEMBER])?;
+        if parts.iter().any(|part| part.name == "upgrade") {
+            LATEST_RELEASE.programs(&[PREVIOUS_MEMBER])?;
         }
-        anyhow::Ok(())
-    };
-    std::thread::scope(|scope| {
-        let installed = scope.spawn(|| needs.iter().try_for_each(|need| need.install()));
-        build().and(installed.join().expect("the thread that installs the tools does not panic"))
+        Ok(())
     })
 }
 
-fn run_lanes(report: &TestReport, parts: &[&TestPart], tier: Tier) {
-    let run = |lane: Lane| {
-        for part in parts.iter().filter(|part| part.lane == lane) {
-            report.run(part.name, || run_with_log(part, tier));
-        }
-    };
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            // Lower the scheduling priority, which on Linux affects only the calling thread and its children. Ignore a failure, because
-            // it only increases CPU contention.
-            let _ = rustix::process::nice(19);
-            run(Lane::Background);
-        });
-        run(Lane::Foreground);
-    });
+struct TestSession {
+    report: TestReport,
+    child_flags: Vec<&'static str>,
+    /// The inputs from before the build, or `None` if passes are not recorded.
+    inputs: Option<InputSnapshot>,
 }
 
-/// Runs a test part in a child process and prints its output at the end, so that the output of parallel parts does not interleave.
-fn run_with_log(part: &TestPart, tier: Tier) -> Result<()> {
-    let path = cmd::report_path(&format!("{}.log", part.name))?;
-    eprintln!("output: {}", path.display());
-    let log = File::create(&path)?;
-    let mut child = cmd::xtask();
-    child.args(["test", "--child", part.name]).args((tier == Tier::Fast).then_some("--fast"));
-    let status = child.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status()?;
-    let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
-    eprint!("\n=== output of {}\n{output}", part.name);
-    ensure!(status.success(), "{} ends with:\n{}", path.display(), last_lines(&without_backtraces(&output), ""));
-    Ok(())
+impl TestSession {
+    fn fingerprint(&self, part: &TestPart) -> Option<String> {
+        self.inputs.as_ref()?.fingerprint(part.inputs).ok()
+    }
+
+    fn skips_unchanged(&self, part: &TestPart) -> bool {
+        let is_unchanged =
+            self.fingerprint(part).is_some_and(|fingerprint| inputs::has_passed(part.name, &fingerprint));
+        if is_unchanged {
+            self.report.note_unchanged(part.name);
+        }
+        is_unchanged
+    }
+
+    /// Removes the parts that need a missing prerequisite.
+    fn leave_out(&self, parts: &mut Vec<&TestPart>, missing: &BTreeMap<Needs, String>) {
+        parts.retain(|part| {
+            let reasons = BTreeSet::from_iter(part.needs.iter().filter_map(|need| Some(missing.get(need)?.as_str())));
+            let why = Vec::from_iter(reasons).join("; ");
+            let is_runnable = why.is_empty();
+            if !is_runnable {
+                eprintln!("=== {}: left out: {why}", part.name);
+                self.report.note_unavailable(part.name, why);
+            }
+            is_runnable
+        });
+    }
+
+    fn run_all(&self, parts: &[&TestPart]) {
+        let concurrent = parts.iter().filter(|part| part.lane != Lane::Exclusive).count();
+        let run = |lane: Lane| {
+            let is_alone = lane == Lane::Exclusive || concurrent == 1;
+            parts.iter().filter(|part| part.lane == lane).for_each(|part| self.run(part, is_alone));
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // Lower the scheduling priority, which on Linux affects only the calling thread and its children. Ignore a failure,
+                // because it only increases CPU contention.
+                let _ = rustix::process::nice(BACKGROUND_NICENESS);
+                run(Lane::Background);
+            });
+            scope.spawn(|| run(Lane::Kind));
+            run(Lane::Foreground);
+        });
+        run(Lane::Exclusive);
+    }
+
+    fn run(&self, part: &TestPart, is_alone: bool) {
+        self.report.run(part.name, |output| {
+            let result = self.run_with_log(part, is_alone, output);
+            if result.is_err() {
+                inputs::record(part.name, None)?;
+            } else if let Some(before) = self.fingerprint(part)
+                // If a file was edited during the run, it is unknown which version has passed.
+                && InputSnapshot::take()?.is_some_and(|now| now.fingerprint(part.inputs).is_ok_and(|now| now == before))
+            {
+                inputs::record(part.name, Some(&before))?;
+            }
+            result
+        });
+    }
+
+    /// Runs a part in a child process. Its output is shown as it appears if the part runs alone, and otherwise at its end.
+    fn run_with_log(&self, part: &TestPart, is_alone: bool, output: &mut String) -> Result<()> {
+        let path = cmd::report_path(&format!("{}.log", part.name))?;
+        eprintln!("output: {}", path.display());
+        let (log, mut unread) = (File::create(&path)?, File::open(&path)?);
+        let mut command = cmd::xtask();
+        command.args(["test", "--child", part.name]).args(&self.child_flags);
+        let mut child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
+        while is_alone && child.try_wait()?.is_none() {
+            std::io::copy(&mut unread, &mut std::io::stderr())?;
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        let status = child.wait()?;
+        let mut stderr = std::io::stderr().lock();
+        if !is_alone {
+            eprintln!("\n=== output of {}", part.name);
+        }
+        std::io::copy(&mut unread, &mut stderr)?;
+        *output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
+        ensure!(status.success(), "{} ends with:\n{}", path.display(), last_lines(&without_backtraces(output), ""));
+        Ok(())
+    }
 }
 
 /// Removes stack backtraces, which would otherwise fill the last lines of a failed part's output.
@@ -217,25 +265,37 @@ fn without_backtraces(output: &str) -> String {
 mod tests {
     use super::*;
 
-    fn names(parts: &[&str], fast: bool, full: bool) -> Result<Vec<&'static str>> {
-        let args =
-            TestArgs { parts: parts.iter().map(|&name| name.into()).collect(), fast, full, list: false, child: false };
+    fn names(args: TestArgs) -> Result<Vec<&'static str>> {
         Ok(args.selected()?.iter().map(|part| part.name).collect())
     }
 
     #[test]
-    fn each_test_tier_includes_the_parts_of_the_smaller_tiers() {
-        let [fast, default, full] =
-            [(true, false), (false, false), (false, true)].map(|(a, b)| names(&[], a, b).unwrap());
-        assert!(fast.iter().all(|name| default.contains(name)) && !fast.contains(&"kubernetes"));
-        assert!(["kubernetes", "upgrade"].iter().all(|name| default.contains(name)) && !default.contains(&"chaos"));
-        assert_eq!(full.len(), PARTS.len());
+    fn the_two_tiers_share_no_part_and_each_names_all_the_others() {
+        for (system, expected) in [(false, ["simulation", "local"]), (true, ["kubernetes", "upgrade"])] {
+            let args = TestArgs { system, ..TestArgs::default() };
+            let (left_out, selected) = (args.unselected().join(" "), names(args).unwrap());
+            assert!(expected.iter().all(|name| selected.contains(name)), "{selected:?}");
+            for part in PARTS {
+                let is_named = left_out.split([' ', ',']).any(|word| word == part.name);
+                assert_ne!(selected.contains(&part.name), is_named, "{}", part.name);
+            }
+        }
+        assert_eq!(names(TestArgs { full: true, ..TestArgs::default() }).unwrap().len(), PARTS.len());
+    }
+
+    #[test]
+    fn the_first_tier_needs_only_the_toolchain() {
+        let needs = needs_of(&TestArgs::default().selected().unwrap());
+        assert_eq!(needs, [Needs::Rustfmt, Needs::Clippy, Needs::Build, Needs::Tests]);
     }
 
     #[test]
     fn only_the_named_test_parts_run_and_unknown_names_are_refused() {
-        assert_eq!(names(&["chaos", "format"], false, false).unwrap(), ["format", "chaos"]);
-        let error = names(&["chaoss"], false, true).unwrap_err().to_string();
+        let named = |parts: &[&str]| {
+            names(TestArgs { parts: parts.iter().map(|&name| name.into()).collect(), ..TestArgs::default() })
+        };
+        assert_eq!(named(&["chaos", "format"]).unwrap(), ["format", "chaos"]);
+        let error = named(&["chaoss"]).unwrap_err().to_string();
         assert!(error.contains("\"chaoss\"") && error.contains("chaos,"), "{error}");
     }
 

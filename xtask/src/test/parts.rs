@@ -1,53 +1,29 @@
 //! The table of test parts (the named steps of `cargo xtask test`), with the prerequisites and the action of each.
 
 use std::process::Command;
+use std::time::SystemTime;
 
 use anyhow::Result;
 
-use crate::baseline::{RELEASE_0_1, RELEASE_0_3, RELEASE_0_4};
-use crate::build::{BuildProfile, Programs};
+use super::inputs::PartInputs;
+use super::prerequisites::Needs;
+use super::report::LEFT_OUT;
+use super::{cargo, passed};
+use crate::baseline::{Baseline, LATEST_RELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4};
+use crate::build::{BuildProfile, CargoExecutable, Programs};
+use crate::kind::KindSlot;
+use crate::release::portability;
 use crate::suite::{self, E2eArgs, PROGRAMS};
 use crate::{chores, clients, cmd, compatibility, console, guard_mutants, kind, linearizability, release, tools};
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tier {
-    Fast,
+    /// Needs only the toolchain, and changes nothing outside `target/`.
     Default,
+    /// Selected by `--system`.
+    System,
+    /// Selected only by `--full`.
     Full,
-}
-
-/// The prerequisites that a test part can have, in the order in which they are installed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Needs {
-    Rustfmt,
-    /// The test build of the whole workspace.
-    Build,
-    /// The servers and clients that Cargo tests start: MinIO, PostgreSQL, curl, etcd and etcdctl.
-    Servers,
-    Go,
-    Python,
-    /// Node.js with the tools that check the console, and Chromium.
-    Browser,
-    Kind,
-    /// The commits of earlier releases.
-    History,
-    Root,
-}
-
-impl Needs {
-    /// Installs this prerequisite. The installation runs in parallel with the first build.
-    pub fn install(self) -> Result<()> {
-        match self {
-            Needs::Servers => {
-                super::prerequisites::install_servers()?;
-                tools::minio().and_then(|_| tools::etcdctl()).and_then(|_| tools::etcd()).map(drop)
-            }
-            Needs::Python => release::packages::python_tools().map(drop),
-            Needs::Browser => console::install(),
-            Needs::Kind => kind::prepare(),
-            Needs::Rustfmt | Needs::Build | Needs::Go | Needs::History | Needs::Root => Ok(()),
-        }
-    }
 }
 
 /// A group of test parts that run one after another.
@@ -56,9 +32,10 @@ pub enum Lane {
     /// Parts that run real processes. Running two such parts at once would be no faster, because each part generates load and polls
     /// throughout its run.
     Foreground,
-    /// Parts whose results do not depend on timing. They run at the lowest CPU priority, so they use only the CPU time that the
-    /// foreground lane leaves idle.
+    /// Parts that only compute. They run at a lower CPU priority, so that they delay the real processes of the other lanes little.
     Background,
+    /// The scenarios on kind, which mostly wait for Kubernetes.
+    Kind,
     /// Long parts that need the whole machine. They run after the other lanes.
     Exclusive,
 }
@@ -66,129 +43,147 @@ pub enum Lane {
 #[derive(Debug)]
 pub struct TestPart {
     pub name: &'static str,
-    /// The smallest test tier that includes this part.
     pub tier: Tier,
     pub needs: &'static [Needs],
     pub lane: Lane,
+    pub inputs: PartInputs,
     pub run: PartBody,
 }
 
 type PartBody = fn(&TestRun) -> Result<()>;
 
 const fn part(name: &'static str, tier: Tier, lane: Lane, needs: &'static [Needs], run: PartBody) -> TestPart {
-    TestPart { name, tier, needs, lane, run }
+    TestPart { name, tier, needs, lane, inputs: PartInputs::Tree, run }
 }
 
-const fn full(name: &'static str, needs: &'static [Needs], run: PartBody) -> TestPart {
-    part(name, Tier::Full, Lane::Exclusive, needs, run)
+const fn full(name: &'static str, inputs: PartInputs, needs: &'static [Needs], run: PartBody) -> TestPart {
+    TestPart { name, tier: Tier::Full, needs, lane: Lane::Exclusive, inputs, run }
 }
+
+/// The parts that run the ignored Cargo tests whose reason names them.
+pub const RUNS_IGNORED: [&str; 7] = ["slow", "tools", "postgres", "ecosystem", "replicas", "raft-search", "mutants"];
+
+const INSTALL: &[Needs] = &[Needs::Build, Needs::History, Needs::Kind, Needs::Python];
+const ALL_SCENARIOS: &[Needs] = &[Needs::Kind, Needs::Servers, Needs::Utilities];
 
 /// All test parts, in the order in which they start within their lanes.
 pub static PARTS: &[TestPart] = {
     use Lane::{Background, Foreground};
-    use Needs::{Browser, Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
-    use Tier::{Default, Fast};
+    use Needs::{
+        Arm64, Browser, Build, Clippy, Conformance, Debootstrap, Ecosystem, Faults, Go, History, Kind, Node, Postgres,
+        Python, Root, Rustfmt, Servers, Tests, Utilities,
+    };
+    use PartInputs::{Code, Commit, Package, Tree};
+    use Tier::{Default, System};
     &[
-        part("format", Fast, Background, &[Rustfmt], |_| chores::check_format()),
-        part("lints", Fast, Background, &[Build], |_| chores::lints()),
-        part("unit", Fast, Background, &[Build], |run| super::cargo::unit_tests(run.tier == Tier::Fast)),
-        part("simulation", Fast, Background, &[Build], simulation),
-        part("console-lints", Default, Background, &[Browser], |_| console::lint()),
-        part("local", Fast, Foreground, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
-        part("fixtures", Fast, Foreground, &[Build, Servers, Go], |run| {
-            compatibility::check_fixtures(&run.programs()?)
+        part("format", Default, Background, &[Rustfmt], |_| chores::check_format()),
+        part("lints", Default, Background, &[Clippy, Tests], |_| {
+            chores::lints("build", &["--all-targets", "--keep-going"])
         }),
-        part("upgrade", Default, Foreground, &[Build, History], |run| {
-            compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_4)
+        part("unit", Default, Background, &[Tests], |run| cargo::unit_tests(run.skips_unchanged)),
+        part("simulation", Default, Background, &[Build], simulation),
+        part("integration", Default, Foreground, &[Tests], |run| cargo::integration_tests(&run.programs()?)),
+        part("local", Default, Foreground, &[Build], |run| suite::local_suite(&run.programs()?, None)),
+        part("console-lints", System, Background, &[Node], |_| console::lint()),
+        part("driver", System, Background, &[Clippy, Build], |_| {
+            chores::lints("test", &["--bin=quorate-e2e", "--no-run"])?;
+            cmd::run(BuildProfile::Test.cargo("test")?.arg("--bin=quorate-e2e"))
         }),
-        part("clients", Default, Foreground, &[Build, Servers, Go, Python], |run| {
+        part("kubernetes", System, Lane::Kind, &[Build, Kind, Servers, Utilities], |run| {
+            on_kind(&run.programs()?, None)
+        }),
+        part("slow", System, Foreground, &[Tests], TestRun::ignored_tests),
+        part("tools", System, Foreground, &[Tests, Servers, Utilities], |run| {
+            run.ignored_tests().and(suite::local_suite(&run.programs()?, Some(tools::etcdctl()?)))
+        }),
+        part("postgres", System, Foreground, &[Tests, Postgres], TestRun::ignored_tests),
+        part("fixtures", System, Foreground, &[Build, Postgres], |run| compatibility::check_fixtures(&run.programs()?)),
+        part("upgrade", System, Foreground, &[Build, History], |run| run.upgrade(&LATEST_RELEASE)),
+        part("clients", System, Foreground, &[Build, Servers, Utilities, Python], |run| {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
-        part("client-api", Default, Foreground, &[Build, History, Go, Python], |run| {
+        part("client-api", System, Foreground, &[Build, History, Go, Utilities, Python], |run| {
             clients::released::check_go_and_python(&run.programs()?)
         }),
-        part("console", Default, Foreground, &[Build, Browser], |run| console::suite(&run.programs()?)),
-        part("packaging", Default, Foreground, &[Build, History, Go, Python], |run| {
+        part("console", System, Foreground, &[Build, Node, Browser], |run| console::suite(&run.programs()?)),
+        part("packaging", System, Foreground, &[Build, History, Go, Python], |run| {
             release::check::files(&run.programs()?)
         }),
-        // The `kubernetes` part runs before `integration` because the Kubernetes scenarios mostly wait. That leaves the processors free
-        // for the background lane, which builds the tests in the meantime.
-        part("kubernetes", Default, Foreground, &[Build, Kind, Servers, Go], |run| {
-            suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(None)).and(kind::down())
+        full("applications", Code, &[Build, Servers, Utilities, Python], |run| clients::applications(&run.programs()?)),
+        full("ecosystem", Code, &[Tests, Postgres, Ecosystem, Node], |run| {
+            let examples = crate::ecosystem::build_examples()?;
+            cargo::ignored_tests(run.part, &run.programs()?, &[("QUORATE_EXAMPLES", examples.path())])
         }),
-        part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
-        full("applications", &[Build, Servers, Go, Python], |run| clients::applications(&run.programs()?)),
-        full("ecosystem", &[Build, Servers, Browser], |_| crate::ecosystem::suite()),
-        full("kubeadm", &[Build, Kind], |run| kind::kubeadm::suite(&run.programs()?)),
-        full("client-releases", &[Build, History, Servers, Go, Python], |run| {
+        full("kubeadm", Code, &[Build, Kind], |run| kind::kubeadm::suite(&run.programs()?)),
+        full("client-releases", Code, &[Build, History, Servers, Utilities, Python], |run| {
             clients::released::check_rust_and_run_tests(&run.programs()?)
         }),
-        full("install", &[Build, History, Kind, Go, Python], |run| {
-            release::check::on_kind(&run.programs()?, &RELEASE_0_4, false)
+        full("install", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &LATEST_RELEASE, false)),
+        full("upgrade-0.4", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_4)),
+        full("install-0.4", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_4, false)),
+        full("upgrade-0.3", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_3)),
+        full("install-0.3", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_3, false)),
+        full("upgrade-0.1", Code, &[Build, History], |run| run.upgrade(&RELEASE_0_1)),
+        full("install-0.1", Code, INSTALL, |run| release::check::on_kind(&run.programs()?, &RELEASE_0_1, true)),
+        full("install-all", Code, INSTALL, |_| release::check::on_kind(&optimized()?, &LATEST_RELEASE, true)),
+        full("cargo-install", Commit, &[Build, History, Go], |_| {
+            let root = tempfile::tempdir()?;
+            suite::local_suite(&release::check::cargo_install(root.path())?, Some(tools::etcdctl()?))
         }),
-        full("upgrade-0.3", &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)),
-        full("install-0.3", &[Build, History, Kind, Go, Python], |run| {
-            release::check::on_kind(&run.programs()?, &RELEASE_0_3, false)
-        }),
-        full("upgrade-0.1", &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_1)),
-        full("install-0.1", &[Build, History, Kind, Go, Python], |run| {
-            release::check::on_kind(&run.programs()?, &RELEASE_0_1, true)
-        }),
-        full("install-all", &[History, Kind, Go, Python], |_| {
-            release::check::on_kind(&optimized()?, &RELEASE_0_4, true)
-        }),
-        full("cargo-install", &[Build, History, Go], |_| {
-            suite::local_suite(&release::check::cargo_install(tempfile::tempdir()?.path())?)
-        }),
-        full("kubernetes-all-1", &[Kind, Servers, Go], |_| kubernetes_shard("1/4")),
-        full("kubernetes-all-2", &[Kind, Servers, Go], |_| kubernetes_shard("2/4")),
-        full("kubernetes-all-3", &[Kind, Servers, Go], |_| kubernetes_shard("3/4")),
-        full("kubernetes-all-4", &[Kind, Servers, Go], |_| kubernetes_shard("4/4")),
-        full("hosted", &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(None))),
-        full("monitoring", &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
-        full("linearizability", &[Build, Go], |run| linearizability::suite(&run.programs()?)),
-        full("all-faults", &[Build], |_| {
+        full("debian-13", Code, &[Root, Debootstrap], |_| portability::on_debian_13()),
+        full("arm64", Code, &[Build, Arm64], |run| portability::on_arm64(&run.programs()?)),
+        full("dependencies", Code, &[], |_| chores::check_dependencies()),
+        full("kubernetes-all-1", Tree, ALL_SCENARIOS, |_| on_kind(&optimized()?, Some("1/4"))),
+        full("kubernetes-all-2", Tree, ALL_SCENARIOS, |_| on_kind(&optimized()?, Some("2/4"))),
+        full("kubernetes-all-3", Tree, ALL_SCENARIOS, |_| on_kind(&optimized()?, Some("3/4"))),
+        full("kubernetes-all-4", Tree, ALL_SCENARIOS, |_| on_kind(&optimized()?, Some("4/4"))),
+        full("hosted", Code, &[Kind], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(None))),
+        full("monitoring", Code, &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
+        full("linearizability", Code, &[Build, Go], |run| linearizability::suite(&run.programs()?)),
+        full("all-faults", Code, &[Tests], |run| {
             let mut tests = BuildProfile::Test.cargo("test")?;
-            tests.args(["--no-fail-fast", "--test=integration", "--test=log", "--"]);
+            tests.args(["--no-fail-fast", "--test=integration", "--test=log", "--", "--include-ignored"]);
             tests.args(["admission::", "cores::", "enumeration::", "fencing::", "leases::", "repair::", "seeds::"]);
             tests.arg("slow_machines::");
-            cmd::run(tests.env("ALL_FAULTS", "1"))
+            cmd::run(tests.env("ALL_FAULTS", "1").env("QUORATE_PROGRAMS", run.programs()?.dir))
         }),
-        full("replicas", &[Build, Servers, Go], |_| {
-            cmd::run(BuildProfile::Test.cargo("test")?.args(["--test=integration", "--", "--ignored", "replica::"]))
-        }),
-        full("simulation-long", &[], |_| xtask(&["sim", "--seeds", "10000"])),
-        full("raft-search", &[Build], |_| {
-            let mut tests = BuildProfile::Test.cargo("test")?;
-            cmd::run(tests.args(["--test=integration", "--", "--ignored", "--show-output", "scopes::larger::"]))
-        }),
-        full("mutants", &[], |_| xtask(&["mutants"])),
-        full("guard-mutants", &[], |_| guard_mutants::run()),
-        full("fuzz", &[], |_| xtask(&["fuzz", "--seconds", "60"])),
-        full("chaos", &[Root], |_| xtask(&["chaos"])),
-        full("migration", &[Go], |_| suite::migration_suite(&optimized()?)),
-        full("conformance", &[Go], |_| xtask(&["conformance", "--fresh"])),
+        full("replicas", Code, &[Tests], TestRun::ignored_tests),
+        full("simulation-long", Package("quorate-sim"), &[], |_| xtask(&["sim", "--seeds", "10000"])),
+        full("raft-search", Package("quorate-spec"), &[Tests], TestRun::ignored_tests),
+        full("mutants", Code, &[], |_| xtask(&["mutants"])),
+        full("guard-mutants", Code, &[], |_| guard_mutants::run()),
+        full("fuzz", Package("quorate-fuzz"), &[], |_| xtask(&["fuzz", "--seconds", "60"])),
+        full("chaos", Code, &[Root, Faults], |_| xtask(&["chaos"])),
+        full("migration", Code, &[Go], |_| suite::migration_suite(&optimized()?)),
+        full("conformance", Code, &[Go, Conformance], |_| xtask(&["conformance", "--fresh"])),
         // This part runs last, because its build replaces the programs that the other parts use.
-        full("up", &[Go], |_| {
-            suite::local_suite(&BuildProfile::Quick.build(&["quorate-node", "quorate-operator", "quorate-e2e"], &[])?)
+        full("up", Code, &[Go], |_| {
+            let programs = BuildProfile::Quick.build(&["quorate-node", "quorate-operator", "quorate-e2e"], &[])?;
+            suite::local_suite(&programs, Some(tools::etcdctl()?))
         }),
     ]
 };
 
 #[derive(Debug)]
 pub struct TestRun {
-    tier: Tier,
+    pub part: &'static str,
+    pub is_fast: bool,
+    pub skips_unchanged: bool,
 }
 
 impl TestRun {
-    pub fn new(tier: Tier) -> TestRun {
-        TestRun { tier }
-    }
-
     /// Returns the programs that were built during setup.
     fn programs(&self) -> Result<Programs> {
         let built = Programs { dir: cmd::target_dir().join(BuildProfile::Test.output_dir()?), is_static: false };
         Ok(Programs::prebuilt("QUORATE_PROGRAMS")?.unwrap_or(built))
+    }
+
+    fn ignored_tests(&self) -> Result<()> {
+        cargo::ignored_tests(self.part, &self.programs()?, &[])
+    }
+
+    fn upgrade(&self, from: &Baseline) -> Result<()> {
+        compatibility::rolling_upgrade(&self.programs()?, from)
     }
 }
 
@@ -196,9 +191,10 @@ fn optimized() -> Result<Programs> {
     cmd::release_programs(&PROGRAMS)
 }
 
-/// Runs a share of all scenarios on a new kind cluster. Together they exceed the time limit of one release job.
-fn kubernetes_shard(shard: &str) -> Result<()> {
-    suite::kubernetes_suite(&optimized()?, &E2eArgs::on_kind(Some(shard))).and(kind::down())
+/// Runs the required scenarios, or a share of all scenarios, on a new kind cluster. All of them together exceed the time limit of one
+/// release job.
+fn on_kind(programs: &Programs, shard: Option<&str>) -> Result<()> {
+    suite::kubernetes_suite(programs, &E2eArgs::on_kind(shard)).and(kind::down(KindSlot::Test))
 }
 
 fn xtask(args: &[&str]) -> Result<()> {
@@ -206,10 +202,23 @@ fn xtask(args: &[&str]) -> Result<()> {
 }
 
 fn simulation(run: &TestRun) -> Result<()> {
-    let mut command = Command::new(run.programs()?.sim());
-    // Write the report of simulated seeds only in a git checkout, because the report records the current commit.
-    if cmd::root().join(".git").exists() {
+    let (package, dir, started) = ("quorate-sim".to_owned(), cmd::root().join("e2e/sim"), SystemTime::now());
+    let program =
+        CargoExecutable { target: package.clone(), package, is_test: false, path: run.programs()?.sim(), dir };
+    // A directory of prebuilt programs must stay as it is, so it gets no record.
+    let is_recorded = program.path.starts_with(cmd::target_dir());
+    if run.skips_unchanged && is_recorded && passed::is_current(&program) {
+        println!("{LEFT_OUT}the simulator is unchanged since its seeds passed");
+        return Ok(());
+    }
+    let mut command = Command::new(&program.path);
+    // Write the report of simulated seeds only if git can read the checkout, because the report records the current commit.
+    if cmd::root().join(".git").exists() && cmd::output(Command::new("git").arg("log").arg("-1")).is_ok() {
         command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
     }
-    cmd::run(command.args(["--seeds", if run.tier == Tier::Fast { "40" } else { "120" }]))
+    let result = cmd::run(command.args(["--seeds", if run.is_fast { "40" } else { "120" }]));
+    if is_recorded {
+        passed::record(&program, started, result.is_ok() && !run.is_fast)?;
+    }
+    result
 }

@@ -1,76 +1,169 @@
-//! Detects, before anything is built, the missing prerequisites that a test run cannot install itself.
+//! Detects and installs the prerequisites of test parts.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
-use super::parts::Needs;
 use crate::baseline::BASELINES;
-use crate::{build, cmd, console, kind, tools};
+use crate::tools::host;
+use crate::{build, chaos, cmd, conformance, console, ecosystem, kind, release, tools};
 
 /// The minimum Go version. Go 1.21 and later automatically download a newer toolchain if a module requires one.
 const GO_MIN: (u32, u32) = (1, 21);
 const PYTHON_MIN: (u32, u32) = (3, 11);
 const NODE_MIN: (u32, u32) = (20, 0);
-/// Programs that the tests expect, with their Debian packages.
-const BUILD_PROGRAMS: [(&str, &str); 6] =
-    [("cc", "gcc"), ("make", "make"), ("strip", "binutils"), ("tar", "tar"), ("bash", "bash"), ("git", "git")];
-/// Programs that the tests install with apt-get if they are missing.
-const SERVER_PROGRAMS: [(&str, &str); 5] = [
-    ("curl", "curl"),
-    ("openssl", "openssl"),
-    ("ssh-keygen", "openssh-client"),
-    ("pg_createcluster", "postgresql"),
-    ("strace", "strace"),
-];
 
-/// The tools and permissions that were found on this machine.
-#[derive(Debug, Default)]
-struct HostFacts {
-    absent_programs: Vec<&'static str>,
-    has_rustfmt: bool,
-    has_clippy: bool,
-    go: Option<(u32, u32)>,
-    python: Option<(u32, u32)>,
-    /// The version of Node.js, if npm is present too.
-    node: Option<(u32, u32)>,
-    has_browser: bool,
-    has_history: bool,
-    is_root: bool,
-    can_install_packages: bool,
-    has_docker_engine: bool,
+/// The prerequisites that a test part can have, in the order in which they are installed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Needs {
+    Rustfmt,
+    Clippy,
+    /// The test build of the workspace's programs.
+    Build,
+    /// The test build of its Cargo tests.
+    Tests,
+    /// The commits of earlier releases.
+    History,
+    Root,
+    Go,
+    /// curl, openssl, ssh-keygen and strace.
+    Utilities,
+    Postgres,
+    /// etcd, etcdctl and MinIO.
+    Servers,
+    Python,
+    /// Node.js with the tools that check the console.
+    Node,
+    Browser,
+    Kind,
+    /// Patroni, Java and Maven.
+    Ecosystem,
+    /// The programs that inject faults.
+    Faults,
+    /// The programs of the conformance suites.
+    Conformance,
+    Debootstrap,
+    /// Rust's standard library and a C compiler for arm64, and QEMU.
+    Arm64,
 }
 
-pub fn check(needs: &[Needs]) -> Result<()> {
-    let missing = missing(needs, &HostFacts::observe());
-    ensure!(missing.is_empty(), "the tests cannot start on this machine:\n  - {}", missing.join("\n  - "));
-    Ok(())
+/// The state of a prerequisite on this machine.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Availability {
+    Present,
+    /// xtask can provide it as root, by making this change.
+    Installable(String),
+    /// The problem, with its remedy.
+    Missing(String),
 }
 
-pub fn install_servers() -> Result<()> {
-    tools::apt(&SERVER_PROGRAMS)
-}
-
-impl HostFacts {
-    fn observe() -> HostFacts {
-        let output = |program: &str, args: &[&str]| cmd::output(Command::new(program).args(args)).ok();
-        let is_root = tools::is_root();
-        let programs = BUILD_PROGRAMS.iter().chain(&SERVER_PROGRAMS).map(|(program, _)| *program);
-        HostFacts {
-            absent_programs: programs.filter(|program| tools::found(program).is_none()).collect(),
-            has_rustfmt: cmd::output(cmd::cargo().args(["fmt", "--version"])).is_ok(),
-            has_clippy: build::clippy_driver().is_ok_and(|driver| cmd::output(Command::new(driver).arg("-V")).is_ok()),
-            go: output("go", &["version"]).as_deref().and_then(version_in),
-            python: output("python3", &["--version"]).as_deref().and_then(version_in),
-            node: tools::found("npm").and_then(|_| output("node", &["--version"])).as_deref().and_then(version_in),
-            has_browser: console::find_browser().is_some(),
-            has_history: BASELINES.iter().all(|baseline| baseline.is_in(&cmd::root())),
-            is_root,
-            can_install_packages: tools::found("apt-get").is_some()
-                && (is_root || output("sudo", &["-n", "true"]).is_some()),
-            has_docker_engine: kind::has_engine(),
+impl Needs {
+    /// The programs of this prerequisite that Debian provides, with their packages.
+    fn packages(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Needs::Utilities => {
+                &[("curl", "curl"), ("openssl", "openssl"), ("ssh-keygen", "openssh-client"), ("strace", "strace")]
+            }
+            Needs::Postgres if tools::found("initdb").is_none() => &[("pg_createcluster", "postgresql")],
+            Needs::Python if !release::packages::has_venv() => &release::packages::VENV_PACKAGE,
+            Needs::Browser if console::find_browser().is_none() => &console::BROWSER_PACKAGES,
+            Needs::Ecosystem => &ecosystem::PACKAGES,
+            Needs::Faults => &chaos::SYSTEM_TOOLS,
+            Needs::Conformance => &conformance::PACKAGES,
+            Needs::Debootstrap => &kind::DEBOOTSTRAP_PACKAGES,
+            Needs::Arm64 => &release::portability::ARM64_PACKAGES,
+            _ => &[],
         }
     }
+
+    /// Returns the problem and its remedy, if the prerequisite is missing and xtask cannot install it.
+    fn problem(self) -> Option<&'static str> {
+        let has = |program| tools::found(program).is_some();
+        let version = |program, flag| version_in(&cmd::output(Command::new(program).arg(flag)).ok()?);
+        let (is_present, problem) = match self {
+            Needs::Rustfmt => (
+                cmd::output(cmd::cargo().args(["fmt", "--version"])).is_ok(),
+                "rustfmt is missing: run `rustup component add rustfmt`",
+            ),
+            Needs::Clippy => (build::clippy_driver().is_some(), "Clippy is missing: run `rustup component add clippy`"),
+            Needs::Build | Needs::Tests => (
+                (has("cc") || std::env::var_os("CC").is_some()) && has("make"),
+                "`cc` or `make` is not in PATH: install a C compiler and make",
+            ),
+            Needs::History => (
+                BASELINES.iter().all(|baseline| baseline.is_in(&cmd::root())),
+                "the git history lacks the earlier releases: run `git fetch --unshallow`, or clone the repository",
+            ),
+            Needs::Root => (host::is_root(), "root is required: run `sudo -E cargo xtask test PART`"),
+            Needs::Go | Needs::Servers | Needs::Kind => {
+                (version("go", "version") >= Some(GO_MIN), "Go is missing or too old: install Go 1.26 or later")
+            }
+            Needs::Python => (
+                version("python3", "--version") >= Some(PYTHON_MIN),
+                "python3 is missing or too old: install Python 3.11 or later",
+            ),
+            Needs::Node => (has("npm") && version("node", "--version") >= Some(NODE_MIN), console::NODE_MISSING),
+            Needs::Arm64 => (release::portability::has_arm64_target(), release::portability::ARM64_TARGET_MISSING),
+            Needs::Utilities
+            | Needs::Postgres
+            | Needs::Browser
+            | Needs::Ecosystem
+            | Needs::Faults
+            | Needs::Conformance
+            | Needs::Debootstrap => return None,
+        };
+        (!is_present).then_some(problem)
+    }
+
+    fn availability(self) -> Availability {
+        if let Some(problem) = self.problem() {
+            return Availability::Missing(problem.to_owned());
+        }
+        match host::missing_packages(self.packages()).join(" ") {
+            _ if self == Needs::Kind => kind::change_needed()
+                .map_or(Availability::Present, |change| Availability::Installable(change.to_owned())),
+            packages if packages.is_empty() => Availability::Present,
+            packages => Availability::Installable(format!("install the packages {packages}")),
+        }
+    }
+
+    /// Installs this prerequisite. Everything except Debian packages goes into the cache.
+    pub fn install(self) -> Result<()> {
+        if !self.packages().is_empty() {
+            host::apt(self.packages())?;
+        }
+        match self {
+            Needs::Servers => tools::minio().and_then(|_| tools::etcdctl()).and_then(|_| tools::etcd()).map(drop),
+            Needs::Python => release::packages::python_tools().map(drop),
+            Needs::Node => console::node_tools().map(drop),
+            Needs::Kind => kind::prepare(),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the prerequisites that are missing and will not be installed, each with its remedy. At a terminal, asks before it relies on
+/// a change to the machine.
+pub fn missing(needs: &[Needs]) -> BTreeMap<Needs, String> {
+    decide(needs.iter().map(|need| (*need, need.availability())).collect(), host::ask_consent)
+}
+
+fn decide(found: Vec<(Needs, Availability)>, ask: impl FnOnce(&str) -> bool) -> BTreeMap<Needs, String> {
+    let changes = found.iter().filter_map(|(_, availability)| match availability {
+        Availability::Installable(change) => Some(change.as_str()),
+        Availability::Present | Availability::Missing(_) => None,
+    });
+    let changes = changes.collect::<Vec<_>>().join("; ");
+    let may_install = changes.is_empty() || ask(&changes);
+    let missing = found.into_iter().filter_map(|(need, availability)| match availability {
+        Availability::Missing(problem) => Some((need, problem)),
+        Availability::Installable(change) if !may_install => {
+            Some((need, format!("pass --install to let xtask {change}")))
+        }
+        Availability::Installable(_) | Availability::Present => None,
+    });
+    missing.collect()
 }
 
 /// The major and minor version in a line such as `go version go1.26.8 linux/amd64`.
@@ -79,72 +172,24 @@ fn version_in(line: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
-/// One sentence for each missing prerequisite, with its remedy.
-fn missing(needs: &[Needs], host: &HostFacts) -> Vec<String> {
-    let mut missing = Vec::new();
-    let mut require = |need, is_present: bool, message: &str| {
-        if needs.contains(&need) && !is_present {
-            missing.push(message.to_owned());
-        }
-    };
-    let has = |program| !host.absent_programs.contains(&program);
-    let install = |program, package| format!("`{program}` is not in PATH: install the package {package}");
-    require(Needs::Rustfmt, host.has_rustfmt, "rustfmt is missing: run `rustup component add rustfmt`");
-    require(Needs::Build, host.has_clippy, "Clippy is missing: run `rustup component add clippy`");
-    for (program, package) in BUILD_PROGRAMS {
-        require(Needs::Build, has(program), &install(program, package));
-    }
-    for (program, package) in SERVER_PROGRAMS {
-        require(Needs::Servers, has(program) || host.can_install_packages, &install(program, package));
-    }
-    require(Needs::Go, host.go >= Some(GO_MIN), "Go is missing or too old: install Go 1.26 or later");
-    require(
-        Needs::Python,
-        host.python >= Some(PYTHON_MIN),
-        "python3 is missing or too old: install Python 3.11 or later",
-    );
-    require(Needs::Browser, host.node >= Some(NODE_MIN), console::NODE_MISSING);
-    require(
-        Needs::Browser,
-        host.has_browser || host.can_install_packages,
-        "Chromium is missing: install it or Google Chrome, or set QUORATE_BROWSER to its path",
-    );
-    require(
-        Needs::Kind,
-        host.has_docker_engine || host.can_install_packages,
-        "kind needs Docker: start a Docker engine, or run on Debian as root or with passwordless sudo so that xtask can install Docker",
-    );
-    require(
-        Needs::History,
-        host.has_history,
-        "the git history lacks the earlier releases: run `git fetch --unshallow`, or clone the repository",
-    );
-    require(Needs::Root, host.is_root, "the chaos suite needs root: run `sudo -E cargo xtask test chaos`");
-    missing
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn all_missing_prerequisites_are_reported_together() {
-        let host =
-            HostFacts { absent_programs: vec!["make", "pg_createcluster"], go: Some((1, 19)), ..HostFacts::default() };
-        let needs =
-            [Needs::Build, Needs::Servers, Needs::Go, Needs::Python, Needs::Browser, Needs::Kind, Needs::History];
-        let report = missing(&needs, &host);
-        let expected =
-            ["Clippy", "make", "postgresql", "Go 1.26", "Python", "Node.js", "Chromium", "Docker", "--unshallow"];
-        assert!(report.iter().zip(expected).all(|(line, word)| line.contains(word)), "{report:?}");
-        assert_eq!(report.len(), expected.len());
-    }
-
-    #[test]
-    fn missing_tools_are_not_reported_if_they_can_be_installed_or_are_not_needed() {
-        let host =
-            HostFacts { absent_programs: vec!["curl", "make"], can_install_packages: true, ..HostFacts::default() };
-        assert_eq!(missing(&[Needs::Servers, Needs::Kind], &host), [""; 0]);
+    fn a_prerequisite_that_changes_the_machine_is_missing_unless_the_user_agrees() {
+        let found = vec![
+            (Needs::Build, Availability::Present),
+            (Needs::Go, Availability::Missing("install Go".to_owned())),
+            (Needs::Postgres, Availability::Installable("install postgresql".to_owned())),
+            (Needs::Kind, Availability::Installable("start Docker".to_owned())),
+        ];
+        let agreed = decide(found.clone(), |changes| changes == "install postgresql; start Docker");
+        assert_eq!(Vec::from_iter(agreed.into_keys()), [Needs::Go]);
+        let refused = decide(found.clone(), |_| false);
+        assert_eq!(refused[&Needs::Postgres], "pass --install to let xtask install postgresql");
+        assert_eq!(Vec::from_iter(refused.into_keys()), [Needs::Go, Needs::Postgres, Needs::Kind]);
+        decide(found[..2].to_vec(), |_| panic!("there is nothing to ask"));
     }
 
     #[test]
