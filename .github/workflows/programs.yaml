@@ -22,14 +22,14 @@ jobs:
     env:
       PLATFORM: ${{ matrix.platform }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       # Installs the compiler that rust-toolchain.toml names.
       - run: rustup toolchain install --no-self-update
       # Releases are built without a cache.
       - if: github.ref_type != 'tag'
-        uses: actions/cache@v4
+        uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: |
             ~/.cargo/registry
@@ -53,7 +53,7 @@ jobs:
             cp "target/release/$program" "$RUNNER_TEMP/programs/$PLATFORM/"
             "$RUNNER_TEMP/programs/$PLATFORM/$program" --help > /dev/null
           done
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: programs-${{ matrix.platform }}
           path: ${{ runner.temp }}/programs

@@ -17,6 +17,7 @@ defaults:
 
 env:
   IMAGE_REPOSITORY: ${{ vars.IMAGE_REPOSITORY }}
+  KUBEADM_IMAGE_REPOSITORY: ${{ vars.KUBEADM_IMAGE_REPOSITORY }}
   RELEASE_PUBLIC_KEY: ${{ vars.RELEASE_PUBLIC_KEY }}
 
 jobs:
@@ -26,7 +27,7 @@ jobs:
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - name: Check the tag and the configuration
@@ -50,6 +51,14 @@ jobs:
             exit 1
           fi
       - run: rustup toolchain install --no-self-update
+      - name: Check the image repositories
+        run: |
+          kubeadm=$(cargo xtask release --print-repositories --image-repository "$IMAGE_REPOSITORY" \
+            ${KUBEADM_IMAGE_REPOSITORY:+--kubeadm-image-repository "$KUBEADM_IMAGE_REPOSITORY"} | tail -n 1)
+          if [[ "${kubeadm%%/*}" != "${IMAGE_REPOSITORY%%/*}" ]]; then
+            echo "$kubeadm and $IMAGE_REPOSITORY must be in the same registry, because there is one set of credentials" >&2
+            exit 1
+          fi
       - id: list
         name: List the parts of the full test
         run: |
@@ -65,21 +74,23 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.prepare.outputs.parts) }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           # The upgrade tests build earlier releases from history.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
+      - if: matrix.part == 'arm64'
+        run: rustup target add aarch64-unknown-linux-gnu
       # Fault injection needs root.
       - name: Test
         env:
           PART: ${{ matrix.part }}
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test --full "$PART"
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test --full --install "$PART"
       - name: Make the reports readable
         if: ${{ !cancelled() }}
         run: sudo chown -R "$USER" .
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: ${{ !cancelled() }}
         with:
           name: reports-${{ matrix.part }}
@@ -95,11 +106,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           pattern: programs-*
           merge-multiple: true
@@ -115,8 +126,9 @@ jobs:
           echo "${RELEASE_SIGNING_KEY:?set this secret}" > "$key"
           unset RELEASE_SIGNING_KEY
           cargo xtask release --programs-from target/programs --signing-key "$key" --image-repository "$IMAGE_REPOSITORY" \
+            ${KUBEADM_IMAGE_REPOSITORY:+--kubeadm-image-repository "$KUBEADM_IMAGE_REPOSITORY"} --install \
             --download-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist
           path: target/dist
@@ -135,11 +147,11 @@ jobs:
     env:
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           sparse-checkout: .github
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: dist
           path: dist
@@ -157,6 +169,11 @@ jobs:
             echo "release $GITHUB_REF_NAME exists; publish a new version" >&2
             exit 1
           fi
+      # A job output cannot carry this name: GitHub drops an output that contains a secret, such as the registry's user name.
+      - name: Read the repository of the image for kubeadm
+        run: |
+          image=$(tar -xOf "quorate-kubeadm-image-${GITHUB_REF_NAME#v}-linux-amd64.tar" manifest.json | jq -er '.[0].RepoTags[0]')
+          echo "KUBEADM_REPOSITORY=${image%:*}" >> "$GITHUB_ENV"
       - name: Push the image
         env:
           REGISTRY_USERNAME: ${{ secrets.REGISTRY_USERNAME }}
@@ -164,10 +181,10 @@ jobs:
         run: |
           docker login --username "$REGISTRY_USERNAME" --password-stdin "${IMAGE_REPOSITORY%%/*}" <<<"$REGISTRY_PASSWORD"
           ../.github/scripts/push-image.sh "$IMAGE_REPOSITORY:${GITHUB_REF_NAME#v}" quorate-image
-          ../.github/scripts/push-image.sh "$IMAGE_REPOSITORY/etcd:${GITHUB_REF_NAME#v}" quorate-kubeadm-image
+          ../.github/scripts/push-image.sh "$KUBEADM_REPOSITORY:${GITHUB_REF_NAME#v}" quorate-kubeadm-image
       - name: Check that the image can be pulled without credentials
         run: |
-          for repository in "$IMAGE_REPOSITORY" "$IMAGE_REPOSITORY/etcd"; do
+          for repository in "$IMAGE_REPOSITORY" "$KUBEADM_REPOSITORY"; do
             if ! skopeo inspect --no-creds --raw "docker://$repository:${GITHUB_REF_NAME#v}" > /dev/null; then
               echo "cannot pull $repository without credentials; make the repository public, then run this job again" >&2
               exit 1

@@ -3,7 +3,7 @@ description: Installs Go and the Rust toolchain of rust-toolchain.toml on an Ubu
 runs:
   using: composite
   steps:
-    - uses: actions/setup-go@v5
+    - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
       with:
         go-version: stable
         cache: false
