@@ -3,6 +3,7 @@
 #
 # `cargo xtask test debian-13` runs this script in a Debian 13 root, with the programs in PATH and without a network.
 set -u
+export SSL_CERT_FILE=/mnt/ca-certificates.crt
 ip link set lo up
 hostname member
 mount -t tmpfs tmpfs /tmp
@@ -22,7 +23,7 @@ cat > kubeconfig <<YAML
  contexts: [{name: c, context: {cluster: c, user: u}}], clusters: [{name: c, cluster: {server: "http://$unknown:6443"}}]}
 YAML
 cat > adapter.yaml <<YAML
-{listen: "127.0.0.1:7400", insecure: true, database: {url: "host=$unknown"}, statements: {}}
+{listen: "127.0.0.1:7400", insecure: true, database: {url: "postgres://user@$unknown/shop"}, statements: {one: {sql: "SELECT 1"}}}
 YAML
 
 passed=0 failed=0
@@ -57,7 +58,8 @@ for hosts in 'files myhostname' 'myhostname resolve [!UNAVAIL=return] files dns'
     expect '124' 'started' member 3 "a=http://known.test:2380,b=http://$unknown:2381"
 
     member 120 a=http://known.test:2380 > member.log 2>&1 &
-    expect 0 OK quoratectl --endpoints http://known.test:2379 --dial-timeout 60s --command-timeout 60s put a b
+    for _ in $(seq 600); do quoratectl get a > /dev/null 2>&1 && break; sleep 0.1; done
+    expect 0 OK quoratectl --endpoints http://known.test:2379 put a b
     kill "$(pidof quorate-node)"
     wait
 done

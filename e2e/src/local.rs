@@ -419,7 +419,9 @@ impl LocalCluster {
     /// Finds the `quorate-node` processes that use this data directory.
     fn member_processes(&self) -> Vec<(rustix::process::Pid, Vec<String>)> {
         let mut found = crate::processes::that_mention(&self.data());
-        found.retain(|(_, words)| Path::new(&words[0]).file_name() == self.args.node.file_name());
+        // Under an emulator, the program is the second word.
+        let is_member = |word: &String| Path::new(word).file_name() == self.args.node.file_name();
+        found.retain(|(_, words)| words.iter().take(2).any(is_member));
         found
     }
 }

@@ -27,11 +27,12 @@ const STORAGE_PACKAGES: [&str; 4] = ["quorate-log", "quorate-datadir", "quorate-
 pub fn on_debian_13() -> Result<()> {
     let host = ReleasePlatform::host()?;
     let built = cmd::release_programs(&host.programs())?;
-    let root = kind::debian_root("trixie", "libnss-myhostname,libnss-resolve,libnss-systemd,iproute2")?;
+    let root = kind::debian_root("trixie", "libnss-myhostname,libnss-systemd,iproute2")?;
     let work = tempfile::tempdir()?;
     programs::check_headers(host, &built.dir, Packaging::Release)?;
     programs::strip(&built, &host.programs(), work.path(), Packaging::Release)?;
     fs::copy(cmd::root().join("e2e/rig/name-services.sh"), work.path().join("test.sh"))?;
+    fs::copy("/etc/ssl/certs/ca-certificates.crt", work.path().join("ca-certificates.crt"))?;
     // The namespaces have no network except loopback, and their mounts and processes end with the script.
     let enter = r#"mount --bind "$1" "$0/mnt" && mount --rbind /dev "$0/dev" && mount -t proc proc "$0/proc" \
                    && exec chroot "$0" env -i PATH=/mnt:/usr/bin:/usr/sbin bash /mnt/test.sh"#;
@@ -45,10 +46,10 @@ pub fn has_arm64_target() -> bool {
     libraries.is_ok_and(|dir| Path::new(dir.trim()).is_dir())
 }
 
-/// A Cargo command that compiles for arm64, and runs the results under QEMU. They are linked as in a release, but not optimized.
+/// A Cargo command that compiles for arm64, and runs the results under QEMU. They are linked as in a release.
 fn cross_cargo(subcommand: &str, packages: &[&str]) -> Command {
     let mut command = cmd::cargo();
-    command.args([subcommand, "--locked", "--profile=dev", "--target", LINUX_ARM64.triple]);
+    command.args([subcommand, "--locked", "--target", LINUX_ARM64.triple]);
     command.args(packages.iter().flat_map(|package| ["--package", package]));
     command.envs([("RUSTFLAGS", STATIC_FLAGS), ("CARGO_INCREMENTAL", "0")]);
     command.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", CROSS_COMPILER);
