@@ -91,8 +91,8 @@ fn undo_script(before: &str, started: &str, now: &str) -> String {
             match text.strip_prefix("-A ") {
                 Some(rule) if is_new && is_of_docker(rule, is_from_start) => rules += &format!("-D {rule}\n"),
                 Some(rule) => kept.push(rule),
-                None if !(is_new && is_from_start) => {}
-                None if text == ":FORWARD DROP" => policy = ":FORWARD ACCEPT [0:0]\n",
+                None if !is_new => {}
+                None if text == ":FORWARD DROP" && is_from_start => policy = ":FORWARD ACCEPT [0:0]\n",
                 None => chains.extend(text[1..].strip_suffix(" -").filter(|chain| chain.starts_with("DOCKER"))),
             }
         }
@@ -103,9 +103,11 @@ fn undo_script(before: &str, started: &str, now: &str) -> String {
     script
 }
 
-/// Whether a rule is in one of Docker's chains or jumps to one. After its start, Docker leaves the chain `DOCKER-USER` to administrators.
+/// Whether a rule is in one of Docker's chains or jumps to one. The chain `DOCKER-USER` is for administrators. Docker only ends it with
+/// a return, possibly as late as when it creates its first network.
 fn is_of_docker(rule: &str, is_from_start: bool) -> bool {
-    (rule.starts_with("DOCKER") || rule.contains(" -j DOCKER")) && (is_from_start || !rule.starts_with("DOCKER-USER "))
+    let is_of_user = !is_from_start && rule.strip_prefix("DOCKER-USER ").is_some_and(|rest| rest != "-j RETURN");
+    (rule.starts_with("DOCKER") || rule.contains(" -j DOCKER")) && !is_of_user
 }
 
 #[cfg(test)]
@@ -126,6 +128,12 @@ mod tests {
              *nat\n-D OUTPUT -j DOCKER\n-X DOCKER\nCOMMIT\n"
         );
         assert_eq!(undo_script(now, now, now), "*filter\nCOMMIT\n*nat\nCOMMIT\n");
+    }
+
+    #[test]
+    fn a_chain_that_the_engine_creates_after_its_start_is_removed() {
+        let now = "*filter\n:DOCKER-USER - [0:0]\n-A DOCKER-USER -j RETURN\n";
+        assert_eq!(undo_script("", "", now), "*filter\n-D DOCKER-USER -j RETURN\n-X DOCKER-USER\nCOMMIT\n");
     }
 
     #[test]
