@@ -1,12 +1,11 @@
-//! `status`, `member`, `move-leader`, `alarm` and `compact`.
+//! The commands that act on the cluster as a whole. `status`, `alarm` and `compact` are implemented here.
 
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
-use quorate_client::{Client, ClientConfig, Reason};
+use quorate_client::Reason;
 use quorate_process::note;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::quorate::v1::DiagnoseRequest;
@@ -15,8 +14,9 @@ use serde_json::{Value, json};
 
 use crate::OutputFormat;
 use crate::diagnosis;
+use crate::endpoint_status::{ask_each, is_leader};
 use crate::invocation::Invocation;
-use crate::options::hex_id;
+use crate::members::{MemberCommand, move_leader};
 use crate::output::hex;
 
 #[derive(Subcommand, Debug)]
@@ -28,12 +28,15 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         cluster: bool,
     },
-    /// Transfer leadership to another voter. The leader must be among the endpoints
+    /// Transfer leadership to another voter
+    #[command(
+        after_help = "If the leader is not among the endpoints, quoratectl connects to its advertised client URLs."
+    )]
     MoveLeader {
         /// The new leader's name or ID
         member: String,
     },
-    /// List members, or add, promote and remove the members of a standalone cluster
+    /// List members, or add, update, promote and remove the members of a standalone cluster
     #[command(subcommand)]
     Member(MemberCommand),
     /// List or clear alarms
@@ -43,32 +46,6 @@ pub(crate) enum ClusterCommand {
     Compact {
         #[arg(value_parser = clap::value_parser!(i64).range(1..))]
         revision: i64,
-    },
-}
-
-#[derive(Subcommand, Debug)]
-pub(crate) enum MemberCommand {
-    /// Print each member's ID, name, role and URLs. Works without a quorum
-    List,
-    /// Add a member and print the flags to start it with
-    Add {
-        name: String,
-        /// The member's peer URLs, comma-separated
-        #[arg(long, required = true, value_name = "URLS", value_delimiter = ',')]
-        peer_urls: Vec<String>,
-        /// Add the member as a non-voting learner, to be promoted later
-        #[arg(long)]
-        learner: bool,
-    },
-    /// Make a caught-up learner a voter
-    Promote {
-        #[arg(value_parser = hex_id)]
-        id: u64,
-    },
-    /// Remove a member
-    Remove {
-        #[arg(value_parser = hex_id)]
-        id: u64,
     },
 }
 
@@ -106,29 +83,13 @@ impl ClusterCommand {
     }
 }
 
-type EndpointStatus = Result<(Client, pb::StatusResponse), quorate_client::Error>;
-
-/// Asks each endpoint for its own status.
-async fn ask_each(invocation: &Invocation) -> Result<Vec<(String, EndpointStatus)>> {
-    let config = invocation.connection.config()?;
-    let ask = async |url: &String| -> EndpointStatus {
-        let client = Client::connect(ClientConfig { endpoints: vec![url.clone()], ..config.clone() }).await?;
-        let status = |via| async { MaintenanceClient::new(via).status(pb::StatusRequest {}).await };
-        let status = client.with_timeout(config.dial_timeout).call_read(status).await?;
-        Ok((client, status))
-    };
-    let urls = config.urls()?;
-    let results = futures::future::join_all(urls.iter().map(ask)).await;
-    Ok(urls.into_iter().zip(results).collect())
-}
-
 fn require_healthy(verdict: Verdict) -> Result<()> {
     ensure!(verdict == Verdict::Healthy, "the cluster is not healthy");
     Ok(())
 }
 
 async fn status(invocation: &Invocation) -> Result<()> {
-    let (endpoints, mut unhealthy, mut clients) = (ask_each(invocation).await?, 0, Vec::new());
+    let (endpoints, mut unhealthy, mut clients) = (ask_each(&invocation.connection.config()?).await?, 0, Vec::new());
     let count = endpoints.len();
     for (url, result) in endpoints {
         unhealthy +=
@@ -160,25 +121,6 @@ async fn status(invocation: &Invocation) -> Result<()> {
     require_healthy(verdict)
 }
 
-async fn move_leader(invocation: &Invocation, target: &str) -> Result<()> {
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = |via| async { ClusterClient::new(via).member_list(request).await };
-    let members = invocation.client().await?.call_read(list).await?.members;
-    let named: Vec<_> = members.iter().filter(|one| one.name == target || hex(one.id) == target).collect();
-    ensure!(named.len() == 1, "{target:?} names {} members: use an ID from `quoratectl member list`", named.len());
-    let mut answered = ask_each(invocation).await?.into_iter().filter_map(|(_, result)| result.ok());
-    let leader = answered.find(|(_, status)| is_leader(status));
-    let (client, _) =
-        leader.context("the leader is not among the endpoints: add its URL from `quoratectl member list`")?;
-    let request = pb::MoveLeaderRequest { target_id: named[0].id };
-    client.call_write(|via| async { MaintenanceClient::new(via).move_leader(request).await }).await?;
-    invocation.print(["OK"], json!({"leader": hex(request.target_id)}))
-}
-
-fn is_leader(status: &pb::StatusResponse) -> bool {
-    status.header.is_some_and(|header| header.member_id == status.leader)
-}
-
 fn describe(url: &str, status: pb::StatusResponse) -> (String, Value) {
     let pb::ResponseHeader { member_id, revision, .. } = status.header.unwrap_or_default();
     let role = match status.leader {
@@ -193,57 +135,6 @@ fn describe(url: &str, status: pb::StatusResponse) -> (String, Value) {
         line,
         json!({"endpoint": url, "role": role, "id": id, "term": term, "revision": revision, "bytes": bytes, "errors": errors}),
     )
-}
-
-impl MemberCommand {
-    async fn run(self, invocation: &Invocation) -> Result<()> {
-        let (client, stub) = (invocation.client().await?, ClusterClient::new);
-        let members = match self {
-            MemberCommand::List => {
-                let request = pb::MemberListRequest { linearizable: false };
-                client.call_read(|via| async { stub(via).member_list(request).await }).await?.members
-            }
-            MemberCommand::Promote { id } => {
-                let request = pb::MemberPromoteRequest { id };
-                client.call_write(|via| async { stub(via).member_promote(request).await }).await?.members
-            }
-            MemberCommand::Remove { id } => {
-                let request = pb::MemberRemoveRequest { id };
-                client.call_write(|via| async { stub(via).member_remove(request).await }).await?.members
-            }
-            MemberCommand::Add { name, peer_urls, learner } => {
-                let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner: learner };
-                let added = client.call_write(|via| async { stub(via).member_add(request.clone()).await }).await?;
-                let member = pb::Member { name, ..added.member.unwrap_or_default() };
-                let flags = join_flags(&member, &added.members);
-                return invocation.print([flags.join(" ")], json!({"id": hex(member.id), "flags": flags}));
-            }
-        };
-        for pb::Member { id, name, peer_ur_ls: peers, client_ur_ls: clients, is_learner } in members {
-            let role = if is_learner { "learner" } else { "voter" };
-            let shown = if name.is_empty() { "(unstarted)" } else { &name };
-            let line = format!("{id:x} {shown} {role} {} {}", peers.join(","), clients.join(","));
-            invocation.print(
-                [line],
-                json!({"id": hex(id), "name": name, "role": role, "peer_urls": peers, "client_urls": clients}),
-            )?;
-        }
-        Ok(())
-    }
-}
-
-fn join_flags(new: &pb::Member, members: &[pb::Member]) -> [String; 4] {
-    let all = members.iter().filter(|member| member.id != new.id).chain([new]);
-    let peers = all.flat_map(|member| {
-        let name = if member.name.is_empty() { hex(member.id) } else { member.name.clone() };
-        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
-    });
-    [
-        format!("--name={}", new.name),
-        format!("--initial-advertise-peer-urls={}", new.peer_ur_ls.join(",")),
-        format!("--initial-cluster={}", peers.collect::<Vec<_>>().join(",")),
-        "--initial-cluster-state=existing".to_owned(),
-    ]
 }
 
 impl AlarmCommand {

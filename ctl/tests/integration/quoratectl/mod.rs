@@ -4,6 +4,7 @@ mod commands;
 mod diagnosis;
 mod locks;
 mod manual;
+mod members;
 mod quota;
 mod reference;
 mod tx_watch;
