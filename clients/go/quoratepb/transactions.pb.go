@@ -313,7 +313,7 @@ func (x AgreeResponse_Answer) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AgreeResponse_Answer.Descriptor instead.
 func (AgreeResponse_Answer) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{21, 0}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{22, 0}
 }
 
 type FateResponse_Fate int32
@@ -365,7 +365,7 @@ func (x FateResponse_Fate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FateResponse_Fate.Descriptor instead.
 func (FateResponse_Fate) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{25, 0}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{26, 0}
 }
 
 type InspectResponse_ShareState int32
@@ -417,7 +417,7 @@ func (x InspectResponse_ShareState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InspectResponse_ShareState.Descriptor instead.
 func (InspectResponse_ShareState) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{27, 0}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type Share struct {
@@ -1226,6 +1226,7 @@ type PrepareRequest struct {
 	Waits         bool                   `protobuf:"varint,6,opt,name=waits,proto3" json:"waits,omitempty"`
 	CallerRoles   [][]byte               `protobuf:"bytes,7,rep,name=caller_roles,json=callerRoles,proto3" json:"caller_roles,omitempty"`
 	MayDefer      bool                   `protobuf:"varint,8,opt,name=may_defer,json=mayDefer,proto3" json:"may_defer,omitempty"`
+	Participants  []*NamedParticipant    `protobuf:"bytes,9,rep,name=participants,proto3" json:"participants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1316,6 +1317,65 @@ func (x *PrepareRequest) GetMayDefer() bool {
 	return false
 }
 
+func (x *PrepareRequest) GetParticipants() []*NamedParticipant {
+	if x != nil {
+		return x.Participants
+	}
+	return nil
+}
+
+type NamedParticipant struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	History       *ClusterHistory        `protobuf:"bytes,2,opt,name=history,proto3" json:"history,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NamedParticipant) Reset() {
+	*x = NamedParticipant{}
+	mi := &file_quorate_client_transactions_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NamedParticipant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NamedParticipant) ProtoMessage() {}
+
+func (x *NamedParticipant) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_client_transactions_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NamedParticipant.ProtoReflect.Descriptor instead.
+func (*NamedParticipant) Descriptor() ([]byte, []int) {
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *NamedParticipant) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NamedParticipant) GetHistory() *ClusterHistory {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
 type PrepareResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Yes           bool                   `protobuf:"varint,1,opt,name=yes,proto3" json:"yes,omitempty"`
@@ -1330,7 +1390,7 @@ type PrepareResponse struct {
 
 func (x *PrepareResponse) Reset() {
 	*x = PrepareResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[14]
+	mi := &file_quorate_client_transactions_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1342,7 +1402,7 @@ func (x *PrepareResponse) String() string {
 func (*PrepareResponse) ProtoMessage() {}
 
 func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[14]
+	mi := &file_quorate_client_transactions_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1355,7 +1415,7 @@ func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareResponse.ProtoReflect.Descriptor instead.
 func (*PrepareResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{14}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PrepareResponse) GetYes() bool {
@@ -1410,7 +1470,7 @@ type Waiting struct {
 
 func (x *Waiting) Reset() {
 	*x = Waiting{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[15]
+	mi := &file_quorate_client_transactions_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1422,7 +1482,7 @@ func (x *Waiting) String() string {
 func (*Waiting) ProtoMessage() {}
 
 func (x *Waiting) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[15]
+	mi := &file_quorate_client_transactions_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1435,7 +1495,7 @@ func (x *Waiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiting.ProtoReflect.Descriptor instead.
 func (*Waiting) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{15}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Waiting) GetId() string {
@@ -1462,7 +1522,7 @@ type Reads struct {
 
 func (x *Reads) Reset() {
 	*x = Reads{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[16]
+	mi := &file_quorate_client_transactions_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1534,7 @@ func (x *Reads) String() string {
 func (*Reads) ProtoMessage() {}
 
 func (x *Reads) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[16]
+	mi := &file_quorate_client_transactions_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1547,7 @@ func (x *Reads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reads.ProtoReflect.Descriptor instead.
 func (*Reads) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{16}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Reads) GetKvs() []*mvccpb.KeyValue {
@@ -1515,7 +1575,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[17]
+	mi := &file_quorate_client_transactions_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1527,7 +1587,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[17]
+	mi := &file_quorate_client_transactions_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1540,7 +1600,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{17}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DecideRequest) GetId() string {
@@ -1573,7 +1633,7 @@ type DecideResponse struct {
 
 func (x *DecideResponse) Reset() {
 	*x = DecideResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[18]
+	mi := &file_quorate_client_transactions_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1585,7 +1645,7 @@ func (x *DecideResponse) String() string {
 func (*DecideResponse) ProtoMessage() {}
 
 func (x *DecideResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[18]
+	mi := &file_quorate_client_transactions_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1598,7 +1658,7 @@ func (x *DecideResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideResponse.ProtoReflect.Descriptor instead.
 func (*DecideResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{18}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DecideResponse) GetRevision() int64 {
@@ -1618,7 +1678,7 @@ type Ballot struct {
 
 func (x *Ballot) Reset() {
 	*x = Ballot{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[19]
+	mi := &file_quorate_client_transactions_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1690,7 @@ func (x *Ballot) String() string {
 func (*Ballot) ProtoMessage() {}
 
 func (x *Ballot) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[19]
+	mi := &file_quorate_client_transactions_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1703,7 @@ func (x *Ballot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ballot.ProtoReflect.Descriptor instead.
 func (*Ballot) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{19}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Ballot) GetRound() uint64 {
@@ -1672,7 +1732,7 @@ type AgreeRequest struct {
 
 func (x *AgreeRequest) Reset() {
 	*x = AgreeRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[20]
+	mi := &file_quorate_client_transactions_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1684,7 +1744,7 @@ func (x *AgreeRequest) String() string {
 func (*AgreeRequest) ProtoMessage() {}
 
 func (x *AgreeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[20]
+	mi := &file_quorate_client_transactions_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1697,7 +1757,7 @@ func (x *AgreeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgreeRequest.ProtoReflect.Descriptor instead.
 func (*AgreeRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{20}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AgreeRequest) GetId() string {
@@ -1739,7 +1799,7 @@ type AgreeResponse struct {
 
 func (x *AgreeResponse) Reset() {
 	*x = AgreeResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[21]
+	mi := &file_quorate_client_transactions_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +1811,7 @@ func (x *AgreeResponse) String() string {
 func (*AgreeResponse) ProtoMessage() {}
 
 func (x *AgreeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[21]
+	mi := &file_quorate_client_transactions_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +1824,7 @@ func (x *AgreeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgreeResponse.ProtoReflect.Descriptor instead.
 func (*AgreeResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{21}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AgreeResponse) GetAnswer() AgreeResponse_Answer {
@@ -1798,7 +1858,7 @@ type GiveWayRequest struct {
 
 func (x *GiveWayRequest) Reset() {
 	*x = GiveWayRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[22]
+	mi := &file_quorate_client_transactions_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1870,7 @@ func (x *GiveWayRequest) String() string {
 func (*GiveWayRequest) ProtoMessage() {}
 
 func (x *GiveWayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[22]
+	mi := &file_quorate_client_transactions_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1883,7 @@ func (x *GiveWayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveWayRequest.ProtoReflect.Descriptor instead.
 func (*GiveWayRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{22}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GiveWayRequest) GetId() string {
@@ -1848,7 +1908,7 @@ type GiveWayResponse struct {
 
 func (x *GiveWayResponse) Reset() {
 	*x = GiveWayResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[23]
+	mi := &file_quorate_client_transactions_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1860,7 +1920,7 @@ func (x *GiveWayResponse) String() string {
 func (*GiveWayResponse) ProtoMessage() {}
 
 func (x *GiveWayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[23]
+	mi := &file_quorate_client_transactions_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1873,7 +1933,7 @@ func (x *GiveWayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveWayResponse.ProtoReflect.Descriptor instead.
 func (*GiveWayResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{23}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{24}
 }
 
 type FateRequest struct {
@@ -1886,7 +1946,7 @@ type FateRequest struct {
 
 func (x *FateRequest) Reset() {
 	*x = FateRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[24]
+	mi := &file_quorate_client_transactions_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +1958,7 @@ func (x *FateRequest) String() string {
 func (*FateRequest) ProtoMessage() {}
 
 func (x *FateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[24]
+	mi := &file_quorate_client_transactions_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +1971,7 @@ func (x *FateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FateRequest.ProtoReflect.Descriptor instead.
 func (*FateRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{24}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FateRequest) GetId() string {
@@ -1937,7 +1997,7 @@ type FateResponse struct {
 
 func (x *FateResponse) Reset() {
 	*x = FateResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[25]
+	mi := &file_quorate_client_transactions_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1949,7 +2009,7 @@ func (x *FateResponse) String() string {
 func (*FateResponse) ProtoMessage() {}
 
 func (x *FateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[25]
+	mi := &file_quorate_client_transactions_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1962,7 +2022,7 @@ func (x *FateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FateResponse.ProtoReflect.Descriptor instead.
 func (*FateResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{25}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FateResponse) GetFate() FateResponse_Fate {
@@ -1981,7 +2041,7 @@ type InspectRequest struct {
 
 func (x *InspectRequest) Reset() {
 	*x = InspectRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[26]
+	mi := &file_quorate_client_transactions_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1993,7 +2053,7 @@ func (x *InspectRequest) String() string {
 func (*InspectRequest) ProtoMessage() {}
 
 func (x *InspectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[26]
+	mi := &file_quorate_client_transactions_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2006,7 +2066,7 @@ func (x *InspectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectRequest.ProtoReflect.Descriptor instead.
 func (*InspectRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{26}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *InspectRequest) GetId() string {
@@ -2030,7 +2090,7 @@ type InspectResponse struct {
 
 func (x *InspectResponse) Reset() {
 	*x = InspectResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[27]
+	mi := &file_quorate_client_transactions_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2042,7 +2102,7 @@ func (x *InspectResponse) String() string {
 func (*InspectResponse) ProtoMessage() {}
 
 func (x *InspectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[27]
+	mi := &file_quorate_client_transactions_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2055,7 +2115,7 @@ func (x *InspectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectResponse.ProtoReflect.Descriptor instead.
 func (*InspectResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{27}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *InspectResponse) GetHistory() *ClusterHistory {
@@ -2183,7 +2243,7 @@ const file_quorate_client_transactions_proto_rawDesc = "" +
 	"\x0eClusterHistory\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xcd\x02\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\x9e\x03\n" +
 	"\x0ePrepareRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x129\n" +
 	"\x02to\x18\x02 \x01(\v2).quorate.client.quorate.v1.ClusterHistoryR\x02to\x126\n" +
@@ -2192,7 +2252,11 @@ const file_quorate_client_transactions_proto_rawDesc = "" +
 	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\x12\x14\n" +
 	"\x05waits\x18\x06 \x01(\bR\x05waits\x12!\n" +
 	"\fcaller_roles\x18\a \x03(\fR\vcallerRoles\x12\x1b\n" +
-	"\tmay_defer\x18\b \x01(\bR\bmayDefer\"\x9c\x02\n" +
+	"\tmay_defer\x18\b \x01(\bR\bmayDefer\x12O\n" +
+	"\fparticipants\x18\t \x03(\v2+.quorate.client.quorate.v1.NamedParticipantR\fparticipants\"k\n" +
+	"\x10NamedParticipant\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12C\n" +
+	"\ahistory\x18\x02 \x01(\v2).quorate.client.quorate.v1.ClusterHistoryR\ahistory\"\x9c\x02\n" +
 	"\x0fPrepareResponse\x12\x10\n" +
 	"\x03yes\x18\x01 \x01(\bR\x03yes\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x126\n" +
@@ -2311,7 +2375,7 @@ func file_quorate_client_transactions_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_client_transactions_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_quorate_client_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_quorate_client_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_quorate_client_transactions_proto_goTypes = []any{
 	(Protocol)(0),                    // 0: quorate.client.quorate.v1.Protocol
 	(TransactionState)(0),            // 1: quorate.client.quorate.v1.TransactionState
@@ -2334,34 +2398,35 @@ var file_quorate_client_transactions_proto_goTypes = []any{
 	(*IdentifyRequest)(nil),          // 18: quorate.client.quorate.v1.IdentifyRequest
 	(*ClusterHistory)(nil),           // 19: quorate.client.quorate.v1.ClusterHistory
 	(*PrepareRequest)(nil),           // 20: quorate.client.quorate.v1.PrepareRequest
-	(*PrepareResponse)(nil),          // 21: quorate.client.quorate.v1.PrepareResponse
-	(*Waiting)(nil),                  // 22: quorate.client.quorate.v1.Waiting
-	(*Reads)(nil),                    // 23: quorate.client.quorate.v1.Reads
-	(*DecideRequest)(nil),            // 24: quorate.client.quorate.v1.DecideRequest
-	(*DecideResponse)(nil),           // 25: quorate.client.quorate.v1.DecideResponse
-	(*Ballot)(nil),                   // 26: quorate.client.quorate.v1.Ballot
-	(*AgreeRequest)(nil),             // 27: quorate.client.quorate.v1.AgreeRequest
-	(*AgreeResponse)(nil),            // 28: quorate.client.quorate.v1.AgreeResponse
-	(*GiveWayRequest)(nil),           // 29: quorate.client.quorate.v1.GiveWayRequest
-	(*GiveWayResponse)(nil),          // 30: quorate.client.quorate.v1.GiveWayResponse
-	(*FateRequest)(nil),              // 31: quorate.client.quorate.v1.FateRequest
-	(*FateResponse)(nil),             // 32: quorate.client.quorate.v1.FateResponse
-	(*InspectRequest)(nil),           // 33: quorate.client.quorate.v1.InspectRequest
-	(*InspectResponse)(nil),          // 34: quorate.client.quorate.v1.InspectResponse
-	(*etcdserverpb.Compare)(nil),     // 35: etcdserverpb.Compare
-	(*etcdserverpb.RequestOp)(nil),   // 36: etcdserverpb.RequestOp
-	(*mvccpb.KeyValue)(nil),          // 37: mvccpb.KeyValue
+	(*NamedParticipant)(nil),         // 21: quorate.client.quorate.v1.NamedParticipant
+	(*PrepareResponse)(nil),          // 22: quorate.client.quorate.v1.PrepareResponse
+	(*Waiting)(nil),                  // 23: quorate.client.quorate.v1.Waiting
+	(*Reads)(nil),                    // 24: quorate.client.quorate.v1.Reads
+	(*DecideRequest)(nil),            // 25: quorate.client.quorate.v1.DecideRequest
+	(*DecideResponse)(nil),           // 26: quorate.client.quorate.v1.DecideResponse
+	(*Ballot)(nil),                   // 27: quorate.client.quorate.v1.Ballot
+	(*AgreeRequest)(nil),             // 28: quorate.client.quorate.v1.AgreeRequest
+	(*AgreeResponse)(nil),            // 29: quorate.client.quorate.v1.AgreeResponse
+	(*GiveWayRequest)(nil),           // 30: quorate.client.quorate.v1.GiveWayRequest
+	(*GiveWayResponse)(nil),          // 31: quorate.client.quorate.v1.GiveWayResponse
+	(*FateRequest)(nil),              // 32: quorate.client.quorate.v1.FateRequest
+	(*FateResponse)(nil),             // 33: quorate.client.quorate.v1.FateResponse
+	(*InspectRequest)(nil),           // 34: quorate.client.quorate.v1.InspectRequest
+	(*InspectResponse)(nil),          // 35: quorate.client.quorate.v1.InspectResponse
+	(*etcdserverpb.Compare)(nil),     // 36: etcdserverpb.Compare
+	(*etcdserverpb.RequestOp)(nil),   // 37: etcdserverpb.RequestOp
+	(*mvccpb.KeyValue)(nil),          // 38: mvccpb.KeyValue
 }
 var file_quorate_client_transactions_proto_depIdxs = []int32{
-	35, // 0: quorate.client.quorate.v1.Share.compare:type_name -> etcdserverpb.Compare
-	36, // 1: quorate.client.quorate.v1.Share.operations:type_name -> etcdserverpb.RequestOp
+	36, // 0: quorate.client.quorate.v1.Share.compare:type_name -> etcdserverpb.Compare
+	37, // 1: quorate.client.quorate.v1.Share.operations:type_name -> etcdserverpb.RequestOp
 	7,  // 2: quorate.client.quorate.v1.ExecuteRequest.shares:type_name -> quorate.client.quorate.v1.Share
 	0,  // 3: quorate.client.quorate.v1.ExecuteRequest.protocol:type_name -> quorate.client.quorate.v1.Protocol
 	1,  // 4: quorate.client.quorate.v1.Transaction.state:type_name -> quorate.client.quorate.v1.TransactionState
 	11, // 5: quorate.client.quorate.v1.Transaction.participants:type_name -> quorate.client.quorate.v1.ParticipantResult
 	10, // 6: quorate.client.quorate.v1.Transaction.abort_cause:type_name -> quorate.client.quorate.v1.AbortCause
 	2,  // 7: quorate.client.quorate.v1.AbortCause.kind:type_name -> quorate.client.quorate.v1.AbortCause.Kind
-	37, // 8: quorate.client.quorate.v1.ParticipantResult.kvs:type_name -> mvccpb.KeyValue
+	38, // 8: quorate.client.quorate.v1.ParticipantResult.kvs:type_name -> mvccpb.KeyValue
 	7,  // 9: quorate.client.quorate.v1.ParticipantResult.share:type_name -> quorate.client.quorate.v1.Share
 	9,  // 10: quorate.client.quorate.v1.ListTransactionsResponse.coordinated:type_name -> quorate.client.quorate.v1.Transaction
 	15, // 11: quorate.client.quorate.v1.ListTransactionsResponse.in_doubt:type_name -> quorate.client.quorate.v1.InDoubt
@@ -2369,50 +2434,52 @@ var file_quorate_client_transactions_proto_depIdxs = []int32{
 	19, // 13: quorate.client.quorate.v1.PrepareRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
 	7,  // 14: quorate.client.quorate.v1.PrepareRequest.share:type_name -> quorate.client.quorate.v1.Share
 	19, // 15: quorate.client.quorate.v1.PrepareRequest.acceptors:type_name -> quorate.client.quorate.v1.ClusterHistory
-	23, // 16: quorate.client.quorate.v1.PrepareResponse.reads:type_name -> quorate.client.quorate.v1.Reads
-	22, // 17: quorate.client.quorate.v1.PrepareResponse.waiting_for:type_name -> quorate.client.quorate.v1.Waiting
-	10, // 18: quorate.client.quorate.v1.PrepareResponse.abort_cause:type_name -> quorate.client.quorate.v1.AbortCause
-	37, // 19: quorate.client.quorate.v1.Reads.kvs:type_name -> mvccpb.KeyValue
-	19, // 20: quorate.client.quorate.v1.DecideRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
-	19, // 21: quorate.client.quorate.v1.AgreeRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
-	26, // 22: quorate.client.quorate.v1.AgreeRequest.ballot:type_name -> quorate.client.quorate.v1.Ballot
-	4,  // 23: quorate.client.quorate.v1.AgreeResponse.answer:type_name -> quorate.client.quorate.v1.AgreeResponse.Answer
-	26, // 24: quorate.client.quorate.v1.AgreeResponse.ballot:type_name -> quorate.client.quorate.v1.Ballot
-	19, // 25: quorate.client.quorate.v1.FateRequest.participant:type_name -> quorate.client.quorate.v1.ClusterHistory
-	5,  // 26: quorate.client.quorate.v1.FateResponse.fate:type_name -> quorate.client.quorate.v1.FateResponse.Fate
-	19, // 27: quorate.client.quorate.v1.InspectResponse.history:type_name -> quorate.client.quorate.v1.ClusterHistory
-	19, // 28: quorate.client.quorate.v1.InspectResponse.predecessors:type_name -> quorate.client.quorate.v1.ClusterHistory
-	6,  // 29: quorate.client.quorate.v1.InspectResponse.share:type_name -> quorate.client.quorate.v1.InspectResponse.ShareState
-	26, // 30: quorate.client.quorate.v1.InspectResponse.accepted:type_name -> quorate.client.quorate.v1.Ballot
-	8,  // 31: quorate.client.quorate.v1.Transactions.Execute:input_type -> quorate.client.quorate.v1.ExecuteRequest
-	12, // 32: quorate.client.quorate.v1.Transactions.Get:input_type -> quorate.client.quorate.v1.GetTransactionRequest
-	13, // 33: quorate.client.quorate.v1.Transactions.List:input_type -> quorate.client.quorate.v1.ListTransactionsRequest
-	16, // 34: quorate.client.quorate.v1.Transactions.Watch:input_type -> quorate.client.quorate.v1.WatchTransactionsRequest
-	17, // 35: quorate.client.quorate.v1.Transactions.Resolve:input_type -> quorate.client.quorate.v1.ResolveRequest
-	18, // 36: quorate.client.quorate.v1.Participant.Identify:input_type -> quorate.client.quorate.v1.IdentifyRequest
-	20, // 37: quorate.client.quorate.v1.Participant.Prepare:input_type -> quorate.client.quorate.v1.PrepareRequest
-	24, // 38: quorate.client.quorate.v1.Participant.Decide:input_type -> quorate.client.quorate.v1.DecideRequest
-	27, // 39: quorate.client.quorate.v1.Participant.Agree:input_type -> quorate.client.quorate.v1.AgreeRequest
-	29, // 40: quorate.client.quorate.v1.Participant.GiveWay:input_type -> quorate.client.quorate.v1.GiveWayRequest
-	31, // 41: quorate.client.quorate.v1.Participant.Fate:input_type -> quorate.client.quorate.v1.FateRequest
-	33, // 42: quorate.client.quorate.v1.Participant.Inspect:input_type -> quorate.client.quorate.v1.InspectRequest
-	9,  // 43: quorate.client.quorate.v1.Transactions.Execute:output_type -> quorate.client.quorate.v1.Transaction
-	9,  // 44: quorate.client.quorate.v1.Transactions.Get:output_type -> quorate.client.quorate.v1.Transaction
-	14, // 45: quorate.client.quorate.v1.Transactions.List:output_type -> quorate.client.quorate.v1.ListTransactionsResponse
-	9,  // 46: quorate.client.quorate.v1.Transactions.Watch:output_type -> quorate.client.quorate.v1.Transaction
-	9,  // 47: quorate.client.quorate.v1.Transactions.Resolve:output_type -> quorate.client.quorate.v1.Transaction
-	19, // 48: quorate.client.quorate.v1.Participant.Identify:output_type -> quorate.client.quorate.v1.ClusterHistory
-	21, // 49: quorate.client.quorate.v1.Participant.Prepare:output_type -> quorate.client.quorate.v1.PrepareResponse
-	25, // 50: quorate.client.quorate.v1.Participant.Decide:output_type -> quorate.client.quorate.v1.DecideResponse
-	28, // 51: quorate.client.quorate.v1.Participant.Agree:output_type -> quorate.client.quorate.v1.AgreeResponse
-	30, // 52: quorate.client.quorate.v1.Participant.GiveWay:output_type -> quorate.client.quorate.v1.GiveWayResponse
-	32, // 53: quorate.client.quorate.v1.Participant.Fate:output_type -> quorate.client.quorate.v1.FateResponse
-	34, // 54: quorate.client.quorate.v1.Participant.Inspect:output_type -> quorate.client.quorate.v1.InspectResponse
-	43, // [43:55] is the sub-list for method output_type
-	31, // [31:43] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	21, // 16: quorate.client.quorate.v1.PrepareRequest.participants:type_name -> quorate.client.quorate.v1.NamedParticipant
+	19, // 17: quorate.client.quorate.v1.NamedParticipant.history:type_name -> quorate.client.quorate.v1.ClusterHistory
+	24, // 18: quorate.client.quorate.v1.PrepareResponse.reads:type_name -> quorate.client.quorate.v1.Reads
+	23, // 19: quorate.client.quorate.v1.PrepareResponse.waiting_for:type_name -> quorate.client.quorate.v1.Waiting
+	10, // 20: quorate.client.quorate.v1.PrepareResponse.abort_cause:type_name -> quorate.client.quorate.v1.AbortCause
+	38, // 21: quorate.client.quorate.v1.Reads.kvs:type_name -> mvccpb.KeyValue
+	19, // 22: quorate.client.quorate.v1.DecideRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
+	19, // 23: quorate.client.quorate.v1.AgreeRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
+	27, // 24: quorate.client.quorate.v1.AgreeRequest.ballot:type_name -> quorate.client.quorate.v1.Ballot
+	4,  // 25: quorate.client.quorate.v1.AgreeResponse.answer:type_name -> quorate.client.quorate.v1.AgreeResponse.Answer
+	27, // 26: quorate.client.quorate.v1.AgreeResponse.ballot:type_name -> quorate.client.quorate.v1.Ballot
+	19, // 27: quorate.client.quorate.v1.FateRequest.participant:type_name -> quorate.client.quorate.v1.ClusterHistory
+	5,  // 28: quorate.client.quorate.v1.FateResponse.fate:type_name -> quorate.client.quorate.v1.FateResponse.Fate
+	19, // 29: quorate.client.quorate.v1.InspectResponse.history:type_name -> quorate.client.quorate.v1.ClusterHistory
+	19, // 30: quorate.client.quorate.v1.InspectResponse.predecessors:type_name -> quorate.client.quorate.v1.ClusterHistory
+	6,  // 31: quorate.client.quorate.v1.InspectResponse.share:type_name -> quorate.client.quorate.v1.InspectResponse.ShareState
+	27, // 32: quorate.client.quorate.v1.InspectResponse.accepted:type_name -> quorate.client.quorate.v1.Ballot
+	8,  // 33: quorate.client.quorate.v1.Transactions.Execute:input_type -> quorate.client.quorate.v1.ExecuteRequest
+	12, // 34: quorate.client.quorate.v1.Transactions.Get:input_type -> quorate.client.quorate.v1.GetTransactionRequest
+	13, // 35: quorate.client.quorate.v1.Transactions.List:input_type -> quorate.client.quorate.v1.ListTransactionsRequest
+	16, // 36: quorate.client.quorate.v1.Transactions.Watch:input_type -> quorate.client.quorate.v1.WatchTransactionsRequest
+	17, // 37: quorate.client.quorate.v1.Transactions.Resolve:input_type -> quorate.client.quorate.v1.ResolveRequest
+	18, // 38: quorate.client.quorate.v1.Participant.Identify:input_type -> quorate.client.quorate.v1.IdentifyRequest
+	20, // 39: quorate.client.quorate.v1.Participant.Prepare:input_type -> quorate.client.quorate.v1.PrepareRequest
+	25, // 40: quorate.client.quorate.v1.Participant.Decide:input_type -> quorate.client.quorate.v1.DecideRequest
+	28, // 41: quorate.client.quorate.v1.Participant.Agree:input_type -> quorate.client.quorate.v1.AgreeRequest
+	30, // 42: quorate.client.quorate.v1.Participant.GiveWay:input_type -> quorate.client.quorate.v1.GiveWayRequest
+	32, // 43: quorate.client.quorate.v1.Participant.Fate:input_type -> quorate.client.quorate.v1.FateRequest
+	34, // 44: quorate.client.quorate.v1.Participant.Inspect:input_type -> quorate.client.quorate.v1.InspectRequest
+	9,  // 45: quorate.client.quorate.v1.Transactions.Execute:output_type -> quorate.client.quorate.v1.Transaction
+	9,  // 46: quorate.client.quorate.v1.Transactions.Get:output_type -> quorate.client.quorate.v1.Transaction
+	14, // 47: quorate.client.quorate.v1.Transactions.List:output_type -> quorate.client.quorate.v1.ListTransactionsResponse
+	9,  // 48: quorate.client.quorate.v1.Transactions.Watch:output_type -> quorate.client.quorate.v1.Transaction
+	9,  // 49: quorate.client.quorate.v1.Transactions.Resolve:output_type -> quorate.client.quorate.v1.Transaction
+	19, // 50: quorate.client.quorate.v1.Participant.Identify:output_type -> quorate.client.quorate.v1.ClusterHistory
+	22, // 51: quorate.client.quorate.v1.Participant.Prepare:output_type -> quorate.client.quorate.v1.PrepareResponse
+	26, // 52: quorate.client.quorate.v1.Participant.Decide:output_type -> quorate.client.quorate.v1.DecideResponse
+	29, // 53: quorate.client.quorate.v1.Participant.Agree:output_type -> quorate.client.quorate.v1.AgreeResponse
+	31, // 54: quorate.client.quorate.v1.Participant.GiveWay:output_type -> quorate.client.quorate.v1.GiveWayResponse
+	33, // 55: quorate.client.quorate.v1.Participant.Fate:output_type -> quorate.client.quorate.v1.FateResponse
+	35, // 56: quorate.client.quorate.v1.Participant.Inspect:output_type -> quorate.client.quorate.v1.InspectResponse
+	45, // [45:57] is the sub-list for method output_type
+	33, // [33:45] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_quorate_client_transactions_proto_init() }
@@ -2420,15 +2487,15 @@ func file_quorate_client_transactions_proto_init() {
 	if File_quorate_client_transactions_proto != nil {
 		return
 	}
-	file_quorate_client_transactions_proto_msgTypes[20].OneofWrappers = []any{}
-	file_quorate_client_transactions_proto_msgTypes[27].OneofWrappers = []any{}
+	file_quorate_client_transactions_proto_msgTypes[21].OneofWrappers = []any{}
+	file_quorate_client_transactions_proto_msgTypes[28].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_client_transactions_proto_rawDesc), len(file_quorate_client_transactions_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -107,7 +107,9 @@ impl CutSource {
                 TransactionCommand::Step { number, .. } | TransactionCommand::StepAfterRestore { number, .. } => {
                     after.transaction_id(self.cluster_id, *number)
                 }
-                TransactionCommand::Prepare { message, .. } | TransactionCommand::Commit(message) => message.id,
+                TransactionCommand::Prepare { message, .. }
+                | TransactionCommand::PrepareWithList { message, .. }
+                | TransactionCommand::Commit(message) => message.id,
                 TransactionCommand::Abort(_)
                 | TransactionCommand::TakeOver(_)
                 | TransactionCommand::Promise { .. }

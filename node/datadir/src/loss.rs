@@ -137,9 +137,10 @@ fn collect_keys(command: &Command, keys: &mut BTreeSet<String>) {
     match command {
         Command::Put(put) => keys.extend([put.key.escape_ascii().to_string()]),
         Command::DeleteRange(delete) => keys.extend([describe(&delete.range)]),
-        Command::Txn(txn) | Command::Transaction(TransactionCommand::Prepare { share: txn, .. }) => {
-            collect_txn_keys(txn, keys)
-        }
+        Command::Txn(txn)
+        | Command::Transaction(
+            TransactionCommand::Prepare { share: txn, .. } | TransactionCommand::PrepareWithList { share: txn, .. },
+        ) => collect_txn_keys(txn, keys),
         Command::KeepWrite(pending) => collect_keys(&pending.write, keys),
         Command::Guarded { write: command, .. } | Command::As { command, .. } => collect_keys(command, keys),
         Command::Compact { .. }

@@ -80,6 +80,7 @@ pub mod drive;
 mod id;
 pub mod participant;
 pub mod resolution;
+pub mod unasked;
 pub mod visibility;
 
 pub use abort::{AbortCause, AbortKind, AbortReason};
@@ -93,3 +94,4 @@ pub use participant::{
     Addressed, CoordinatorNote, LockTables, NoVote, ParticipantState, ParticipantTables, Participation, Unresolvable,
     WriteIntent,
 };
+pub use unasked::NamedParticipant;

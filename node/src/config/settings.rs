@@ -11,7 +11,7 @@ use crate::config::{consistency, synchronous};
 use crate::tls;
 
 const FAILURE_DOMAIN_BYTES_MAX: usize = 253;
-const PARTICIPANT_BYTES_MAX: usize = 253;
+pub(crate) const PARTICIPANT_BYTES_MAX: usize = 253;
 
 /// If this is set to `refused`, the cluster neither starts nor joins cross-cluster transactions. It is set when the cluster is about to
 /// stop. Open transactions continue.
@@ -124,9 +124,9 @@ fn check_transactions(_: &str, value: &str) -> Result<(), String> {
 fn check_member(member: &str) -> Result<(), String> {
     match u64::from_str_radix(member, 16) {
         Ok(_) => Ok(()),
-        Err(_) => {
-            Err(format!("{member:?} is not a member ID: use hexadecimal digits, as printed by `etcdctl member list`"))
-        }
+        Err(_) => Err(format!(
+            "{member:?} is not a member ID: use hexadecimal digits, as printed by `quoratectl member list`"
+        )),
     }
 }
 

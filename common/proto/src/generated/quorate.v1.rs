@@ -2954,6 +2954,7 @@ pub struct Transaction {
     #[prost(enumeration = "TransactionState", tag = "2")]
     pub state: i32,
     /// For people: `decided, applying`, or why the transaction was aborted. Programs use `commit_decided` and `abort_cause`.
+    /// In the response of Resolve, it also names the participants that could not be asked.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
@@ -3217,6 +3218,18 @@ pub struct PrepareRequest {
     /// Other participants have not voted yet, and the coordinator understands the response `deferred`. Since 0.4.
     #[prost(bool, tag = "8")]
     pub may_defer: bool,
+    /// All participants, including this one. A participant that stores them can name the others when an administrator resolves the
+    /// transaction without its coordinator. Since 0.6.
+    #[prost(message, repeated, tag = "9")]
+    pub participants: ::prost::alloc::vec::Vec<NamedParticipant>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedParticipant {
+    /// The name in the coordinating cluster's settings.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub history: ::core::option::Option<ClusterHistory>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PrepareResponse {

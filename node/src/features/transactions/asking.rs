@@ -11,7 +11,7 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_state::Command;
 use tonic::Status;
 
-use super::wire::{ShareCaller, to_wire};
+use super::wire::{ShareCaller, participant_to_wire, to_wire};
 use super::{Transactions, aborts, attempts, links};
 
 /// Returns the clusters that act as Paxos acceptors. In three-phase commit, every participant is an acceptor. Two-phase commit has no
@@ -117,6 +117,7 @@ impl Transactions {
             waits: due.waits,
             may_defer: due.may_defer,
             caller_roles: ShareCaller::of(one).roles,
+            participants: record.participants.iter().map(participant_to_wire).collect(),
         };
         let ask = |mut client: links::Client| {
             let request = request.clone();

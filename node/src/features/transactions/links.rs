@@ -225,6 +225,11 @@ impl Links {
         join_all(asked).await.into_iter().flatten().next()
     }
 
+    /// The identity with which the named cluster last responded to this member.
+    pub(crate) fn last_seen(&self, name: &str) -> Option<ClusterHistory> {
+        self.link(name).ok()?.history
+    }
+
     fn known_name_of(&self, cluster: u64) -> Option<String> {
         let is_it = |link: ClusterLink| link.history.is_some_and(|history| history.cluster == cluster);
         self.names().into_iter().find(|name| self.link(name).is_ok_and(is_it))

@@ -34,6 +34,10 @@ pub(crate) fn history_of(history: pb::ClusterHistory) -> ClusterHistory {
     ClusterHistory { cluster: history.cluster_id, incarnation: history.incarnation }
 }
 
+pub(super) fn participant_to_wire(participant: &Enlisted) -> pb::NamedParticipant {
+    pb::NamedParticipant { name: participant.name.clone(), history: Some(to_wire(participant.history)) }
+}
+
 pub(crate) fn evidence_to_wire(evidence: TransactionEvidence) -> pb::InspectResponse {
     let share = match evidence.share {
         ShareStatus::Unreported => ShareState::Unreported,

@@ -96,6 +96,8 @@ pub enum Feature {
     DeferredReads,
     /// A write through the admin port names the person who made it.
     NamedAdministrators,
+    /// A cluster that has prepared a transaction stores the list of its participants.
+    ParticipantLists,
 }
 
 impl Feature {
@@ -122,6 +124,7 @@ impl Feature {
             | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
             Feature::FoundingIds | Feature::DeferredReads | Feature::NamedAdministrators => ClusterVersion::V0_5,
+            Feature::ParticipantLists => ClusterVersion::V0_6,
         }
     }
 }

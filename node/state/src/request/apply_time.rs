@@ -100,7 +100,10 @@ impl View {
             }
             Command::Put(put) => weight.add_put(self, put),
             Command::DeleteRange(delete) => weight.add_range(self, &delete.range, KEY_WEIGHT),
-            Command::Txn(txn) | Command::Transaction(TransactionCommand::Prepare { share: txn, .. }) => {
+            Command::Txn(txn)
+            | Command::Transaction(
+                TransactionCommand::Prepare { share: txn, .. } | TransactionCommand::PrepareWithList { share: txn, .. },
+            ) => {
                 weight.add_txn(self, txn, &mut { APPLIED_READ_KEYS_MAX });
             }
             Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {

@@ -39,11 +39,10 @@ impl<'a> WriteShape<'a> {
             Command::Txn(txn) => WriteShape::Txn(txn),
             Command::LeaseGrant { .. } => WriteShape::Grant,
             Command::LeaseRevoke { .. } => WriteShape::Revoke,
-            Command::Transaction(TransactionCommand::Prepare { message, share, .. })
-                if catalog.participation(message.id).is_none() =>
-            {
-                WriteShape::Txn(share)
-            }
+            Command::Transaction(
+                TransactionCommand::Prepare { message, share, .. }
+                | TransactionCommand::PrepareWithList { message, share, .. },
+            ) if catalog.participation(message.id).is_none() => WriteShape::Txn(share),
             Command::Transaction(begin @ (TransactionCommand::Begin(_) | TransactionCommand::BeginFenced { .. })) => {
                 WriteShape::Begin(begin.growth(&|_| 0))
             }

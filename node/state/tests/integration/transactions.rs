@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use quorate_patterns::coordinator::{Attempt, Question, Vote, fate_of, next};
 use quorate_patterns::participant::still_waits;
 use quorate_patterns::{
-    AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NoVote, Protocol,
-    TransactionId, TransactionState,
+    AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NamedParticipant,
+    NoVote, Protocol, TransactionId, TransactionState,
 };
 use quorate_state::{
     BeginTransaction, ClusterVersion, Command, Compare, CompareResult, CompareTarget, KeyRange, Machine, Put, Range,
@@ -292,6 +292,7 @@ fn samples() -> Vec<TransactionCommand> {
             share: share(&account(1), 1, 2),
             acceptors: vec![history(4)],
         },
+        prepare_with_list(message),
         TransactionCommand::Commit(message),
         TransactionCommand::Abort(message),
         TransactionCommand::TakeOver(message),
@@ -389,6 +390,27 @@ fn to_first(coordinator: u64, number: u64) -> Addressed {
 fn prepare(message: Addressed, began_ms: u64) -> TransactionCommand {
     let share = share(&account(1), START, START);
     TransactionCommand::Prepare { message, now_ms: 0, began_ms, waits: true, share, acceptors: Vec::new() }
+}
+
+fn prepare_with_list(message: Addressed) -> TransactionCommand {
+    let (share, acceptors) = (share(&account(1), START, START), Vec::new());
+    let participants = vec![NamedParticipant { name: "b".into(), history: history(4) }];
+    TransactionCommand::PrepareWithList { message, now_ms: 0, began_ms: 0, waits: true, share, acceptors, participants }
+}
+
+#[test]
+fn the_participants_are_stored_from_version_0_6_and_only_while_the_transaction_is_prepared() {
+    let (mut clusters, message, waiting) = (Clusters::new(), to_first(9, 1), to_first(9, 2));
+    let stored = |clusters: &Clusters, id| clusters.machines[0].view().catalog().participants(id).len();
+    clusters.apply(0, &Command::ClusterVersion(ClusterVersion::V0_5)).unwrap();
+    assert!(clusters.transact(0, prepare_with_list(message)).is_err());
+    clusters.apply(0, &Command::ClusterVersion(ClusterVersion::V0_6)).unwrap();
+    for message in [message, waiting] {
+        clusters.transact(0, prepare_with_list(message)).unwrap();
+    }
+    assert_eq!([stored(&clusters, message.id), stored(&clusters, waiting.id)], [1, 0]);
+    clusters.transact(0, TransactionCommand::Commit(message)).unwrap();
+    assert_eq!(stored(&clusters, message.id), 0);
 }
 
 #[test]

@@ -98,6 +98,19 @@ fn prepare(share: Txn) -> Command {
     })
 }
 
+fn prepare_with_list(share: Txn) -> Command {
+    let (message, acceptors, participants) = (addressed(), Vec::new(), Vec::new());
+    Command::Transaction(TransactionCommand::PrepareWithList {
+        message,
+        now_ms: 1,
+        began_ms: 1,
+        waits: false,
+        share,
+        acceptors,
+        participants,
+    })
+}
+
 fn begin(lock_key: Option<&'static str>) -> Command {
     let (protocol, participants) = (Protocol::TwoPhase, Vec::new());
     let begin =
@@ -160,6 +173,7 @@ fn an_operation_needs_the_same_permissions_in_every_command_that_contains_it() {
         for command in [
             Command::Txn(txn(op.clone())),
             Command::Txn(txn(TxnOp::Txn(unused_branch))),
+            prepare_with_list(txn(op.clone())),
             prepare(txn(op)),
             fenced("r/1", plain.clone()),
             with_request_id(NO_KEYS, plain.clone()),

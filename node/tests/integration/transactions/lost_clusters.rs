@@ -185,7 +185,12 @@ async fn an_unreachable_participant_can_be_abandoned_and_still_commits_if_it_ret
     let mut stalled = StalledTransaction::start().await;
     stalled.commit_without_b().await;
     stalled.expect(COORDINATOR, "--gone a resolve ID", 2, "is reachable");
-    stalled.expect(COORDINATOR, "--gone b resolve ID abort", 2, "decided otherwise");
+    stalled.expect(
+        COORDINATOR,
+        "--gone b resolve ID abort",
+        2,
+        "decided otherwise: leave decision out; could not ask participant \"b\"",
+    );
     stalled.expect(COORDINATOR, "--gone b resolve ID", 0, "b (abandoned");
     stalled.await_idle(COORDINATOR).await;
     stalled.expect(COORDINATOR, "show ID", 0, "put x=new");
@@ -221,4 +226,22 @@ async fn a_restored_cluster_does_not_write_to_participants_until_they_are_confir
         assert!((1..=restore.time_us).contains(&restore.source_time_us));
     }
     assert_eq!(source[0].members[0].get("x").await.unwrap().as_deref(), Some("real"));
+}
+
+#[tokio::test]
+async fn a_resolution_names_a_participant_that_the_deciding_cluster_does_not_list() {
+    let mut stalled = StalledTransaction::start().await;
+    let settings = [("participant/a".to_owned(), String::new())].into();
+    stalled.member(B).admin().configure(ConfigureRequest { settings }).await.expect("b forgets a");
+    stalled.commit_without_b().await;
+    stalled.clusters[COORDINATOR].members[0].kill();
+    stalled.clusters[B].run(0, "new");
+    stalled.clusters[B].leader().await;
+    let (_, a) = stalled.participant().await;
+    let unasked = format!(
+        "could not ask participant \"a\" (cluster ID {:x}), because this cluster does not list it",
+        a.expect("a has an identity").cluster_id
+    );
+    stalled.expect(B, "--coordinator-is-gone resolve ID", 2, &unasked);
+    stalled.expect(B, "--coordinator-is-gone resolve ID commit", 0, &unasked);
 }

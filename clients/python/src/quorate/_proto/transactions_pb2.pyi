@@ -206,7 +206,7 @@ class ClusterHistory(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class PrepareRequest(_message.Message):
-    __slots__ = ("id", "to", "share", "acceptors", "began_ms", "waits", "caller_roles", "may_defer")
+    __slots__ = ("id", "to", "share", "acceptors", "began_ms", "waits", "caller_roles", "may_defer", "participants")
     ID_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     SHARE_FIELD_NUMBER: _ClassVar[int]
@@ -215,6 +215,7 @@ class PrepareRequest(_message.Message):
     WAITS_FIELD_NUMBER: _ClassVar[int]
     CALLER_ROLES_FIELD_NUMBER: _ClassVar[int]
     MAY_DEFER_FIELD_NUMBER: _ClassVar[int]
+    PARTICIPANTS_FIELD_NUMBER: _ClassVar[int]
     id: str
     to: ClusterHistory
     share: Share
@@ -223,7 +224,16 @@ class PrepareRequest(_message.Message):
     waits: bool
     caller_roles: _containers.RepeatedScalarFieldContainer[bytes]
     may_defer: bool
-    def __init__(self, id: _Optional[str] = ..., to: _Optional[_Union[ClusterHistory, _Mapping]] = ..., share: _Optional[_Union[Share, _Mapping]] = ..., acceptors: _Optional[_Iterable[_Union[ClusterHistory, _Mapping]]] = ..., began_ms: _Optional[int] = ..., waits: _Optional[bool] = ..., caller_roles: _Optional[_Iterable[bytes]] = ..., may_defer: _Optional[bool] = ...) -> None: ...
+    participants: _containers.RepeatedCompositeFieldContainer[NamedParticipant]
+    def __init__(self, id: _Optional[str] = ..., to: _Optional[_Union[ClusterHistory, _Mapping]] = ..., share: _Optional[_Union[Share, _Mapping]] = ..., acceptors: _Optional[_Iterable[_Union[ClusterHistory, _Mapping]]] = ..., began_ms: _Optional[int] = ..., waits: _Optional[bool] = ..., caller_roles: _Optional[_Iterable[bytes]] = ..., may_defer: _Optional[bool] = ..., participants: _Optional[_Iterable[_Union[NamedParticipant, _Mapping]]] = ...) -> None: ...
+
+class NamedParticipant(_message.Message):
+    __slots__ = ("name", "history")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    history: ClusterHistory
+    def __init__(self, name: _Optional[str] = ..., history: _Optional[_Union[ClusterHistory, _Mapping]] = ...) -> None: ...
 
 class PrepareResponse(_message.Message):
     __slots__ = ("yes", "reason", "reads", "waiting_for", "abort_cause", "deferred")

@@ -2,14 +2,17 @@
 
 use prost::Message;
 use quorate_patterns::consensus::ACCEPTORS_MIN;
-use quorate_patterns::{ClusterHistory, Enlisted, Protocol, TransactionId, TransactionRecord, TransactionState};
+use quorate_patterns::{
+    ClusterHistory, Enlisted, NamedParticipant, Protocol, TransactionId, TransactionRecord, TransactionState,
+};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::quorate::v1 as pb;
-use quorate_state::transaction::{made_ms, share_keys};
+use quorate_state::transaction::{PARTICIPANTS_MAX, made_ms, share_keys};
 use quorate_state::{Catalog, Txn};
 use tonic::Status;
 
 use crate::api::request::convert;
+use crate::config::settings::PARTICIPANT_BYTES_MAX;
 use crate::features::transactions::wire::history_of;
 use crate::features::transactions::{aborts, unix_ms};
 
@@ -51,6 +54,19 @@ pub(super) fn id(text: &str) -> Result<TransactionId, Status> {
 
 pub(super) fn history(history: Option<pb::ClusterHistory>, field: &str) -> Result<ClusterHistory, Status> {
     history.map(history_of).ok_or_else(|| Status::invalid_argument(format!("{field} is not given")))
+}
+
+pub(super) fn participants(listed: Vec<pb::NamedParticipant>) -> Result<Vec<NamedParticipant>, Status> {
+    if listed.len() > PARTICIPANTS_MAX || listed.iter().any(|one| one.name.len() > PARTICIPANT_BYTES_MAX) {
+        return Err(Status::invalid_argument(format!(
+            "participants: the list of {} is too large: give at most {PARTICIPANTS_MAX}, with names of at most {PARTICIPANT_BYTES_MAX} bytes",
+            listed.len()
+        )));
+    }
+    let participant = |one: pb::NamedParticipant| {
+        Ok(NamedParticipant { name: one.name, history: history(one.history, "participants.history")? })
+    };
+    listed.into_iter().map(participant).collect()
 }
 
 pub(super) fn protocol(request: &pb::ExecuteRequest) -> Result<Protocol, Status> {

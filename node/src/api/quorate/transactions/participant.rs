@@ -15,7 +15,7 @@ use quorate_state::{Feature, Overview, TransactionAnswer, TransactionCommand};
 use tonic::{Request, Response, Status};
 
 use super::TransactionsApi;
-use super::messages::{history, id, share};
+use super::messages::{history, id, participants, share};
 use super::why_refused;
 use crate::api::ForLearner;
 use crate::api::request::{Call, convert, status};
@@ -118,9 +118,10 @@ impl Participant for Call<TransactionsApi> {
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Result<Response<pb::PrepareResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let delegate = self.acting_as(self.share_caller(&request).await?);
-        let pb::PrepareRequest { id: text, to, share: asked, acceptors, began_ms, waits, .. } = request.into_inner();
+        let pb::PrepareRequest { id: text, to, share: asked, acceptors, began_ms, waits, participants: listed, .. } =
+            request.into_inner();
         let message = self.addressed(&text, to).await?;
-        let share = share(asked.unwrap_or_default())?;
+        let (share, participants) = (share(asked.unwrap_or_default())?, participants(listed)?);
         if acceptors.len() > PARTICIPANTS_MAX {
             return Err(Status::invalid_argument(format!(
                 "acceptors: {} are given, at most {PARTICIPANTS_MAX} can be",
@@ -143,7 +144,19 @@ impl Participant for Call<TransactionsApi> {
             None => {
                 self.transactions.holds.await_earlier_reads(message.id, &share).await;
                 let now_ms = unix_ms();
-                let command = TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors };
+                let command = if participants.is_empty() || overview.require(Feature::ParticipantLists).is_err() {
+                    TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors }
+                } else {
+                    TransactionCommand::PrepareWithList {
+                        message,
+                        now_ms,
+                        began_ms,
+                        waits,
+                        share,
+                        acceptors,
+                        participants,
+                    }
+                };
                 let TransactionAnswer::Voted(vote) = delegate.transact(command).await? else {
                     return Err(status::mismatch());
                 };

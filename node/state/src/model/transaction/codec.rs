@@ -3,7 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_patterns::{
     AbortCause, AbortKind, AbortReason, Acceptor, Addressed, Ballot, ClusterHistory, CoordinatorNote, CoordinatorStep,
-    Enlisted, ParticipantState, Participation, Protocol, TransactionId, TransactionRecord, TransactionState,
+    Enlisted, NamedParticipant, ParticipantState, Participation, Protocol, TransactionId, TransactionRecord,
+    TransactionState,
 };
 
 use super::{BeginTransaction, TransactionCommand};
@@ -18,6 +19,7 @@ layout!(enum Protocol { 2 => TwoPhase, 3 => ThreePhase });
 layout!(enum ParticipantState { 1 => Prepared, 2 => Committed, 3 => Aborted, 4 => Active });
 layout!(struct AbortCause { kind, participant, statement, sqlstate, key });
 layout!(struct Enlisted { name, history, operations, results, revision } omitting [is_abandoned]);
+layout!(struct NamedParticipant { name, history });
 layout!(struct Participation { state, history, began_ms, keys as bounded, operations, since_ms, revision, acceptor });
 layout!(struct BeginTransaction { client_id as client_id, request_hash, now_ms, lock_wait_ms, protocol, participants as bounded });
 layout!(enum TransactionCommand {
@@ -31,6 +33,7 @@ layout!(enum TransactionCommand {
     8 => Accept { message, ballot, commits },
     9 => BeginFenced { begin, fence, incarnation },
     10 => StepAfterRestore { incarnation, number, step },
+    11 => PrepareWithList { message, now_ms, began_ms, waits, share, acceptors as bounded, participants as bounded },
 });
 layout!(enum CoordinatorStep {
     1 => Prepare,

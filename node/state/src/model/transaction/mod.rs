@@ -8,8 +8,8 @@ pub(crate) mod codec;
 
 use bytes::Bytes;
 use quorate_patterns::{
-    AcceptorAnswer, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, NoVote, Protocol, TransactionState,
-    Unresolvable,
+    AcceptorAnswer, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, NamedParticipant, NoVote, Protocol,
+    TransactionState, Unresolvable,
 };
 
 use super::cluster_version::{ClusterVersion, Feature};
@@ -18,6 +18,7 @@ use super::guard::Fence;
 use super::history::FIRST_INCARNATION;
 use super::kv::validate::Limits;
 use super::kv::{KeyRange, Txn, TxnOp};
+use super::layout::StoredField;
 use super::version::KeyValue;
 
 /// The maximum number of open transactions that this cluster coordinates. The same limit applies separately to prepared transactions.
@@ -62,6 +63,16 @@ pub enum TransactionCommand {
         share: Txn,
         /// All participants of a three-phase transaction. Empty for two-phase commit.
         acceptors: Vec<ClusterHistory>,
+    },
+    /// Like [`TransactionCommand::Prepare`], and stores the list of all participants for as long as the transaction is prepared.
+    PrepareWithList {
+        message: Addressed,
+        now_ms: u64,
+        began_ms: u64,
+        waits: bool,
+        share: Txn,
+        acceptors: Vec<ClusterHistory>,
+        participants: Vec<NamedParticipant>,
     },
     Commit(Addressed),
     Abort(Addressed),
@@ -156,6 +167,7 @@ impl TransactionCommand {
             | TransactionCommand::Step {
                 step: CoordinatorStep::Impose { .. } | CoordinatorStep::Abandon { .. }, ..
             } => Feature::CombinedGuarantees,
+            TransactionCommand::PrepareWithList { .. } => Feature::ParticipantLists,
             _ => Feature::Transactions,
         }
     }
@@ -168,6 +180,7 @@ impl TransactionCommand {
             TransactionCommand::BeginFenced { incarnation, .. }
             | TransactionCommand::StepAfterRestore { incarnation, .. } => Some(*incarnation),
             TransactionCommand::Prepare { message, .. }
+            | TransactionCommand::PrepareWithList { message, .. }
             | TransactionCommand::Commit(message)
             | TransactionCommand::Abort(message)
             | TransactionCommand::TakeOver(message)
@@ -182,7 +195,12 @@ impl TransactionCommand {
                 let count = begin.participants.len();
                 if count == 0 || count > PARTICIPANTS_MAX { Err(StateError::TooManyOps) } else { Ok(()) }
             }
-            TransactionCommand::Prepare { share, .. } => share.validate(limits),
+            TransactionCommand::PrepareWithList { participants, .. } if participants.len() > PARTICIPANTS_MAX => {
+                Err(StateError::TooManyOps)
+            }
+            TransactionCommand::Prepare { share, .. } | TransactionCommand::PrepareWithList { share, .. } => {
+                share.validate(limits)
+            }
             TransactionCommand::Step { .. }
             | TransactionCommand::StepAfterRestore { .. }
             | TransactionCommand::Commit(_)
@@ -199,7 +217,8 @@ impl TransactionCommand {
         match self {
             TransactionCommand::Begin(_)
             | TransactionCommand::BeginFenced { .. }
-            | TransactionCommand::Prepare { .. } => true,
+            | TransactionCommand::Prepare { .. }
+            | TransactionCommand::PrepareWithList { .. } => true,
             TransactionCommand::Step { .. }
             | TransactionCommand::StepAfterRestore { .. }
             | TransactionCommand::Commit(_)
@@ -218,6 +237,9 @@ impl TransactionCommand {
                 begin.participants.iter().map(|one| one.operations.len() as u64).sum()
             }
             TransactionCommand::Prepare { share, .. } => 2 * share.growth(value_bytes),
+            TransactionCommand::PrepareWithList { share, participants, .. } => {
+                2 * share.growth(value_bytes) + participants.to_bytes().len() as u64
+            }
             TransactionCommand::Step { .. }
             | TransactionCommand::StepAfterRestore { .. }
             | TransactionCommand::Commit(_)

@@ -67,9 +67,10 @@ impl<S> State<S> {
             Command::KeepWrite(pending) => self.authorize(caller, &pending.write),
             Command::Put(put) => rights()?.put(put),
             Command::DeleteRange(delete) => rights()?.delete(delete),
-            Command::Txn(txn) | Command::Transaction(TransactionCommand::Prepare { share: txn, .. }) => {
-                rights()?.txn(txn)
-            }
+            Command::Txn(txn)
+            | Command::Transaction(
+                TransactionCommand::Prepare { share: txn, .. } | TransactionCommand::PrepareWithList { share: txn, .. },
+            ) => rights()?.txn(txn),
             Command::Guarded { guard, write } => {
                 let rights = rights()?;
                 guard.fence.iter().try_for_each(|fence| rights.key(KeyAccess::Read, &fence.lock_key))?;

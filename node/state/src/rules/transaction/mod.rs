@@ -34,7 +34,11 @@ impl<S: Store> State<S> {
             TransactionCommand::Step { number, step } | TransactionCommand::StepAfterRestore { number, step, .. } => {
                 Ok(TransactionAnswer::Stepped(self.step(*number, step)))
             }
-            TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors } => {
+            TransactionCommand::PrepareWithList { .. } if let Err(error) = self.require(command.feature()) => {
+                Err(error)
+            }
+            TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors }
+            | TransactionCommand::PrepareWithList { message, now_ms, began_ms, waits, share, acceptors, .. } => {
                 let (now_ms, began_ms, waits) = (*now_ms, *began_ms, *waits);
                 let intent = WriteIntent {
                     keys: &[],
@@ -44,7 +48,11 @@ impl<S: Store> State<S> {
                     waits,
                     acceptors: acceptors.clone(),
                 };
-                Ok(TransactionAnswer::Voted(self.prepare(caller, *message, intent, share)))
+                let vote = self.prepare(caller, *message, intent, share);
+                if let (Ok(_), TransactionCommand::PrepareWithList { participants, .. }) = (&vote, command) {
+                    self.store_participants(message.id, participants);
+                }
+                Ok(TransactionAnswer::Voted(vote))
             }
             TransactionCommand::Commit(message) => Ok(TransactionAnswer::Ended(self.commit(*message, &mut events))),
             TransactionCommand::Abort(message) => Ok(TransactionAnswer::Ended(self.abort(*message))),

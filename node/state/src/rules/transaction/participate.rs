@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use quorate_patterns::participant::{WAITING_MAX, WriteIntent};
 use quorate_patterns::{
-    AbortKind, AbortReason, AcceptorAnswer, Addressed, ClusterHistory, CoordinatorNote, LockTables, NoVote,
-    ParticipantState, ParticipantTables, Participation, TransactionId, Unresolvable, participant,
+    AbortKind, AbortReason, AcceptorAnswer, Addressed, ClusterHistory, CoordinatorNote, LockTables, NamedParticipant,
+    NoVote, ParticipantState, ParticipantTables, Participation, TransactionId, Unresolvable, participant,
 };
 
 use crate::model::auth::Caller;
 use crate::model::cluster_version::Feature;
 use crate::model::kv::{Txn, TxnOp};
-use crate::model::layout::StoredField;
+use crate::model::layout::{StoredField, bounded};
 use crate::model::response::Event;
 use crate::model::transaction::codec::{get_note, put_note, read, write};
 use crate::model::transaction::share_keys;
@@ -21,7 +21,8 @@ use crate::rules::write::RevisionWriter;
 use crate::storage::catalog::Table;
 use crate::storage::catalog::tenants::{HoldingKind, Tenant};
 use crate::storage::catalog::transaction::participant::{
-    COORDINATOR, IN_DOUBT, SILENT, TOMBSTONE, USAGE, WAITING, coordinator_key, coordinator_of, id_key, id_of,
+    COORDINATOR, IN_DOUBT, PARTICIPANT_LIST, SILENT, TOMBSTONE, USAGE, WAITING, coordinator_key, coordinator_of,
+    id_key, id_of,
 };
 use crate::storage::catalog::transaction::table_key;
 use crate::storage::state::State;
@@ -75,6 +76,14 @@ impl<S: Store> State<S> {
             TxnOp::Put(_) | TxnOp::DeleteRange(_) | TxnOp::Txn(_) => None,
         });
         Ok(reads.flatten().collect())
+    }
+
+    /// Stores the participants of a prepared transaction. A repeated prepare does not replace them.
+    pub(super) fn store_participants(&mut self, id: TransactionId, participants: &[NamedParticipant]) {
+        let key = id_key(PARTICIPANT_LIST, id);
+        if self.catalog.get(Table::Prepared, &key).is_none() {
+            self.set_entry(Table::Prepared, &key, Some(write(|out| bounded::put(participants, out))));
+        }
     }
 
     /// The state of a transaction that is waiting for locks or is prepared in this cluster.
@@ -243,6 +252,10 @@ impl<S: Store> ParticipantTables for State<S> {
             ParticipantState::Prepared => IN_DOUBT,
             ParticipantState::Committed | ParticipantState::Aborted => TOMBSTONE,
         });
+        let list = id_key(PARTICIPANT_LIST, id);
+        if kind != Some(IN_DOUBT) && self.catalog.get(Table::Prepared, &list).is_some() {
+            self.set_entry(Table::Prepared, &list, None);
+        }
         let value = participation.map(|one| one.to_bytes());
         for other in [WAITING, IN_DOUBT, TOMBSTONE] {
             let key = id_key(other, id);

@@ -1,7 +1,7 @@
 //! The tables of the transactions that this cluster has prepared and of the keys that they lock.
 
 use bytes::Bytes;
-use quorate_patterns::{ClusterHistory, CoordinatorNote, LockTables, Participation, TransactionId};
+use quorate_patterns::{ClusterHistory, CoordinatorNote, LockTables, NamedParticipant, Participation, TransactionId};
 
 use super::{Usage, table_key};
 use crate::model::kv::{FROM_KEY, KeyRange};
@@ -20,6 +20,9 @@ pub(crate) const COORDINATOR: u8 = 3;
 pub(crate) const WAITING: u8 = 4;
 
 pub(crate) const SILENT: u8 = 5;
+
+/// The participants of a prepared transaction. Backups omit these entries, so that earlier releases can restore them.
+pub(crate) const PARTICIPANT_LIST: u8 = 6;
 
 pub(crate) fn id_key(kind: u8, id: TransactionId) -> Vec<u8> {
     table_key(kind, [id.coordinator.cluster, id.coordinator.incarnation, id.number])
@@ -86,6 +89,12 @@ impl Catalog {
     /// The participant record of a transaction that is prepared here and has no known outcome.
     pub fn prepared(&self, id: TransactionId) -> Option<Participation> {
         self.get(Table::Prepared, &id_key(IN_DOUBT, id)).map(|value| read(value, Participation::get))
+    }
+
+    /// The participants of a transaction that is prepared here. Empty if they are not known.
+    pub fn participants(&self, id: TransactionId) -> Vec<NamedParticipant> {
+        let stored = self.get(Table::Prepared, &id_key(PARTICIPANT_LIST, id));
+        stored.map(|value| read(value, Vec::get)).unwrap_or_default()
     }
 
     pub(super) fn tombstones(&self) -> impl Iterator<Item = (TransactionId, Participation)> {
