@@ -59,6 +59,11 @@ pub fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_some_and(|certificate| certificate.version() == X509Version::V1)
 }
 
+/// The common name of the certificate's subject, which members and etcd use as the user name.
+pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    Some(parse(certificate)?.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
+}
+
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     Some(X509Certificate::from_der(certificate).ok()?.1)
 }

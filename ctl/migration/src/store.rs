@@ -61,8 +61,9 @@ impl SideErrors for ClusterKind {
         let remedy = match (self, reason) {
             (ClusterKind::Etcd, FollowReason::AccessDenied) => "; use the credentials of a user with etcd's root role",
             (ClusterKind::Quorate, FollowReason::AccessDenied) => {
-                "; use a user with the root role. After the copy, Quorate has etcd's users and passwords. If a password has since changed in \
-                 Quorate, pass the new one in --user, and keep etcd's in --source-user"
+                "; use a user with the root role. After the copy, Quorate has etcd's users, so a certificate for Quorate must have the name \
+                 of such a user as its common name. If a password has since changed in Quorate, pass the new one in --user, and keep \
+                 etcd's in --source-user"
             }
             (ClusterKind::Quorate, FollowReason::Unsupported) => {
                 "; --endpoints must name a Quorate cluster at version 0.4 or later, and --source-endpoints must name etcd"
