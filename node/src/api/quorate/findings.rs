@@ -7,6 +7,7 @@ use quorate_process::size;
 use quorate_proto::admin::v1::StatusResponse;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{self, Critical, Notice, Warning};
 use quorate_proto::quorate::v1::diagnosis::Verdict;
+use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{ClusterFinding, Load, MemberState, TopResponse};
 
@@ -27,8 +28,8 @@ const FLOOD_PERCENT: u64 = 80;
 const FLOOD_REQUESTS: u64 = 500;
 const FLOOD_KEYS: u64 = 50_000;
 
-const REPLACE: &str =
-    "replace the member: `kubectl quorate replace`, or `quoratectl member remove` and then `member add`";
+const REPLACE: &str = "replace the member: run `quoratectl member remove` and then `quoratectl member add`, or \
+                       `kubectl quorate replace` if the operator manages the cluster";
 const FREE_SPACE: &str = "raise the quota and the memory limit if the data is near the quota; or find the largest prefixes with \
                           `quoratectl du`, delete keys, and run `quoratectl compact REVISION`. Compaction ends undo for earlier \
                           changes, unless the log archive already has them";
@@ -202,11 +203,22 @@ impl OwnFacts<'_> {
                 "the follower of this replica reports an error".to_owned()
             }
             (Halt::None, Some(ms @ REPLICA_LAG_MS_MAX..)) => format!("this replica is {} s behind", ms / 1_000),
+            (Halt::None, None) if replica.position.is_some() => {
+                format!(
+                    "this replica has its source's data up to revision {}, but no follower is keeping it current",
+                    replica.revision
+                )
+            }
             (Halt::None, None) => "this replica has no complete copy of its source yet".to_owned(),
             (Halt::None, Some(_)) => return None,
             (halt, _) => format!("this replica has halted: {}", halt.as_str_name()),
         };
-        let remedy = "run `quoratectl replica status`, and check that `replica follow` runs";
+        let remedy = if replica.source.is_some_and(|source| source.kind() == Kind::Etcd) {
+            "run `quoratectl replica status`, and check that `replica follow --source-kind etcd` or `quoratectl migrate` runs. \
+             If you have moved back to etcd permanently, stop this cluster"
+        } else {
+            "run `quoratectl replica status`, and check that `replica follow` runs"
+        };
         Some(finding(Warning, "ReplicaStuck", "", message, remedy))
     }
 }
@@ -279,7 +291,7 @@ pub(super) fn verdict(findings: &[ClusterFinding]) -> Verdict {
 #[cfg(test)]
 mod tests {
     use quorate_proto::admin::v1::{Slowness, TlsPlane, TransactionCounts};
-    use quorate_proto::quorate::v1::{Ranking, ReplicaStatus, TopRow};
+    use quorate_proto::quorate::v1::{Ranking, ReplicaPosition, ReplicaSource, ReplicaStatus, TopRow};
 
     use super::*;
 
@@ -315,6 +327,25 @@ mod tests {
         assert_eq!(reasons(|status| status.replica = Some(replica(0))), ["ReplicaStuck"]);
         assert!(reasons(|status| (status.role, status.ready) = ("Learner".to_owned(), false)).is_empty());
         assert_eq!(reasons(|status| status.slow = Some(Slowness::default())), ["MemberSlow"]);
+    }
+
+    #[test]
+    fn a_cluster_that_has_moved_back_to_etcd_has_a_complete_copy() {
+        let source = Some(ReplicaSource { kind: Kind::Etcd.into(), ..ReplicaSource::default() });
+        let (role, position) = (Role::Replica.into(), Some(ReplicaPosition::default()));
+        let replica = Some(ReplicaStatus { role, source, position, revision: 7, ..ReplicaStatus::default() });
+        let status = &StatusResponse { replica, ..StatusResponse::default() };
+        let facts = OwnFacts {
+            status,
+            quota_bytes: 0,
+            is_full: false,
+            is_corrupt: false,
+            flush_us: 0,
+            lateness_us: 0,
+            now_ms: 0,
+        };
+        let ClusterFinding { message, remedy, .. } = facts.replica().expect("no follower runs");
+        assert!(message.contains("up to revision 7") && remedy.contains("--source-kind etcd"), "{message}: {remedy}");
     }
 
     #[test]

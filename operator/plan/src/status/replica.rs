@@ -166,6 +166,7 @@ fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
         (lag_ms, Some((reason, why))) if lag_ms.is_none_or(|ms| ms > INTERRUPTION_MS_MAX) => {
             no(reason, format!("the replica cannot follow {source}: {why}"))
         }
+        (None, _) if state.is_seeded => no(Reason::Copying, format!("the replica has a copy of {source}, but {lag}")),
         (None, _) => no(Reason::Copying, format!("the replica is copying {source}")),
         (Some(ms), _) if ms > lag_ms_max => {
             let cause = if facts.source().is_some() { "" } else { ", and spec.replica names no source" };
