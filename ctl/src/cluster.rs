@@ -43,9 +43,13 @@ pub(crate) enum ClusterCommand {
     #[command(subcommand)]
     Alarm(AlarmCommand),
     /// Discard the history before a revision
+    #[command(visible_alias = "compaction")]
     Compact {
         #[arg(value_parser = clap::value_parser!(i64).range(1..))]
         revision: i64,
+        /// Wait until the member has removed the old versions
+        #[arg(long)]
+        physical: bool,
     },
 }
 
@@ -70,8 +74,8 @@ impl ClusterCommand {
             ClusterCommand::MoveLeader { member } => move_leader(invocation, &member).await,
             ClusterCommand::Member(command) => command.run(invocation).await,
             ClusterCommand::Alarm(command) => command.run(invocation).await,
-            ClusterCommand::Compact { revision } => {
-                let request = pb::CompactionRequest { revision, physical: false };
+            ClusterCommand::Compact { revision, physical } => {
+                let request = pb::CompactionRequest { revision, physical };
                 invocation
                     .client()
                     .await?
@@ -114,6 +118,10 @@ async fn status(invocation: &Invocation) -> Result<()> {
                 }
             }
             Err(error) if error.reason() == Reason::Unsupported || unhealthy > 0 => {}
+            // Any trusted certificate may read the status of the endpoints, but only a user may read the diagnosis.
+            Err(error) if diagnosis::needs_user(&error) => {
+                note(&format!("warning: only the endpoints were checked, because {}", diagnosis::USER_REQUIRED));
+            }
             Err(error) => return Err(error).context("cannot diagnose the cluster"),
         }
     }

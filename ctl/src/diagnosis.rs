@@ -24,8 +24,17 @@ pub(crate) async fn diagnose(client: &Client, request: DiagnoseRequest) -> Resul
     client.call_read(|via| async { stub(via).diagnose(request).await }).await
 }
 
+pub(crate) const USER_REQUIRED: &str =
+    "the diagnosis needs a user: log in with --user, or use a certificate whose common name is the name of a user";
+
+/// Whether the caller is not a user, as opposed to a user whose password is wrong.
+pub(crate) fn needs_user(error: &Error) -> bool {
+    error.reason() == Reason::PermissionDenied || error.message().contains("user name is empty")
+}
+
 pub(crate) fn explain(error: Error) -> anyhow::Error {
     match error.reason() {
+        _ if needs_user(&error) => anyhow::Error::new(error).context(USER_REQUIRED),
         Reason::Unsupported => anyhow::Error::new(error).context("this needs a member of release 0.5 or later"),
         _ => error.into(),
     }

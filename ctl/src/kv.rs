@@ -4,8 +4,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use quorate_client::{KeyValue, Written};
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use serde_json::{Value, json};
@@ -14,6 +15,21 @@ use crate::invocation::Invocation;
 use crate::operations;
 use crate::options::{KeyArgs, ReadGuarantees, WriteGuarantees, lease_id, value_or_stdin};
 use crate::output::{header_json, kv_json, kvs_json};
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum SortField {
+    Key,
+    Value,
+    Version,
+    Create,
+    Modify,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum SortDirection {
+    Ascend,
+    Descend,
+}
 
 #[derive(Args, Debug)]
 pub(crate) struct GetArgs {
@@ -25,6 +41,24 @@ pub(crate) struct GetArgs {
     /// Return at most this many keys
     #[arg(long, value_parser = clap::value_parser!(i64).range(0..))]
     limit: Option<i64>,
+    /// Sort by this field. `create` and `modify` are the revisions of those events [default: key]
+    #[arg(long, value_name = "FIELD", ignore_case = true)]
+    sort_by: Option<SortField>,
+    /// The direction of the sort [default: ascend]
+    #[arg(long, ignore_case = true)]
+    order: Option<SortDirection>,
+    /// Return only keys that were created at or after this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
+    min_create_rev: Option<i64>,
+    /// Return only keys that were created at or before this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
+    max_create_rev: Option<i64>,
+    /// Return only keys that were last written at or after this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
+    min_mod_rev: Option<i64>,
+    /// Return only keys that were last written at or before this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(0..))]
+    max_mod_rev: Option<i64>,
     /// Print only the keys
     #[arg(long, group = "only")]
     keys_only: bool,
@@ -40,7 +74,25 @@ pub(crate) struct GetArgs {
 
 impl GetArgs {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
+        let sort_target = match self.sort_by {
+            None | Some(SortField::Key) => SortTarget::Key,
+            Some(SortField::Value) => SortTarget::Value,
+            Some(SortField::Version) => SortTarget::Version,
+            Some(SortField::Create) => SortTarget::Create,
+            Some(SortField::Modify) => SortTarget::Mod,
+        };
+        let sort_order = match self.order {
+            None => SortOrder::None,
+            Some(SortDirection::Ascend) => SortOrder::Ascend,
+            Some(SortDirection::Descend) => SortOrder::Descend,
+        };
         let request = RangeRequest {
+            sort_target: sort_target.into(),
+            sort_order: sort_order.into(),
+            min_create_revision: self.min_create_rev.unwrap_or_default(),
+            max_create_revision: self.max_create_rev.unwrap_or_default(),
+            min_mod_revision: self.min_mod_rev.unwrap_or_default(),
+            max_mod_revision: self.max_mod_rev.unwrap_or_default(),
             revision: self.rev.unwrap_or_default(),
             limit: self.limit.unwrap_or_default(),
             keys_only: self.keys_only,
@@ -70,6 +122,12 @@ pub(crate) struct PutArgs {
     /// Delete the key when this lease ends
     #[arg(long, value_name = "ID", value_parser = lease_id)]
     lease: Option<i64>,
+    /// Keep the value of the key, which must exist
+    #[arg(long, conflicts_with = "value")]
+    ignore_value: bool,
+    /// Keep the lease of the key, which must exist
+    #[arg(long, conflicts_with = "lease")]
+    ignore_lease: bool,
     /// Print the previous key and value
     #[arg(long)]
     prev_kv: bool,
@@ -81,10 +139,11 @@ impl PutArgs {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
         let request = PutRequest {
             key: self.name.into_encoded_bytes().into(),
-            value: value_or_stdin(self.value)?.into(),
+            value: if self.ignore_value { Vec::new() } else { value_or_stdin(self.value)? }.into(),
             lease: self.lease.unwrap_or_default(),
             prev_kv: self.prev_kv,
-            ..PutRequest::default()
+            ignore_value: self.ignore_value,
+            ignore_lease: self.ignore_lease,
         };
         let put = self.guarantees.apply(invocation.client().await?).put_with(request).await?;
         let json = json!({"header": header_json(put.header), "prev_kv": put.prev_kv.as_ref().map(kv_json)});
@@ -96,6 +155,9 @@ impl PutArgs {
 pub(crate) struct DelArgs {
     #[command(flatten)]
     keys: KeyArgs,
+    /// Has no effect. It is accepted for scripts that pass it with RANGE_END
+    #[arg(long = "range")]
+    _range: bool,
     /// Print the deleted keys and values
     #[arg(long)]
     prev_kv: bool,

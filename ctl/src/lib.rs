@@ -10,6 +10,7 @@ mod connection;
 pub mod console;
 mod diagnosis;
 mod endpoint_status;
+mod etcdctl;
 mod exit;
 mod invocation;
 mod key_history;

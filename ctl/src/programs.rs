@@ -1,13 +1,13 @@
 //! The entry points of the three programs. They are not generic or async, so that every command is compiled only once, in this crate.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Parser;
-use clap::error::{ContextKind, ContextValue};
 
 use crate::backup::{self, BackupCommand};
 use crate::tx::program::QuorateTx;
-use crate::{ConnectionArgs, OutputFormat, Quoratectl};
+use crate::{ConnectionArgs, OutputFormat, Quoratectl, etcdctl};
 
 const BACKUP_HELP: &str = "\
 Examples:
@@ -19,8 +19,8 @@ Examples:
   quorate-backup check orders.db
   quorate-backup --endpoints http://10.0.2.1:2379 restore orders.db
 
-A backup is an etcd snapshot that also holds settings, registers and open transactions. `etcdctl snapshot save` writes
-the same file, `etcdutl` reads it, and `restore` accepts snapshots of etcd. Older versions of keys are not restored.";
+A backup is an etcd snapshot that also holds settings, registers and open transactions. etcd's tools save and read
+the same file, and `restore` accepts snapshots of etcd. Older versions of keys are not restored.";
 
 /// Saves and restores the keys of a cluster.
 #[derive(Parser, Debug)]
@@ -54,20 +54,19 @@ pub async fn tx_main() -> ExitCode {
     QuorateTx::parse().run().await
 }
 
+impl Quoratectl {
+    /// Parses a command line, or prints the error or the help and exits. `is_set` reports which of etcdctl's environment variables
+    /// apply.
+    pub fn parse_or_exit(args: Vec<OsString>, is_set: fn(&str) -> bool) -> Quoratectl {
+        let parsed = etcdctl::parse(args, is_set).unwrap_or_else(|error| error.exit());
+        parsed.warning.as_deref().into_iter().for_each(quorate_process::note);
+        parsed.command
+    }
+}
+
 #[tokio::main(flavor = "current_thread")]
 pub async fn ctl_main() -> ExitCode {
     quorate_process::restrict_name_services();
-    Quoratectl::try_parse().unwrap_or_else(|error| with_equivalent(error).exit()).run().await
-}
-
-/// Commands of etcdctl that have another name here.
-const EQUIVALENTS: [(&str, &str); 4] =
-    [("endpoint", "status"), ("snapshot", "backup"), ("version", "--version"), ("make-mirror", "replica")];
-
-fn with_equivalent(mut error: clap::Error) -> clap::Error {
-    let given = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
-    if let Some((_, ours)) = EQUIVALENTS.iter().find(|(theirs, _)| given.as_deref() == Some(theirs)) {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String((*ours).to_owned()));
-    }
-    error
+    let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    Quoratectl::parse_or_exit(std::env::args_os().collect(), is_set).run().await
 }

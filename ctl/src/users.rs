@@ -1,6 +1,6 @@
 //! The `user`, `role` and `auth` commands, with etcdctl's names.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Subcommand, ValueEnum};
 use quorate_client::Keys;
 use quorate_proto::authpb::{Permission, UserAddOptions, permission};
@@ -13,6 +13,9 @@ use crate::invocation::Invocation;
 use crate::options::KeyArgs;
 use crate::output::base64;
 use crate::password;
+use crate::usage::UsageError;
+
+const ROOT: &str = "root";
 
 /// Calls a method of the Auth service through `call_read` or `call_write`.
 macro_rules! call {
@@ -31,6 +34,9 @@ pub(crate) enum UserCommand {
         /// Create a user that logs in only with a certificate
         #[arg(long)]
         no_password: bool,
+        /// Allow a colon in NAME. Otherwise such a name is refused, because it may be meant as NAME:PASSWORD
+        #[arg(long)]
+        literal_name: bool,
     },
     /// Change a user's password, which is read from the terminal or from standard input
     Passwd { name: String },
@@ -66,6 +72,7 @@ pub(crate) enum RoleCommand {
     /// Allow a role to access a key or a range of keys
     GrantPermission {
         name: String,
+        #[arg(ignore_case = true)]
         access: GrantedAccess,
         #[command(flatten)]
         keys: KeyArgs,
@@ -80,7 +87,7 @@ pub(crate) enum RoleCommand {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum AuthenticationCommand {
-    /// Require a login. The user root must exist and have the role root
+    /// Require a login. The user root must exist, and gets the role root
     Enable,
     /// Give every client full access
     Disable,
@@ -95,7 +102,15 @@ fn print_names(invocation: &Invocation, field: &str, names: &[String]) -> Result
 impl UserCommand {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
         match self {
-            UserCommand::Add { name, no_password } => {
+            UserCommand::Add { name, no_password, literal_name } => {
+                // The message must not repeat the name, which may contain a password.
+                ensure!(
+                    no_password || literal_name || !name.contains(':'),
+                    UsageError::new(
+                        "NAME contains a colon, but NAME:PASSWORD is not supported: give only the name, and type the password or pass \
+                         it on standard input. If the colon is part of the name, pass --literal-name"
+                    )
+                );
                 let password = if no_password { String::new() } else { password::choose(&name)? };
                 let options = Some(UserAddOptions { no_password });
                 call!(
@@ -189,11 +204,34 @@ impl RoleCommand {
     }
 }
 
+/// As in etcdctl, the user root gets the role root if it lacks that role.
+async fn enable(invocation: &Invocation) -> Result<()> {
+    let client = invocation.client().await?;
+    match client.call_write(|via| async { AuthClient::new(via).auth_enable(pb::AuthEnableRequest {}).await }).await {
+        Err(error) if error.message().contains("root user does not have root role") => {}
+        Err(error) if error.message().contains("root user does not exist") => {
+            return Err(anyhow::Error::new(error).context("run `quoratectl user add root` first"));
+        }
+        result => return Ok(result.map(drop)?),
+    }
+    if !call!(invocation, call_read, role_list, pb::AuthRoleListRequest {}).roles.iter().any(|role| role == ROOT) {
+        call!(invocation, call_write, role_add, pb::AuthRoleAddRequest { name: ROOT.to_owned() });
+    }
+    call!(
+        invocation,
+        call_write,
+        user_grant_role,
+        pb::AuthUserGrantRoleRequest { user: ROOT.to_owned(), role: ROOT.to_owned() }
+    );
+    call!(invocation, call_write, auth_enable, pb::AuthEnableRequest {});
+    Ok(())
+}
+
 impl AuthenticationCommand {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
         let enabled = match self {
             AuthenticationCommand::Enable => {
-                call!(invocation, call_write, auth_enable, pb::AuthEnableRequest {});
+                enable(invocation).await?;
                 true
             }
             AuthenticationCommand::Disable => {

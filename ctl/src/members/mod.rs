@@ -4,6 +4,8 @@ mod join;
 mod leadership;
 mod selection;
 
+use std::time::Duration;
+
 use anyhow::Result;
 use clap::{ArgAction, Subcommand};
 use quorate_proto::etcdserverpb as pb;
@@ -17,18 +19,25 @@ use join::{member_name, member_url};
 pub(crate) use leadership::move_leader;
 use selection::{list, resolve};
 
+/// How long `member list` waits for a quorum by default.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+
 const ADD_HELP: &str = "\
 The flags make the member listen on the given URLs. For a URL with a host name, it listens on all addresses. To change
 that, repeat the flag after the printed ones. Add the flags for the data directory and for TLS yourself.";
 
 const UPDATE_HELP: &str = "\
-The other members connect to the new URLs at once. Restart the member with the new address in its flags, before or after
-this command. The command needs a quorum, so in a cluster of two voters, run it before the restart.";
+The other members use the new URLs when they next connect. Restart the member with the new address in its flags, before
+or after this command. The command needs a quorum, so in a cluster of two voters, run it before the restart.";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MemberCommand {
     /// Print each member's ID, name, role and URLs. Works without a quorum
-    List,
+    List {
+        /// linearizable (l) fails without a quorum, and eventual (s) prints one member's list [default: linearizable if possible]
+        #[arg(long, value_name = "LEVEL", value_parser = ["l", "linearizable", "s", "eventual"], hide_possible_values = true)]
+        consistency: Option<String>,
+    },
     /// Add a member and print the flags to start it with
     #[command(after_help = ADD_HELP)]
     Add {
@@ -69,7 +78,8 @@ impl MemberCommand {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
         let (client, stub) = (invocation.client().await?, ClusterClient::new);
         let members = match self {
-            MemberCommand::List => list(client, false).await?.members,
+            MemberCommand::List { consistency: Some(level) } => list(client, level.starts_with('l')).await?.members,
+            MemberCommand::List { consistency: None } => latest_list(invocation).await?,
             MemberCommand::Update { member, peer_urls } => {
                 let request = pb::MemberUpdateRequest { id: resolve(client, &member).await?, peer_ur_ls: peer_urls };
                 let updated = client.call_write(|via| async { stub(via).member_update(request.clone()).await }).await;
@@ -93,6 +103,17 @@ impl MemberCommand {
         };
         members.into_iter().try_for_each(|member| print_member(invocation, member))
     }
+}
+
+/// Returns the list that a quorum confirms, or else the list of one member.
+async fn latest_list(invocation: &Invocation) -> Result<Vec<pb::Member>> {
+    let client = invocation.client().await?;
+    let local = list(client, false).await?;
+    let confirmed = list(&client.with_timeout(CONFIRMATION_TIMEOUT), true).await;
+    if confirmed.is_err() && invocation.format == OutputFormat::Simple {
+        quorate_process::note("no quorum confirmed this member's state, so the list may be out of date");
+    }
+    Ok(confirmed.unwrap_or(local).members)
 }
 
 fn explain_urls(error: quorate_client::Error, urls: &[String]) -> anyhow::Error {

@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::Parser;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
@@ -23,7 +22,9 @@ use crate::undo::ClusterArchiver;
 /// # Errors
 /// Fails if no member is running, or the certificate cannot be read. The command reports its own errors.
 pub async fn run(connect: &ConnectArgs, cluster: &str, args: &[OsString]) -> Result<ExitCode> {
-    run_command(connect, cluster, Quoratectl::parse_from(std::iter::once(&"quoratectl".into()).chain(args))).await
+    // The plugin chooses the endpoints and the credentials, so etcdctl's variables for them do not apply.
+    let args = std::iter::once("quoratectl".into()).chain(args.iter().cloned()).collect();
+    run_command(connect, cluster, Quoratectl::parse_or_exit(args, |_| false)).await
 }
 
 /// Like [`run`], for a command that is already parsed.

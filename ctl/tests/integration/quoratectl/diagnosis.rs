@@ -49,6 +49,23 @@ fn one_endpoint_shows_a_dead_member_and_then_a_lost_quorum() {
     check(&cluster, &[(&format!("{status} 2>/dev/null | wc -l"), 1, "1\n")]);
     cluster.members[1].kill();
     finds(&cluster, &format!("{status} --cluster -w json"), 1, &[r#""verdict":"critical""#, "NoQuorum"]);
+    let list = status.replace(" status", " member list");
+    finds(&cluster, &list, 0, &["may be out of date", &third]);
+}
+
+#[test]
+fn a_certificate_that_names_no_user_can_check_the_endpoints() {
+    let test_ca = TempCa::generate();
+    let (cluster, files) = (Testbed::start_tls(1, &test_ca, &["--bcrypt-cost=4"]), test_ca.issue("monitoring"));
+    let [ca, cert, key] = [test_ca.ca(), files.cert, files.key].map(|path| path.display().to_string());
+    let ctl = format!("quoratectl --cacert {ca} --cert {cert} --key {key}");
+    let steps = [
+        (&*format!("{ctl} auth enable"), 1, "user add root"),
+        (&format!("echo pw | {ctl} user add root && {ctl} auth enable"), 0, "OK\nenabled\n"),
+        (&format!("{ctl} status"), 0, "only the endpoints were checked"),
+        (&format!("{ctl} status --cluster"), 1, "log in with --user"),
+    ];
+    check(&cluster, &steps);
 }
 
 #[test]
@@ -77,7 +94,6 @@ fn a_member_with_a_slow_disk_is_named() {
         1,
         &["WARNING MemberSlow", &format!("{} is slow: its log writes", cluster.members[2].name)],
     );
-    check(&cluster, &[("quoratectl endpoint health", 2, "similar subcommand exists: 'status'")]);
 }
 
 #[test]

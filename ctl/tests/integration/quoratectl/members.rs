@@ -29,7 +29,8 @@ fn a_member_joins_with_the_printed_flags_and_is_managed_by_name() {
     new.flags = flags.split_whitespace().map(str::to_owned).collect();
     new.start();
     succeeds_eventually(&cluster, &format!("quoratectl member list | grep 'new learner .* {}'", new.client_url));
-    check(&cluster, &[("quoratectl move-leader new", 1, "is a learner")]);
+    let update = format!("quoratectl member update new --peer-urls {}", new.peer_url);
+    check(&cluster, &[(&update, 0, "new learner"), ("quoratectl move-leader new", 1, "is a learner")]);
     succeeds_eventually(&cluster, "quoratectl member promote new");
     check(&cluster, &[("quoratectl member remove new | cut -d' ' -f2", 0, "m0\n")]);
 }

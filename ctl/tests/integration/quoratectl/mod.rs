@@ -2,9 +2,11 @@
 
 mod commands;
 mod diagnosis;
+mod etcdctl;
 mod locks;
 mod manual;
 mod members;
+mod migration;
 mod quota;
 mod reference;
 mod tx_watch;
