@@ -14,7 +14,7 @@ use crate::local::LocalArgs;
     after_help = "\
 Try it here, without Kubernetes:
   quorate-operator local -f examples/orders.yaml --data-dir /tmp/orders
-  etcdctl --endpoints=$(cat /tmp/orders/endpoints) put a b
+  quoratectl --endpoints \"$(cat /tmp/orders/endpoints)\" put a b
   # Edit replicas in the manifest while it runs, or kill a member. Ctrl-C stops the members and keeps their data.
 
 On Kubernetes (the Helm chart does this for you):

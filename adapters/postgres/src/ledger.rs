@@ -314,7 +314,7 @@ fn confirm(id: TransactionId, stored: StoredOutcome, commit: bool) -> Result<()>
         StoredOutcome::Pruned => return Ok(()),
     };
     let why = format!(
-        "transaction {id} cannot be {}: in this database it is {found}: compare the participants' data, then resolve the transaction with --gone",
+        "transaction {id} cannot be {}: in this database it is {found}: compare the participants' data, then run `quoratectl tx resolve {id} --gone NAME` at the coordinator",
         outcome_name(commit)
     );
     Err(AdapterError::rejected(AbortKind::Unspecified, why))

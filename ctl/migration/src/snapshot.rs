@@ -5,7 +5,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use quorate_backup::partial::PIECE_WITHIN;
-use quorate_backup::{BackupFile, SavedVersion};
+use quorate_backup::{BackupError, BackupFile, SavedVersion};
 use quorate_follower::{FollowError, FollowReason, FollowReasonExt};
 use quorate_handover::EtcdMark;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -46,7 +46,7 @@ async fn download(store: &ClusterConnection) -> Result<BackupFile> {
     while let Some(piece) = store.check(timeout(PIECE_WITHIN, pieces.message()).await.map_err(stalled)?)? {
         file.write_all(&piece.blob).map_err(unwritable)?;
     }
-    let opened = spawn_blocking(move || BackupFile::from_file(file, false)).await;
+    let opened = spawn_blocking(move || BackupFile::from_file(file, false).map_err(BackupError::of_transfer)).await;
     opened.map_err(|error| unreadable(side, error))?.map_err(|error| unreadable(side, error))
 }
 

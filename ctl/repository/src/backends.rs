@@ -71,7 +71,7 @@ fn configured<T, E: std::error::Error + 'static>(built: Result<T, E>) -> Result<
     built.map_err(|error| {
         let cause = describe(&error);
         InvalidConfiguration.error(format!(
-            "cannot configure the storage client: {cause}; check the credentials and the --storage flags"
+            "cannot configure the storage client: {cause}; check the credentials and the --storage-* flags"
         ))
     })
 }

@@ -104,7 +104,7 @@ pub(crate) async fn check_file(manifest: &BackupManifest, path: &Path) -> Result
         }
         Ok(file)
     };
-    crate::system::blocking(move || BackupFile::read_verified(&path, check)).await
+    crate::system::blocking(move || BackupFile::read_transferred(&path, check)).await
 }
 
 async fn copy(path: &Path, mut writer: PartWriter, mut progress: impl FnMut(u64, u64)) -> Result<StoredParts> {

@@ -57,7 +57,9 @@ impl std::fmt::Debug for Keyring {
 
 impl Keyring {
     pub(crate) fn parse(file: &[u8]) -> Result<Keyring> {
-        let invalid = |why: &str| InvalidConfiguration.error(format!("{why}; `openssl rand -base64 32` makes a key"));
+        let invalid = |why: &str| {
+            InvalidConfiguration.error(format!("{why}; as a key, use a line with 32 random bytes in Base64"))
+        };
         let text = str::from_utf8(file).ok().filter(|text| !text.contains('\0'));
         let text = text.ok_or_else(|| invalid("the file is not UTF-8 text"))?;
         let lines = text.split(['\n', '\r']).map(crate::options::trim).filter(|line| !line.is_empty());

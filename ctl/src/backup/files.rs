@@ -128,7 +128,7 @@ fn render(summary: &Value, format: OutputFormat) -> String {
 fn shortened(mut summary: Value, format: OutputFormat) -> String {
     let mut kept = summary["warnings"].as_array().cloned().unwrap_or_default();
     while render(&summary, format).len() > OUTPUT_FILE_BYTES && kept.pop().is_some() {
-        let notice = json!("there are more warnings: run `quorate-backup inspect` to see all");
+        let notice = json!("there are more warnings: run `quoratectl backup inspect` to see all");
         summary["warnings"] = kept.iter().cloned().chain([notice]).collect();
     }
     render(&summary, format)

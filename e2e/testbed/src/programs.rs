@@ -25,12 +25,23 @@ static BUILT: LazyLock<BTreeMap<String, PathBuf>> = LazyLock::new(|| {
     built
 });
 
+/// The programs whose help text a test reads. They take long to build, so the other tests do not wait for them.
+const INSPECTED_PROGRAMS: [&str; 3] = ["quorate-operator", "kubectl-quorate", "quorate-postgres"];
+
+static INSPECTED: LazyLock<BTreeMap<String, PathBuf>> = LazyLock::new(|| build(&INSPECTED_PROGRAMS));
+
 /// The path of a current build of a program of this workspace.
 pub fn program(name: &str) -> PathBuf {
     let running = current_exe().expect("the path of the running program is known");
     let path = match var_os("QUORATE_PROGRAMS").filter(|dir| !dir.is_empty()) {
         Some(dir) => Path::new(&dir).join(name),
-        None if test_output_dir().is_some() => BUILT.get(name).expect("the program is listed in PROGRAMS").clone(),
+        None if test_output_dir().is_some() => {
+            if PROGRAMS.contains(&name) {
+                BUILT[name].clone()
+            } else {
+                INSPECTED.get(name).expect("the program is listed in PROGRAMS or INSPECTED_PROGRAMS").clone()
+            }
+        }
         // The end-to-end driver and the examples are built together with the programs.
         None => running
             .ancestors()

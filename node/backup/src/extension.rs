@@ -86,7 +86,7 @@ impl BackupExtension {
     pub fn warnings(&self) -> Vec<String> {
         let open = describe_transactions(&self.transactions).unwrap_or_default().into_iter().map(|transaction| {
             format!(
-                "a cross-cluster transaction is open; after a restore, check it with `quorate-tx list`: {transaction}"
+                "a cross-cluster transaction is open; after a restore, check it with `quoratectl tx list`: {transaction}"
             )
         });
         self.origin.iter().flat_map(|origin| origin.warnings.clone()).chain(open).collect()

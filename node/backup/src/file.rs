@@ -36,6 +36,14 @@ pub enum BackupError {
     Damaged { page: u64, what: &'static str },
 }
 
+impl BackupError {
+    /// Converts the error for a file that was written with a checksum, such as a download. If that file has none, it is truncated.
+    #[must_use]
+    pub fn of_transfer(self) -> BackupError {
+        if matches!(self, BackupError::NoChecksum) { BackupError::Changed } else { self }
+    }
+}
+
 /// One version of one key, or its deletion.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SavedVersion {
@@ -187,10 +195,29 @@ impl BackupFile {
         path: &Path,
         read: impl FnOnce(BackupFile) -> Result<T, E>,
     ) -> Result<T, E> {
+        BackupFile::read_while_verifying(path, read, |error| error)
+    }
+
+    /// Like [`BackupFile::read_verified`], for a file that was written with a checksum. See [`BackupError::of_transfer`].
+    ///
+    /// # Errors
+    /// See [`BackupFile::open`].
+    pub fn read_transferred<T, E: From<BackupError>>(
+        path: &Path,
+        read: impl FnOnce(BackupFile) -> Result<T, E>,
+    ) -> Result<T, E> {
+        BackupFile::read_while_verifying(path, read, BackupError::of_transfer)
+    }
+
+    fn read_while_verifying<T, E: From<BackupError>>(
+        path: &Path,
+        read: impl FnOnce(BackupFile) -> Result<T, E>,
+        convert: fn(BackupError) -> BackupError,
+    ) -> Result<T, E> {
         let file = File::open(path).map_err(BackupError::Io)?;
         let copy = file.try_clone().map_err(BackupError::Io)?;
         std::thread::scope(|scope| {
-            let verify = move || BackupFile::from_file(copy, false).map(drop);
+            let verify = move || BackupFile::from_file(copy, false).map(drop).map_err(convert);
             let verifying = std::thread::Builder::new().spawn_scoped(scope, verify).map_err(BackupError::Io)?;
             let result = BackupFile::from_file(file, true).map_err(E::from).and_then(read);
             verifying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;

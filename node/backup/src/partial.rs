@@ -54,7 +54,7 @@ pub(crate) fn reserve(path: &Path) -> io::Result<bool> {
 pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents> {
     let unfinished = partial(path);
     let contents = written.and_then(|source_hash| {
-        let contents = BackupFile::read_verified(&unfinished, |file| Contents::of(&file))?;
+        let contents = BackupFile::read_transferred(&unfinished, |file| Contents::of(&file))?;
         ensure!(
             source_hash.is_none_or(|hash| hash == contents.key_hash.to_string()),
             "the keys in the file differ from the member's keys: take the backup from another member"

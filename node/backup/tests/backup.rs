@@ -143,6 +143,9 @@ fn files_that_are_not_backups_are_rejected() {
     assert!(refused(&[0; 8_192 + CHECKSUM_BYTES]).contains("no valid bbolt header"));
     let whole = written(&view_after(&[]));
     assert!(refused(&whole[..whole.len() - CHECKSUM_BYTES]).contains("--skip-hash-check"));
+    let download = file(&whole[..whole.len() - CHECKSUM_BYTES]);
+    let error = BackupFile::read_transferred(download.path(), |_| anyhow::Ok(())).unwrap_err().to_string();
+    assert!(error.contains("truncated"), "the commands that download have no --skip-hash-check: {error}");
     assert_eq!(versions(file(&whole).path(), false).unwrap(), []);
 }
 

@@ -115,7 +115,7 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
         _ => EncodingKey::from_ed_pem,
     };
     key(&normalize_pem(&bytes)).map_err(|_| {
-        anyhow!("not a PEM private key for {algorithm:?}: check sign-method, or convert it with `openssl pkcs8 -topk8 -nocrypt`")
+        anyhow!("not a PEM private key for {algorithm:?}: check sign-method, or convert the key to unencrypted PKCS #8")
     })
 }
 

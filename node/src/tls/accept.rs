@@ -110,8 +110,8 @@ fn explain_certificate_error(wrong: &str) -> &str {
     match wrong {
         "UnsupportedCertVersion" => {
             "the caller's certificate is X.509 version 1, which is accepted only if it is within its validity period \
-             and signed directly by a CA in the trusted CA file: reissue it with extensions (openssl x509 -req \
-             -extfile …)"
+             and signed directly by a CA in the trusted CA file: reissue it with an extension such as \
+             extendedKeyUsage, which makes it version 3"
         }
         "CaUsedAsEndEntity" => {
             "the caller presented a CA certificate, which is accepted only if it is itself in the trusted CA file: \

@@ -116,7 +116,7 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
     ensure!(is_supported, "{key_file} holds a key of an unsupported type or size: use {KEY_TYPES}");
     ensure!(
         !is_version_1(&chain[0]),
-        "{cert_file} is an X.509 version 1 certificate: reissue it with subjectAltName (openssl x509 -req -extfile …)"
+        "{cert_file} is an X.509 version 1 certificate: reissue it with the extension subjectAltName"
     );
     let facts = Facts::of(&chain[0]).with_context(|| cert_file.clone())?;
     let pair = || format!("{cert_file} and {key_file} do not belong together");

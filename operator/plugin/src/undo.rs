@@ -145,7 +145,7 @@ impl ClusterArchiver {
             .max_stderr_buf_size(STREAM_BUFFER_BYTES);
         let words = command.words(container.args.as_deref().unwrap_or_default());
         let mut process = pods.exec(&name, words, &params).await.with_context(|| {
-            format!("cannot run quoratectl in pod {name}; you need the `get` and `create` permissions on pods/exec")
+            format!("cannot start quoratectl in pod {name}; you need the `get` and `create` permissions on pods/exec")
         })?;
         let (Some(stdout), Some(mut stderr), Some(status)) =
             (process.stdout(), process.stderr(), process.take_status())

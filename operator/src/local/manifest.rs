@@ -115,7 +115,7 @@ fn parse(text: &str) -> Result<ConsistentCluster, Vec<String>> {
         || manifest::has_kind(text, "ConsistentUser")
     {
         let problem = "local mode has no Secrets, so it supports neither spec.authentication nor ConsistentUser; remove them, and \
-                       use `etcdctl user add` and `etcdctl auth enable`";
+                       use `quoratectl user add` and `quoratectl auth enable`";
         return Err(vec![problem.to_owned()]);
     }
     if cluster.spec.replica.is_some() {
@@ -167,7 +167,7 @@ mod tests {
         assert!(problem(&manifest("  replicas: three\n")).contains("three"));
         assert!(problem("kind: Pod\n").contains("ConsistentCluster"));
         for users in ["  authentication: {enabled: true}\n", "---\nkind: ConsistentUser\n"] {
-            assert!(problem(&manifest(users)).contains("etcdctl auth enable"));
+            assert!(problem(&manifest(users)).contains("quoratectl auth enable"));
         }
         assert!(problem(&manifest("  replica: {role: Primary}\n")).contains("quoratectl replica follow"));
         assert!(problem("a: [").contains("YAML"));

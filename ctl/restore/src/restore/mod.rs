@@ -173,7 +173,7 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
     let upload = (RandomState::new().hash_one(0) >> 1).cast_signed().max(1);
     let request = StageRequest { upload, grant_ttl: UPLOAD_TTL_SECONDS, ..StageRequest::default() };
     with_retries(async || RestoreClient::new(channel.clone()).stage(request.clone()).await).await.context(
-        "the CORRUPT alarm is raised, and the upload cannot begin; below cluster version 0.4, first run `etcdctl alarm disarm`",
+        "the CORRUPT alarm is raised, and the upload cannot begin; below cluster version 0.4, first run `quoratectl alarm disarm`",
     )?;
     Ok(upload)
 }
@@ -186,7 +186,7 @@ fn leave_users_behind(image: &AuthImage) -> Result<Option<String>> {
     ensure!(
         !image.is_enabled,
         "the backup has authentication enabled, but the target cannot restore users because it is etcd or below cluster \
-         version 0.3, so nothing was restored: upgrade the target, or use `etcdutl snapshot restore` for etcd"
+         version 0.3, so nothing was restored: upgrade the target, or, if it is etcd, restore the file with etcd's own tools"
     );
     let (users, roles) = (image.users.len(), image.roles.len());
     Ok((!image.is_empty())

@@ -202,7 +202,7 @@ impl RestoreReview {
             ));
         }
         if target.write_protected {
-            self.warnings.push("the CORRUPT alarm stays raised: clear it with `etcdctl alarm disarm`".to_owned());
+            self.warnings.push("the CORRUPT alarm stays raised: clear it with `quoratectl alarm disarm`".to_owned());
         }
     }
 }

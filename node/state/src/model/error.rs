@@ -278,7 +278,7 @@ impl RestoreRefusal {
                 "restore: the cluster has keys: restore into a new cluster, or use --overwrite to replace the keys that are in the backup"
             }
             RestoreRefusal::TransactionsOpen => {
-                "restore: the cluster has open cross-cluster transactions: wait for them to finish, or resolve them with quorate-tx"
+                "restore: the cluster has open cross-cluster transactions: wait for them to finish, or resolve them with `quoratectl tx resolve`"
             }
             RestoreRefusal::Incomplete => {
                 "restore: the upload is incomplete because it expired or another restore began: run the restore again"

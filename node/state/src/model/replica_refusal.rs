@@ -99,7 +99,7 @@ impl ReplicaRefusal {
                 "replica: the source has a higher cluster version: upgrade this cluster first"
             }
             ReplicaRefusal::TransactionsOpen => {
-                "replica: the cluster has open cross-cluster transactions: set transactions=refused and wait for them to finish, or resolve them with quorate-tx"
+                "replica: the cluster has open cross-cluster transactions: set transactions=refused and wait for them to finish, or resolve them with `quoratectl tx resolve`"
             }
             ReplicaRefusal::DemotionOutdated => {
                 "replica: the cluster's role or membership changed after this demotion was requested: read its status, and demote it again if that is still intended"

@@ -66,7 +66,7 @@ pub(super) fn no_space(facts: &StatusFacts<'_>) -> Option<String> {
     let remedy = if size >= quota / 2 {
         "delete keys and compact, or raise spec.options.quotaBackendBytes and the memory limit"
     } else {
-        "raise the memory limit, or run `etcdctl alarm disarm` if the alarm was raised manually"
+        "raise the memory limit, or run `kubectl quorate ctl CLUSTER -- alarm disarm` if the alarm was raised manually"
     };
     Some(format!(
         "the NOSPACE alarm is active for {names}, and the data uses {} Mi of a quota of {} Mi; {remedy}{}",

@@ -93,7 +93,7 @@ fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     // Without a leader, no write succeeds, and that takes precedence over any alarm.
     let leader = facts.leader?;
     if voters_alarms(facts).any(|alarms| alarms.is_write_protected) {
-        let why = "an administrator raised the CORRUPT alarm; `etcdctl alarm disarm` clears it";
+        let why = "an administrator raised the CORRUPT alarm; `kubectl quorate ctl CLUSTER -- alarm disarm` clears it";
         return Some(refused(Reason::CorruptAlarm, why));
     }
     let has_full_disk = |id| facts.fresh_reports().any(|report| report.member_id == id && report.disk_low);

@@ -224,7 +224,7 @@ fn refusal(error: &kube::Error, name: &str) -> String {
                 .to_owned()
         }
         kube::Error::Api(status) if status.code == 403 => format!(
-            "Certificate {name}: {}; to give the operator this permission, install the chart with --set certManager=true",
+            "Certificate {name}: {}; to give the operator this permission, install the chart with the value certManager=true",
             status.message
         ),
         other => format!("Certificate {name}: {other}"),
