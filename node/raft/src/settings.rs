@@ -39,6 +39,9 @@ pub struct Settings {
     /// How long this member refuses votes after it starts. The refusal is needed because the time of the last leader contact is lost in
     /// a restart. The value is the election timeout before the restart or the current election timeout, whichever is larger.
     pub start_refusal_us: u64,
+    /// How long this member neither votes nor campaigns after it starts, even as the only voter. The caller sets it if the log may
+    /// belong to an abandoned history, so that the members of the current history have time to object.
+    pub objection_wait_us: u64,
     pub heartbeat_us: u64,
     /// The caller passes `Input::DiskStalled` if no log write completes for this long.
     pub stall_us: u64,
@@ -82,6 +85,7 @@ impl Settings {
             id,
             election_us: (150_000, 300_000),
             start_refusal_us: 150_000,
+            objection_wait_us: 0,
             heartbeat_us: 50_000,
             stall_us: 500_000,
             max_append_bytes: 1 << 20,

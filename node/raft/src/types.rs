@@ -223,3 +223,14 @@ pub struct Recovered {
     /// The incarnation of the data directory.
     pub incarnation: u64,
 }
+
+impl Recovered {
+    /// The configuration that is active at the end of the log.
+    pub fn newest_config(&self) -> &Membership {
+        let logged = self.entries.iter().rev().find_map(|entry| match &entry.payload {
+            Payload::Config(config) => Some(config),
+            Payload::Noop | Payload::Data(_) => None,
+        });
+        logged.unwrap_or(&self.snapshot.config)
+    }
+}

@@ -72,6 +72,8 @@ pub struct Node {
     last_contact: Time,
     /// Votes are refused until this time after a restart, because the time of the last leader contact is not persisted.
     refuse_until: Time,
+    /// The end of [`Settings::objection_wait_us`].
+    objections_until: Time,
     election_due: Time,
     /// The time that is added to the election, check-quorum and transfer timeouts; see [`Node::set_timeout_margin`].
     timeout_margin_us: u64,
@@ -216,7 +218,8 @@ impl Node {
             leader: None,
             contact: None,
             last_contact: now,
-            refuse_until: now.after(settings.start_refusal_us),
+            refuse_until: now.after(settings.start_refusal_us.max(settings.objection_wait_us)),
+            objections_until: now.after(settings.objection_wait_us),
             election_due: NEVER,
             timeout_margin_us: 0,
             heartbeat_margin_us: 0,
@@ -457,13 +460,13 @@ impl Node {
         self.maybe_cut(out);
     }
 
-    /// Starts an election immediately if this member is the only member of a committed configuration, because there is no leader that
-    /// it could disturb.
+    /// Skips the election timeout if this member is the only member of a committed configuration, because there is no leader that it
+    /// could disturb.
     fn campaign_now_if_alone(&mut self) {
         let newest = self.history.newest();
         let is_alone = newest.at.index <= self.commit && newest.config.members.keys().eq([&self.settings.id]);
         if is_alone && matches!(self.role, Role::Follower) {
-            self.election_due = self.now;
+            self.election_due = self.now.max(self.objections_until);
         }
     }
 
