@@ -42,6 +42,9 @@ pub struct BackupOrigin {
     /// member, or was taken before release 0.4.
     #[prost(uint64, tag = "9")]
     pub time_us: u64,
+    /// The peer URLs of each member, separated by commas. They are recorded from release 0.6, if a running member takes the backup.
+    #[prost(string, repeated, tag = "10")]
+    pub members: Vec<String>,
 }
 
 /// The Quorate-specific contents of a backup. Empty for etcd snapshots and for backups from release 0.1.
@@ -71,14 +74,17 @@ impl BackupExtension {
             revision: source.revision,
             warnings,
             time_us: 0,
+            members: Vec::new(),
         });
         BackupExtension { origin, registers, settings: image.settings, transactions: image.transactions.into() }
     }
 
-    /// Records when the backup was taken, in Unix microseconds.
+    /// Records when the backup was taken, in Unix microseconds, and [the members](BackupOrigin::members) at that time.
     #[must_use]
-    pub fn taken_at(mut self, time_us: u64) -> BackupExtension {
-        self.origin.iter_mut().for_each(|origin| origin.time_us = time_us);
+    pub fn taken_at(mut self, time_us: u64, members: Vec<String>) -> BackupExtension {
+        if let Some(origin) = &mut self.origin {
+            (origin.time_us, origin.members) = (time_us, members);
+        }
         self
     }
 

@@ -10,6 +10,7 @@ use quorate_proto::mvccpb;
 use quorate_state::auth::AuthImage;
 use quorate_state::restore::SourceLabel;
 use quorate_state::{ImageSource, KeyValue, KeyValueFields, RestoreImage};
+use ring::digest;
 
 use crate::extension::{self, BackupExtension};
 use crate::pages::{PageSource, Pages, Root, TreeEntry};
@@ -214,7 +215,7 @@ impl BackupFile {
         read: impl FnOnce(BackupFile) -> Result<T, E>,
         convert: fn(BackupError) -> BackupError,
     ) -> Result<T, E> {
-        let file = File::open(path).map_err(BackupError::Io)?;
+        let file = crate::compressed::open(path)?;
         let copy = file.try_clone().map_err(BackupError::Io)?;
         std::thread::scope(|scope| {
             let verify = move || BackupFile::from_file(copy, false).map(drop).map_err(convert);
@@ -258,18 +259,44 @@ impl BackupFile {
             leases.insert(lease.id, lease.ttl);
         }
         let (mut extension, mut omitted) = (BackupExtension::default(), Vec::new());
-        // Read the `quorate` bucket only if the file lists no members. A file that lists members is an etcd snapshot, and its `quorate`
-        // bucket may be stale. An etcd cluster that was restored from a Quorate backup keeps that bucket but never updates it.
-        if pages.entries_of("members")?.is_empty() {
+        // etcd keeps the `quorate` bucket of a restored backup but never updates it, so the bucket is valid only until etcd has run on
+        // the database. etcdutl fills the `members` bucket, and only etcd itself records a version in the `cluster` bucket.
+        let has_members = !pages.entries_of("members")?.is_empty();
+        if !has_members || pages.entries_of("cluster")?.is_empty() {
             for TreeEntry { page, key, value, .. } in pages.entries_of(extension::BUCKET)? {
                 extension.read_entry(page, &key, value)?;
             }
-            if extension.origin.is_none() {
+            if extension.origin.is_none() && !has_members {
                 omitted.push("backups of release 0.1 have no settings, registers or transactions".to_owned());
             }
         }
         let auth = crate::users::read(&pages)?;
         Ok(BackupFile { pages, keys, compact_revision, leases, term, extension, auth, omitted })
+    }
+
+    /// Returns a digest of everything that a restore takes from the file. It ignores the page layout and the membership, which differ
+    /// between the copies that etcdutl makes of one snapshot. Reads the whole file.
+    ///
+    /// # Errors
+    /// Fails if the file is damaged or cannot be read.
+    pub fn content_digest(&self) -> Result<u64, BackupError> {
+        let mut digest = digest::Context::new(&digest::SHA256);
+        let mut add = |bytes: &[u8]| {
+            digest.update(&(bytes.len() as u64).to_le_bytes());
+            digest.update(bytes);
+        };
+        add(&self.compact_revision.to_le_bytes());
+        add(&self.term.to_le_bytes());
+        add(&self.auth.encode());
+        for name in [KEYS, LEASES, extension::BUCKET] {
+            add(name.as_bytes());
+            for entry in self.pages.bucket(name)?.into_iter().flat_map(|root| self.pages.entries(root)) {
+                let TreeEntry { key, value, .. } = entry?;
+                add(&key);
+                add(&value);
+            }
+        }
+        Ok(u64::from_le_bytes(*digest.finish().as_ref().first_chunk().expect("a digest has 32 bytes")))
     }
 
     pub fn auth(&self) -> &AuthImage {

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// The names of all files and directories that a member creates in its data directory.
-const OWN_NAMES: [&str; 15] = [
+const OWN_NAMES: [&str; 17] = [
     "log",
     "snap",
     "peers",
@@ -21,6 +21,8 @@ const OWN_NAMES: [&str; 15] = [
     "restore",
     "before-recovery",
     RESERVE_FILE,
+    crate::layout::LOST_IDS,
+    crate::layout::RESTORE_AGREEMENT,
     crate::layout::ETCD_GUARD,
 ];
 const GROUP_AND_OTHERS: u32 = 0o077;

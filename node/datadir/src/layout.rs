@@ -8,6 +8,12 @@ pub const CHECKPOINTS: &str = "snap";
 pub const PEERS: &str = "peers";
 pub const STARTS: &str = "starts";
 pub const HALTED: &str = "halted";
+/// The member IDs that this directory must not join under, because they have run on another directory.
+pub const LOST_IDS: &str = "lost-ids";
+/// What the members agreed on when they restored this cluster from the output of etcdutl.
+pub const RESTORE_AGREEMENT: &str = "restore-agreement";
+/// The subdirectory in which etcd and etcdutl keep all their files.
+pub const ETCD_MEMBER: &str = "member";
 pub const CLUSTER_VERSION: &str = "cluster-version";
 pub const REGISTERS: &str = "registers";
 pub const HAS_REGISTERS: &str = "has-registers";
@@ -17,8 +23,18 @@ pub const FORCED: &str = "forced";
 pub(crate) const ETCD_GUARD: &str = "proxy";
 
 /// The files that belong to one incarnation of the cluster. A recovery moves them aside.
-pub(crate) const HISTORY_FILES: [&str; 8] =
-    [LOG, CHECKPOINTS, PEERS, STARTS, HALTED, CLUSTER_VERSION, REGISTERS, HAS_REGISTERS];
+pub(crate) const HISTORY_FILES: [&str; 10] = [
+    LOG,
+    CHECKPOINTS,
+    PEERS,
+    STARTS,
+    HALTED,
+    CLUSTER_VERSION,
+    REGISTERS,
+    HAS_REGISTERS,
+    RESTORE_AGREEMENT,
+    ETCD_MEMBER,
+];
 
 /// Whether this data directory has a write-ahead log whose creation was completed.
 pub fn has_log(data_dir: &Path) -> io::Result<bool> {

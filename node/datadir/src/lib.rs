@@ -4,6 +4,8 @@
 
 pub mod checkpoints;
 pub mod durable_file;
+pub mod etcd;
+pub mod halted;
 pub mod layout;
 pub mod loss;
 pub mod starts;

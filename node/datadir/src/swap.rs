@@ -21,7 +21,8 @@ const INCOMPLETE: &str = "restore.tmp";
 const READY: &str = "restore.ready";
 const MOVING: &str = "restore.moving";
 
-pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
+/// Whether a replacement was committed but not completed.
+pub fn is_interrupted(data_dir: &Path) -> bool {
     data_dir.join(READY).exists() || data_dir.join(MOVING).exists()
 }
 

@@ -70,13 +70,15 @@ impl Call<MaintenanceApi> {
         let registers = registers.inspect_err(|why| warnings.push(format!("registers are not included: {why}")));
         warnings.iter().for_each(|warning| tracing::warn!("backup: {warning}"));
         let cluster_id = self.handle().identity().cluster_id;
+        let config = self.handle().status().raft.committed_config.config.clone();
+        let members = config.members.values().map(|info| info.peer_urls.join(",")).collect();
         let (wants_hash, runtime) = (metadata.contains_key(KeyHash::HEADER), Runtime::current());
         let mut pacer = BackupPacer::new(self.handle().clone());
         let ((sender, pieces), (ready, prepared)) = (mpsc::channel(PIECES_AHEAD), oneshot::channel());
         spawn_background(move || {
             let hash = wants_hash.then(|| KeyHash::of(&view, |bytes| pacer.advance(bytes / HASH_SPEEDUP)));
             let extension = BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings);
-            let backup = Backup::of(&view, extension.taken_at(time_us));
+            let backup = Backup::of(&view, extension.taken_at(time_us, members));
             // Drop the view of the store early. While the view exists, writes must copy the parts of the index that they change.
             drop(view);
             if ready.send(hash).is_ok() {
