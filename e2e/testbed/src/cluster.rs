@@ -25,6 +25,9 @@ impl Testbed {
     /// writes delay the flushes of concurrent tests enough to cause leader changes.
     pub const SMALL_LOG: &str = "--log-segment-bytes=8388608";
 
+    /// A flag that lets a new cluster serve at once. Test members get unused ports, so no predecessor can object.
+    pub const NO_OBJECTIONS: &str = "--objection-timeout=0s";
+
     /// Starts a cluster with extra member flags and waits until it is ready.
     pub fn start(size: usize, flags: &[&str]) -> Testbed {
         Testbed::configure(size, "http", flags).launch()
@@ -50,7 +53,8 @@ impl Testbed {
         let initial = initial_cluster(&members);
         for member in &mut members {
             member.client_url = member.client_url.replacen("http", scheme, 1);
-            member.set_flags(&initial, TIMEOUTS.iter().chain(&[Testbed::SMALL_LOG]).chain(extra));
+            member
+                .set_flags(&initial, TIMEOUTS.iter().chain(&[Testbed::SMALL_LOG, Testbed::NO_OBJECTIONS]).chain(extra));
         }
         Testbed { members, dir }
     }

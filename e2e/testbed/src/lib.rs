@@ -13,6 +13,7 @@ mod programs;
 mod proxy;
 pub mod s3;
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub use certificates::{TempCa, TestIdentity};
@@ -24,6 +25,20 @@ pub use programs::{program, tool};
 pub use proxy::{Breakpoint, PausedConnection, TcpProxy};
 
 pub const LOOPBACK: &str = "127.0.0.1";
+
+/// Copies a directory tree, such as a member's data directory.
+pub fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            copy_directory(&entry.path(), &to.join(entry.file_name()))?;
+        } else {
+            std::fs::copy(entry.path(), to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
 
 /// Polls until `check` returns a value. The deadline only detects hangs.
 pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {

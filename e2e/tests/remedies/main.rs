@@ -71,6 +71,7 @@ const ORIGINS: &[(&str, Printers, Reader)] = &[
 /// Programs and flags that a file may mention although the rules forbid it: the beginning of the path, the word, and the reason.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("node/src/api/quorate/findings.rs", "kubectl-quorate", "it is advised only if the operator manages the cluster"),
+    ("node/src/config/args/mod.rs", "--config-file", "the member reads this flag before it parses the others"),
     ("ctl/console/web/pages/clusters.js", "kubectl-quorate", "only the plugin serves this page"),
     ("operator/src/local/screen.rs", "curl", "local mode runs outside the image"),
     ("quorate-operator local", "curl", "local mode runs outside the image"),

@@ -38,6 +38,7 @@ use crate::system::tasks;
 use crate::tls::{self, AcceptGate, Listener, Mode, Tls};
 
 use etcd::cluster;
+pub(crate) use etcd::cluster::add_voter;
 use middleware::gate::Gated;
 use middleware::gateway::GatewayOptions;
 use middleware::server::serve_on;
@@ -111,8 +112,7 @@ impl Options {
             notify_socket: args.notify_socket.clone(),
             learners_max: args.max_learners,
             authenticator: Arc::new(Authenticator::open(&args.auth)?),
-            has_operator: std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
-                && (args.await_activation || !args.join_urls.is_empty()),
+            has_operator: args.has_operator(),
         })
     }
 

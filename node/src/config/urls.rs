@@ -1,7 +1,7 @@
 //! Member URLs and the `--initial-cluster` list.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -19,6 +19,20 @@ pub(crate) fn host_and_port(url: &str) -> Result<String> {
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host = bare.filter(|bare| bare.parse::<Ipv4Addr>().is_ok()).unwrap_or(host);
     Ok(format!("{host}:{port}"))
+}
+
+/// Whether two URL lists share a host and port. The scheme is ignored.
+pub(crate) fn share_an_address(some: &[String], others: &[String]) -> bool {
+    let addresses = |urls: &[String]| urls.iter().filter_map(|url| host_and_port(url).ok()).collect::<Vec<_>>();
+    addresses(some).iter().any(|address| addresses(others).contains(address))
+}
+
+/// Whether the URL's host is `localhost` or a loopback address. Other names are not resolved.
+pub(crate) fn is_loopback(url: &str) -> bool {
+    host_and_port(url).is_ok_and(|address| {
+        address.starts_with("localhost:")
+            || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+    })
 }
 
 /// Returns the file that a `unix://` or `unixs://` URL names. As in etcd, `unix://localhost:2379` names the file `localhost:2379` in

@@ -70,6 +70,8 @@ pub(crate) struct SharedParts {
     pub reads: AtomicUsize,
     /// When the most recent successful linearizable read began, or 0 if there has been none.
     pub current_at_us: AtomicU64,
+    /// The time until which former peers can object to this member's data directory.
+    pub objections_until_us: u64,
     pub snapshots: Arc<Snapshots>,
     pub findings: CheckFindings,
     pub key_changes: KeyChanges,
@@ -142,6 +144,7 @@ impl Shared {
             resting: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
+            objections_until_us: 0,
             snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,
             findings: CheckFindings::default(),
             key_changes: KeyChanges::default(),

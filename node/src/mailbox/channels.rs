@@ -3,6 +3,7 @@
 
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
+use quorate_member::objection::PeerCall;
 use quorate_member::{CallError, MemberInput, PeerMessage, ReadLevel};
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Term};
@@ -53,11 +54,17 @@ pub enum DriverInput {
         staged: Box<Staged>,
     },
 
+    /// A process has connected to the peer port. This input precedes the messages of that connection.
+    Called {
+        call: PeerCall,
+        caller_urls: Vec<String>,
+    },
+
     // Events that stop the process.
     WriteFailed {
         error: String,
     },
-    /// A peer has seen a second data directory with this member's ID. The processes on both directories must stop permanently.
+    /// A peer has proved that this data directory is lost, outdated or duplicated, so the member must never serve from it again.
     Halt {
         why: String,
     },
@@ -137,6 +144,7 @@ impl DriverInput {
             | DriverInput::Entries { .. } => true,
             DriverInput::Peer { .. }
             | DriverInput::SnapshotReady { .. }
+            | DriverInput::Called { .. }
             | DriverInput::WriteFailed { .. }
             | DriverInput::Halt { .. }
             | DriverInput::TooOld { .. } => false,

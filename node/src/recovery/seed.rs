@@ -1,34 +1,35 @@
-//! Writes the data directory of the first member of a restored cluster.
+//! Writes the data directory of an initial member of a restored cluster.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use quorate_backup::{BackupExtension, BackupFile, directory, lease_warning, users_warning};
 use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
 use quorate_datadir::durable_file::write_durably;
+use quorate_datadir::etcd::{self, EtcdFiles};
 use quorate_datadir::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
 use quorate_datadir::loss::DataLoss;
 use quorate_datadir::survivor::Survivor;
 use quorate_datadir::versions;
 use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
-use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta, Term};
+use quorate_raft::types::{ConfigId, MemberId, Membership, Recovered, SnapshotMeta, Term};
 use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
-use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan};
+use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan, RestoreStamp};
 
 /// The number of registers that are written per flush. With this number, even a batch of maximum-size values stays within the register
 /// file's limit.
 const REGISTERS_PER_FLUSH: usize = 32;
 
-/// The only member of the new cluster.
+/// The member whose directory is written, and its cluster. All members of `config` must write the same state.
 #[derive(Debug)]
 pub(crate) struct SeedMember {
     pub cluster_id: u64,
     pub id: MemberId,
-    pub info: MemberInfo,
+    pub config: Membership,
 }
 
 /// The initial state of a restored cluster. It has been validated and is held in memory.
@@ -45,19 +46,50 @@ pub(crate) struct SeedOptions {
     pub version_max: ClusterVersion,
     /// Whether the new cluster may write to the transaction participants of the cluster that it is restored from.
     pub confirms_participants: bool,
+    pub stamp: RestoreStamp,
 }
 
 impl SeedState {
-    /// Reads a backup file, a directory of backups, or a stopped member's data directory.
-    pub(crate) fn read(path: &Path, loss: DataLoss, options: SeedOptions) -> Result<SeedState> {
-        if Survivor::is_at(path) {
-            return SeedState::of_survivor(&Survivor::read_with(path, loss)?, path, options);
+    /// Reads a backup file, a directory of backups, the output of etcdutl, or a stopped member's data directory.
+    pub(crate) fn read(path: &Path, loss: DataLoss, skips_checksum: bool, options: SeedOptions) -> Result<SeedState> {
+        let database = etcd::database(path);
+        let etcd_files = if database.exists() { EtcdFiles::find(path)? } else { EtcdFiles::None };
+        match (Survivor::is_at(path), etcd_files) {
+            (true, EtcdFiles::None) => return SeedState::of_survivor(&Survivor::read_with(path, loss)?, path, options),
+            (false, EtcdFiles::None) => {}
+            (false, EtcdFiles::Restored(_)) => {
+                let file = BackupFile::open(&database, true)?;
+                return SeedState::of_backup(&file, path.display().to_string(), false, options);
+            }
+            (false, EtcdFiles::WithoutLog) => bail!(
+                "this directory has a database of etcd but no log, as after a failed restore: give the snapshot itself"
+            ),
+            (false, EtcdFiles::Other) => bail!(
+                "etcd has run in this directory, so its database may lack the last writes: give a snapshot of that etcd, or accept \
+                 the loss with `--restore-from {} --skip-hash-check`",
+                database.display()
+            ),
+            (true, _) => bail!(
+                "this directory has the data of both Quorate and etcd: move its subdirectory `member`, which is etcd's, into \
+                 another directory, and give the one that has the data to restore"
+            ),
         }
         let resolved = directory::resolve(path)?;
-        BackupFile::read_verified(&resolved, |file| SeedState::of_backup(&file, &resolved, path.is_dir(), options))
+        let read = |file| SeedState::of_backup(&file, resolved.display().to_string(), path.is_dir(), options);
+        if skips_checksum {
+            read(BackupFile::open(&resolved, true)?)
+        } else {
+            BackupFile::read_verified(&resolved, read)
+        }
     }
 
-    fn of_backup(file: &BackupFile, path: &Path, is_from_directory: bool, options: SeedOptions) -> Result<SeedState> {
+    /// `name` is recorded in the restored state as its source.
+    pub(crate) fn of_backup(
+        file: &BackupFile,
+        name: String,
+        is_from_directory: bool,
+        options: SeedOptions,
+    ) -> Result<SeedState> {
         let living = file.living()?;
         // Accept a backup without keys only if it has past revisions and its file was named explicitly. A cluster that is used only for
         // locks may have no keys, but its revision numbers must still continue after a restore.
@@ -66,7 +98,7 @@ impl SeedState {
             has_history || !living.is_empty() || !file.auth().is_empty(),
             "there is no key in the file: choose another backup"
         );
-        let image = RestoreImage { label: Some(file.label(path.display().to_string())), ..living.image()? };
+        let image = RestoreImage { label: Some(file.label(name)), ..living.image()? };
         let mut warnings = file.warnings();
         warnings.extend(users_warning(file.auth().users.keys()));
         SeedState::new(image, living.source(), file.term(), file.extension(), warnings, options)
@@ -97,7 +129,7 @@ impl SeedState {
         if !options.confirms_participants {
             unconfirm_participants(&mut image.settings);
         }
-        let plan = RestorePlan { source, stamp: super::stamp()?, bump: None, overwrite: false };
+        let plan = RestorePlan { source, stamp: options.stamp, bump: None, overwrite: false };
         let version = options.version_max.max(required_version(extension)?);
         // Continue above the last term, because some clients treat a lower term as a sign of a stale member.
         let machine = Machine::restored_at(version, image, &plan, last_term.min(u32::MAX.into()) + 1)?;
@@ -107,15 +139,14 @@ impl SeedState {
 
     /// Writes the member's files into an empty directory. They are durable on return.
     pub(crate) fn write(mut self, dir: &Path, member: SeedMember, options: Options) -> Result<()> {
-        let SeedMember { cluster_id, id, info } = member;
-        let config = Membership { voters: [id].into(), members: [(id, info)].into(), ..Membership::default() };
+        let SeedMember { cluster_id, id, config } = member;
         let overview = self.machine.overview();
         let (term, incarnation) = (overview.applied_term(), overview.catalog().incarnation());
 
-        // Begin the first register epoch, in which only this member stores the registers. The registers are then handed over when other
-        // members join.
+        // Begin the first register epoch, in which the initial members store the registers. The registers are then handed over when
+        // other members join.
         let mut epoch = BytesMut::new();
-        Epoch { old: [id].into(), new: [id].into(), ..Epoch::default() }.encode(&mut epoch);
+        Epoch { old: config.voters.clone(), new: config.voters.clone(), ..Epoch::default() }.encode(&mut epoch);
         let (index, begin) =
             (overview.applied_index() + 1, Command::RegisterEpoch { follows: 0, epoch: epoch.freeze() });
         self.machine.apply(index, term, Some(&begin)).outcome?;

@@ -6,20 +6,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_datadir::halted;
 use quorate_log::{DirectoryOwner, Log, LogError, Options, RealDisk};
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta};
 use quorate_state::history::FIRST_INCARNATION;
 use tokio::sync::watch;
 
+use super::remedies;
 use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
-use crate::config::urls::{host_and_port, parse_cluster};
+use crate::config::urls::{parse_cluster, share_an_address};
 use crate::engine::repair;
 use crate::hash;
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
-/// The subdirectory that identifies an etcd data directory.
-const ETCD_DATA: &str = "member";
 const JOIN_PAUSE: Duration = Duration::from_millis(500);
 /// The first delay before retrying a failed read of the log. It doubles up to the maximum.
 const READ_PAUSE: Duration = Duration::from_millis(100);
@@ -44,20 +44,29 @@ fn sorted(urls: &[String]) -> Vec<&str> {
 /// and configuration.
 pub(super) fn initial_identity(args: &Args) -> Result<(MemberId, u64, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
-    let token = args.initial_cluster_token.as_str();
-    let own = members.get(&args.name).with_context(|| {
-        format!(
-            "--initial-cluster {:?} has no member named {:?}: add it or correct --name",
-            args.initial_cluster, args.name
-        )
-    })?;
+    ensure!(
+        members.contains_key(&args.name),
+        "--initial-cluster {:?} has no member named {:?}: add it or correct --name",
+        args.initial_cluster,
+        args.name
+    );
+    identity_among(&members, &args.name, &args.initial_cluster_token)
+}
+
+/// Like [`initial_identity`], for the member `name` in a list of peer URLs by name.
+pub(super) fn identity_among(
+    members: &BTreeMap<String, Vec<String>>,
+    name: &str,
+    token: &str,
+) -> Result<(MemberId, u64, Membership)> {
+    let own = members.get(name).with_context(|| format!("no member is named {name:?}"))?;
     let id = |urls: &[String]| {
         let mut parts = sorted(urls);
         parts.push(token);
         MemberId(hash(&parts))
     };
     let mut config = Membership::default();
-    for (name, urls) in &members {
+    for (name, urls) in members {
         let member = id(urls);
         ensure!(config.voters.insert(member), "--initial-cluster: member {name:?} has the peer URLs of another one");
         let info = MemberInfo { name: name.clone(), peer_urls: urls.clone(), client_urls: Vec::new() };
@@ -88,7 +97,7 @@ async fn looked_up(urls: &[String]) -> Option<Vec<BTreeSet<SocketAddr>>> {
 }
 
 /// Whether two URL lists resolve to the same member, whether they use IP addresses, short names or full names.
-async fn resolve_to_same_member(some: &[String], others: &[String]) -> bool {
+pub(super) async fn resolve_to_same_member(some: &[String], others: &[String]) -> bool {
     if sorted(some) == sorted(others) {
         return true;
     }
@@ -205,14 +214,6 @@ async fn create(
     options: Options,
     lost: &watch::Sender<String>,
 ) -> Result<OpenedDirectory> {
-    let foreign = args.data_dir.join(ETCD_DATA);
-    ensure!(
-        !foreign.exists(),
-        "--data-dir {}: {} is etcd's data, which cannot be opened in place: use an empty --data-dir with --restore-from \
-         SNAPSHOT, or start an empty cluster and run `quorate-backup restore --skip-hash-check` on member/snap/db",
-        args.data_dir.display(),
-        foreign.display()
-    );
     let (identity, config, known) = match args.initial_cluster_state {
         ClusterState::New => {
             let (member, cluster_id, config) = initial_identity(args)?;
@@ -233,23 +234,25 @@ async fn create(
             (identity, Membership::default(), known)
         }
     };
+    let (log, recovered) = create_log(dir, options, identity, config)?;
+    Ok(opened(log, recovered, known))
+}
+
+pub(super) fn create_log(
+    dir: &Path,
+    options: Options,
+    identity: DirectoryOwner,
+    config: Membership,
+) -> Result<(Log<RealDisk>, Recovered)> {
     let config_at = ConfigId { incarnation: identity.incarnation, term: 0, index: 0 };
     let bootstrap = SnapshotMeta { index: 0, term: 0, config, config_at };
     let log = Log::create(lock(dir)?, options, identity, bootstrap.clone())
         .with_context(|| format!("cannot create a log in {}", dir.display()))?;
-    let recovered = Recovered { snapshot: bootstrap, incarnation: identity.incarnation, ..Recovered::default() };
-    Ok(opened(log, recovered, known))
-}
-
-/// Whether two URL lists share a host and port. The scheme is ignored.
-fn share_an_address(some: &[String], others: &[String]) -> bool {
-    let addresses =
-        |urls: &[String]| urls.iter().filter_map(|url| host_and_port(url).ok()).collect::<BTreeSet<String>>();
-    !addresses(some).is_disjoint(&addresses(others))
+    Ok((log, Recovered { snapshot: bootstrap, incarnation: identity.incarnation, ..Recovered::default() }))
 }
 
 /// Polls the other members until one has this member in its committed configuration.
-async fn join(
+pub(super) async fn join(
     args: &Args,
     peer_tls: &ListenerGroup,
     lost: &watch::Sender<String>,
@@ -264,9 +267,10 @@ async fn join(
         );
     }
     let hello = Hello::anonymous(ConnectionPurpose::Members, token_hash(args));
+    let mut lost_ids = halted::lost_ids(&args.data_dir)?;
     let mut last_logged = String::new();
     loop {
-        let mut why = String::new();
+        let (mut why, mut is_lost) = (String::new(), false);
         let urls = own_urls(args, &members).await;
         for url in &others {
             match transport::ask_members(std::slice::from_ref(url), peer_tls, &hello).await {
@@ -274,13 +278,19 @@ async fn join(
                     let at = |url| config.members.iter().find(|(_, info)| share_an_address(&info.peer_urls, url));
                     let own = urls.iter().find_map(|url| at(std::slice::from_ref(url)));
                     if let Some((member, _)) = own
-                        && started.contains(member)
+                        && (started.contains(member) || lost_ids.contains(member))
                     {
+                        // The next member to answer may not have met this one.
+                        if lost_ids.insert(*member) {
+                            halted::write_lost_ids(&args.data_dir, &lost_ids)?;
+                        }
                         why = format!(
                             "member {member} with a peer URL of {urls:?} has run before, and its data directory is not \
-                             here: its votes and acknowledgements are lost; remove it and add it again under a new id"
+                             here: its votes and acknowledgements are lost. {}",
+                            remedies::add_again(args, *member)
                         );
                         lost.send_replace(why.clone());
+                        is_lost = true;
                         break;
                     }
                     if let Some((member, _)) = own {
@@ -288,7 +298,7 @@ async fn join(
                         return Ok((DirectoryOwner { cluster_id, member_id: member.0, incarnation }, config));
                     }
                     why = format!(
-                        "no member of the cluster has any of the peer URLs {urls:?} yet: add this member with `etcdctl member add`"
+                        "no member of the cluster has any of the peer URLs {urls:?} yet: add this member with `quoratectl member add`"
                     );
                 }
                 Ok(_) => why = format!("{url} sent an unexpected response"),
@@ -296,7 +306,11 @@ async fn join(
             }
         }
         if why != last_logged {
-            tracing::info!("waiting to join: {why}");
+            if is_lost {
+                tracing::error!("cannot join: {why}");
+            } else {
+                tracing::info!("waiting to join: {why}");
+            }
             last_logged = why;
         }
         tokio::time::sleep(JOIN_PAUSE).await;
@@ -370,15 +384,6 @@ mod tests {
         let known = own_urls(&args("a", "http://127.0.0.1:1"), &members).await;
         assert_eq!(known, ["http://127.0.0.1:1", "http://localhost:1"]);
         assert_eq!(own_urls(&args("a", "http://127.0.0.1:9"), &members).await, ["http://127.0.0.1:9"]);
-    }
-
-    #[tokio::test]
-    async fn bootstrap_rejects_an_etcd_data_directory() {
-        let dir = tempfile::tempdir().expect("a directory");
-        std::fs::create_dir(dir.path().join("member")).expect("writable");
-        let refused = first_start(dir.path(), "http://h:1", "http://h:1").await.err().expect("refused");
-        let refused = format!("{refused:#}");
-        assert!(refused.contains("--data-dir") && refused.contains("quorate-backup restore"), "{refused}");
     }
 
     #[test]

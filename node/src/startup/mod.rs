@@ -5,30 +5,37 @@
 
 pub(crate) mod bootstrap;
 pub mod cli;
+mod directory;
+mod etcd_files;
+mod etcdutl;
 mod initialization;
 pub(crate) mod listen;
 mod logging;
+mod placement;
+mod remedies;
 mod restore;
+mod shutdown;
 pub(crate) mod threads;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
-use quorate_datadir::checkpoints::{Snapshots, Unreadable};
+use quorate_datadir::checkpoints::Snapshots;
+use quorate_datadir::etcd::EtcdutlOutput;
 use quorate_datadir::vote_promise::VotePromise;
-use quorate_datadir::{checkpoints, durable_file, layout, starts, versions};
+use quorate_datadir::{layout, starts};
+use quorate_member::objection::StartingPoint;
 use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::settings::LeaseSettings;
-use quorate_raft::types::{MemberId, SnapshotMeta};
+use quorate_raft::types::MemberId;
 use quorate_raft::{Node, Settings};
 use quorate_register::RegisterOwner;
-use quorate_state::{ClusterVersion, Machine, StateReader, StateWriter};
+use quorate_state::{Machine, StateReader, StateWriter};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle as Runtime;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::engine::disk;
@@ -49,6 +56,7 @@ use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox;
 use crate::mailbox::inbox::Inbox;
 use crate::startup::bootstrap::OpenedDirectory;
+use crate::startup::shutdown::Interrupts;
 use crate::startup::threads::Threads;
 use crate::system::clock;
 use crate::system::connections::Connections;
@@ -60,32 +68,22 @@ use crate::tls::Tls;
 use crate::transport::{ConnectionPurpose, Hello, Identities, Local, LocalParts, Peers};
 use crate::{api, random, transport};
 
-/// The longest time that an exiting process waits for its connections to send their last responses.
-const LAST_RESPONSES_WITHIN: Duration = Duration::from_secs(1);
-/// The time that an exiting process gives its last peer messages and log lines.
-const LAST_MESSAGES: Duration = Duration::from_millis(50);
-/// A shutdown that takes longer than an election timeout plus this is considered hung.
-const STOPS_WITHIN: Duration = Duration::from_secs(3);
 /// The default size limit for the recent log entries that are kept in memory for slow followers. If `--snapshot-catchup-entries` is
 /// raised above its default, the Raft core's larger limit applies instead.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
 
 pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_runtime: Runtime) -> Result<()> {
     let options = api::Options::from_args(&args, request_logs)?;
-    let mut interrupts = take_directory(&args)?;
-    let _lock = restore::lock_and_resume(&args)?;
-    restore::restore(&args)?;
-    if args.restore_only {
-        return Ok(());
-    }
-    let tls = args.open_tls()?;
-    let Some(listeners) = interrupts.unless_stopped(AllListeners::bind(&args)).await? else { return Ok(()) };
-    tasks::spawn(tls.clone().keep_fresh());
-    restore::force_new_cluster(&args, &tls.peer).await?;
+    // This check comes first, because a directory that it refuses must stay unchanged.
+    let etcdutl_output = etcd_files::check(&args)?;
+    let mut interrupts = shutdown::handle_signals(&args)?;
+    let _lock = directory::take(&args)?;
+    let prepared = Box::pin(restore_and_bind(&args, etcdutl_output, &mut interrupts)).await?;
+    let Some((tls, mut listeners)) = prepared else { return Ok(()) };
     // Let a stop signal interrupt the loading, which can take long because the checkpoint may be gigabytes or the disk may hang.
-    let Some(found) = interrupts.unless_stopped(load_checkpoint(&args)).await? else { return Ok(()) };
+    let Some(found) = interrupts.unless_stopped(directory::load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
-    let recovered = recover(&args, &tls, &listeners, boot_nonce, &found, &mut interrupts).await?;
+    let recovered = directory::recover(&args, &tls, &mut listeners, boot_nonce, &found, &mut interrupts).await?;
     let Some((opened, at_start)) = recovered else { return Ok(()) };
     options.authenticator.scan_log(&opened.recovered.entries, at_start.index);
     let snapshots = found.snapshots;
@@ -95,7 +93,8 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     snapshots.share_memory_with(state.reader());
     options.authenticator.check_flags(state.reader().overview().catalog().auth())?;
 
-    let origin = Origin { args: &args, opened: &opened, boot_nonce };
+    let starting_point = StartingPoint::of(MemberId(opened.identity.member_id), &opened.recovered);
+    let origin = Origin { args: &args, opened: &opened, boot_nonce, starting_point };
     let memory = Memory::open(&args.data_dir, args.quota_backend_bytes);
     let node = origin.node(&memory)?;
     let (inbox, inputs) = inbox::channel();
@@ -120,11 +119,12 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     if has_checkpoint {
         inbox.send(MemberInput::Persisted { meta: at_start.clone() })?;
     }
+    etcdutl::answer_late_members(&args.data_dir, &handle, &local);
     serve_peers(listeners.peer, &local, &listeners.api.connections, &peers_runtime)?;
     if args.scrub_interval > 0 {
         spawn("scrub", move || scrubber.run())?;
     }
-    let threads = Threads { args: &args, inbox: inbox.clone(), shared, snapshots, ending };
+    let threads = Threads { args: &args, inbox: inbox.clone(), shared, snapshots, ending, starting_point };
     let driver = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
     start_services(&args, &handle, &local, &tls, &leases, &registers)?;
     let identity = handle.identity();
@@ -136,121 +136,32 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
         inbox.post(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };
-    until_the_end(driver, served, interrupts, &inbox, &exiting).await
+    shutdown::until_the_end(driver, served, interrupts, &inbox, &exiting)
+        .await
+        .map_err(|error| remedies::explain(&args, error))
 }
 
-/// Locks the data directory and installs the signal handlers.
-fn take_directory(args: &Args) -> Result<Interrupts> {
-    // Handle SIGXFSZ, so that exceeding a file size limit fails the write instead of killing the process.
-    let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
-    // Ignore SIGHUP, SIGUSR1 and SIGUSR2. Log rotation tools send these signals, and their default action would end the process.
-    let _ = (signal(SignalKind::hangup())?, signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
-    let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
-    tasks::spawn(exit_after_deadline(Interrupts::new()?, stops_within));
-    durable_file::keep_private(&args.data_dir)
-        .with_context(|| format!("--data-dir {}: cannot use it", args.data_dir.display()))?;
-    durable_file::reserve_space(&args.data_dir);
-    if args.is_named_etcd {
-        layout::exclude_etcd(&args.data_dir);
-    }
-    Interrupts::new()
-}
-
-/// Loads the newest checkpoint, unless its cluster version is newer than this program supports.
-async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
-    let check =
-        |agreed: Option<ClusterVersion>| agreed.and_then(versions::why_too_old).map_or(Ok(()), |why| bail!(why));
-    check(versions::kept(&args.data_dir).context("cannot read the cluster version file")?)?;
-    let data_dir = args.data_dir.clone();
-    let found = tokio::task::spawn_blocking(move || Snapshots::open_for_member(&data_dir)).await??;
-    check(found.loaded.as_ref().map(|(_, machine)| machine.cluster_version()))?;
-    Ok(found)
-}
-
-/// Opens the log, or bootstraps or joins a cluster. Returns `None` after a stop signal. If the member was permanently halted, the
-/// process keeps running and reports the reason.
-async fn recover(
+/// Binds the ports, and carries out the restore or recovery that the flags or the directory call for. Returns `None` if the process must
+/// exit.
+async fn restore_and_bind(
     args: &Args,
-    tls: &Tls,
-    listeners: &AllListeners,
-    boot_nonce: u64,
-    found: &checkpoints::Opened,
+    etcdutl_output: Option<EtcdutlOutput>,
     interrupts: &mut Interrupts,
-) -> Result<Option<(OpenedDirectory, SnapshotMeta)>> {
-    let engine = found.loaded.as_ref().map(|(meta, _)| meta);
-    let (lost, fault_text) = tokio::sync::watch::channel(String::new());
-    let _faults = api::FaultAdmin::serve(&args.name, &fault_text, &listeners.api.admin, &tls.admin)?;
-    let opening = async {
-        let mut opened = bootstrap::open(args, &tls.peer, boot_nonce, engine, &lost).await?;
-        let at_start = adopt(args, &mut opened, engine, &found.unreadable)?;
-        Ok((opened, at_start))
+) -> Result<Option<(Tls, AllListeners)>> {
+    if etcdutl_output.is_none() {
+        restore::restore(args)?;
+    }
+    if args.restore_only {
+        return Ok(None);
+    }
+    let tls = args.open_tls()?;
+    let Some(listeners) = interrupts.unless_stopped(AllListeners::bind(args)).await? else { return Ok(None) };
+    tasks::spawn(tls.clone().keep_fresh());
+    let restored = match etcdutl_output {
+        Some(output) => interrupts.unless_stopped(etcdutl::restore(args, output, &tls.peer, &listeners.peer)).await?,
+        None => Some(restore::force_new_cluster(args, &tls.peer).await?),
     };
-    let recovered = interrupts.unless_stopped(opening).await;
-    let why = match &recovered {
-        Ok(None) => return Ok(None),
-        Ok(Some(_)) => why_halted(args)?,
-        Err(error) if error.is::<repair::PermanentLoss>() => Some(format!("{error:#}")),
-        Err(_) => None,
-    };
-    let Some(why) = why else { return recovered };
-    tracing::error!("this member has halted permanently: {why}");
-    lost.send_replace(why);
-    interrupts.next().await;
-    Ok(None)
-}
-
-/// Reconciles the log with the checkpoint, and returns the log position at which the member starts.
-fn adopt(
-    args: &Args,
-    opened: &mut bootstrap::OpenedDirectory,
-    engine: Option<&SnapshotMeta>,
-    unreadable: &[Unreadable],
-) -> Result<SnapshotMeta> {
-    let mark = opened.recovered.snapshot.clone();
-    // If the log was truncated up to a checkpoint that cannot be read at the moment, fail without reporting permanent data loss. That
-    // checkpoint may be intact.
-    let hidden = unreadable.iter().find(|run| run.may_pass);
-    if let Some(Unreadable { path, error, .. }) = hidden
-        && engine.map_or(0, |meta| meta.index) < mark.index
-    {
-        bail!(
-            "the log starts after index {}, and the checkpoint up to that index cannot be read: {}: {error:#}; nothing was changed: \
-             check the disk and start this member again",
-            mark.index,
-            path.display()
-        );
-    }
-    match engine {
-        Some(meta) => {
-            opened.log.adopt_checkpoint(&mut opened.recovered, meta).map_err(repair::mark_if_permanent)?;
-            Ok(meta.clone())
-        }
-        None if mark.index > 0 => {
-            let dir = args.data_dir.join(layout::CHECKPOINTS);
-            let what = format!(
-                "the log starts after index {}, but no checkpoint can be read in {}",
-                mark.index,
-                dir.display()
-            );
-            Err(anyhow::Error::new(repair::PermanentLoss)
-                .context(format!("{what}: replace this member under a new id")))
-        }
-        None => Ok(mark),
-    }
-}
-
-/// The file that marks a member as permanently halted.
-pub(crate) fn halted_file(args: &Args) -> std::path::PathBuf {
-    args.data_dir.join(layout::HALTED)
-}
-
-/// Returns the reason why an earlier process halted this member permanently, if it did.
-fn why_halted(args: &Args) -> Result<Option<String>> {
-    match std::fs::read_to_string(halted_file(args)) {
-        Ok(why) => Ok(Some(why.trim_end().to_owned())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", halted_file(args).display())),
-    }
+    Ok(restored.map(|()| (tls, listeners)))
 }
 
 /// The size limit of the log entry for a client's write.
@@ -284,11 +195,27 @@ struct Origin<'a> {
     opened: &'a OpenedDirectory,
     /// A random number that identifies this run of the process.
     boot_nonce: u64,
+    starting_point: StartingPoint,
 }
 
 impl Origin<'_> {
     fn id(&self) -> MemberId {
         MemberId(self.opened.identity.member_id)
+    }
+
+    fn activated_file(&self) -> std::path::PathBuf {
+        self.args.data_dir.join("activated")
+    }
+
+    fn is_activated(&self) -> Result<bool> {
+        let file = self.activated_file();
+        let is_noted = file.try_exists().with_context(|| format!("cannot look for {}", file.display()))?;
+        Ok(!self.args.await_activation || is_noted)
+    }
+
+    fn objection_wait_us(&self) -> Result<u64> {
+        // A member that awaits its activation serves no client before the operator has checked it.
+        Ok(if self.starting_point.must_wait() && self.is_activated()? { self.args.objection_wait_us() } else { 0 })
     }
 
     /// Builds the Raft core. Before a restart, this member may have promised a leader not to vote during the leader's lease. The core
@@ -304,6 +231,7 @@ impl Origin<'_> {
             }
         });
         let mut settings = settings_of_core(args, self.id(), refusal_us);
+        settings.objection_wait_us = self.objection_wait_us()?;
         memory.bounds().lower(&mut settings, write_bytes_max(args));
         Ok(Node::restart(settings, self.opened.recovered.clone(), clock::now(), random()?))
     }
@@ -317,9 +245,7 @@ impl Origin<'_> {
         snapshots: &Arc<Snapshots>,
         ending: &Arc<()>,
     ) -> Result<Shared> {
-        let activated = self.args.data_dir.join("activated");
-        let is_noted = activated.try_exists().with_context(|| format!("cannot look for {}", activated.display()))?;
-        let is_activated = !self.args.await_activation || is_noted;
+        let (activated, is_activated) = (self.activated_file(), self.is_activated()?);
         Ok(Shared::new(SharedParts {
             identity: Identity {
                 cluster_id: self.opened.identity.cluster_id,
@@ -355,6 +281,7 @@ impl Origin<'_> {
             resting: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
+            objections_until_us: clock::now().after(self.objection_wait_us()?).0,
             snapshots: snapshots.clone(),
             findings: CheckFindings::default(),
             key_changes: KeyChanges::default(),
@@ -459,6 +386,7 @@ fn start_services(
 ) -> Result<()> {
     tasks::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
     tasks::spawn(initialization::run(handle.clone(), local.clone(), registers.clone()));
+    tasks::spawn(placement::watch_address(handle.clone(), args.clone()));
     tasks::spawn(compaction::finish(handle.clone()));
     tasks::spawn(leases.manager().clone().end_expired());
     tasks::spawn(registers.clone().follow());
@@ -470,47 +398,6 @@ fn start_services(
         tasks::spawn(compaction::run_automatic(handle.clone(), retention));
     }
     Ok(())
-}
-
-/// Runs until the driver exits, either by itself or after a stop signal.
-async fn until_the_end(
-    driver: std::thread::JoinHandle<Result<()>>,
-    served: impl Future<Output = Result<()>>,
-    mut interrupts: Interrupts,
-    inbox: &Inbox,
-    exiting: &tokio::sync::watch::Sender<bool>,
-) -> Result<()> {
-    let second_signal = async {
-        interrupts.next().await;
-        tracing::info!("received a stop signal");
-        inbox.post(MemberInput::Stop);
-        // A second signal skips the graceful shutdown.
-        interrupts.next().await;
-    };
-    tokio::select! {
-        ended = tokio::task::spawn_blocking(move || driver.join()) => {
-            let result = ended?.map_err(|_| anyhow::anyhow!("the driver panicked: a broken invariant"))?;
-            exiting.send_replace(true);
-            // After a fatal error, exit soon: the peers notice the exit, and elect a leader at once.
-            let limit = if result.is_ok() { LAST_RESPONSES_WITHIN } else { LAST_MESSAGES };
-            let _ = tokio::join!(tokio::time::timeout(limit, exiting.closed()), tokio::time::sleep(LAST_MESSAGES));
-            result
-        }
-        served = served => served,
-        () = second_signal => Ok(()),
-    }
-}
-
-/// Ends the process some time after a stop signal, even if a disk, a name server or a bug blocks the shutdown.
-async fn exit_after_deadline(mut interrupts: Interrupts, within: Duration) {
-    interrupts.next().await;
-    tokio::time::sleep(within).await;
-    let ms = within.as_millis();
-    tracing::error!(
-        "shutdown did not finish within {ms} ms of the stop signal: exiting now; no acknowledged write is lost"
-    );
-    tokio::time::sleep(LAST_MESSAGES).await;
-    std::process::exit(1);
 }
 
 struct AllListeners {
@@ -534,28 +421,5 @@ impl AllListeners {
             api: api::Listeners { client, admin, metrics, connections },
             _socket_files: files,
         })
-    }
-}
-
-struct Interrupts {
-    term: tokio::signal::unix::Signal,
-    int: tokio::signal::unix::Signal,
-}
-
-impl Interrupts {
-    fn new() -> Result<Interrupts> {
-        Ok(Interrupts { term: signal(SignalKind::terminate())?, int: signal(SignalKind::interrupt())? })
-    }
-
-    async fn next(&mut self) {
-        tokio::select! { _ = self.term.recv() => {}, _ = self.int.recv() => {} }
-    }
-
-    /// Runs `work`. Returns `None` if a stop signal arrives before it completes.
-    async fn unless_stopped<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<Option<T>> {
-        tokio::select! {
-            done = work => done.map(Some),
-            () = self.next() => Ok(None),
-        }
     }
 }

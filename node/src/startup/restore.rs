@@ -8,16 +8,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use quorate_datadir::durable_file::write_durably;
+use quorate_datadir::halted::HaltRecord;
 use quorate_datadir::layout::{FORCED, has_log};
 use quorate_datadir::loss::DataLoss;
 use quorate_datadir::survivor::Survivor;
 use quorate_datadir::swap;
-use quorate_raft::types::{MemberId, MemberInfo};
+use quorate_raft::types::{MemberId, MemberInfo, Membership};
+use quorate_state::RestoreStamp;
 use tokio::task::block_in_place;
 
 use super::bootstrap;
 use crate::config::args::{Args, ClusterState};
 use crate::config::settings::displayed;
+use crate::recovery;
 use crate::recovery::seed::{SeedMember, SeedOptions, SeedState};
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
@@ -54,13 +57,27 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
     ensure!(
         args.initial_cluster_state == ClusterState::New && config.voters.len() == 1,
         "a restore begins with one member: list only this member in --initial-cluster, set --initial-cluster-state new, and \
-         add the others with `etcdctl member add`; or start all members empty and run `quorate-backup restore`"
+         add the others with `quoratectl member add`; or start all members empty and run `quoratectl backup restore`"
     );
-    let options = SeedOptions { version_max: args.version_max(), confirms_participants: args.confirm_participants };
-    let state = SeedState::read(source, DataLoss::from_flag(args.accept_data_loss), options)?;
+    let loss = DataLoss::from_flag(args.accept_data_loss);
+    let state = SeedState::read(source, loss, args.skip_hash_check, seed_options(args, recovery::stamp()?))?;
     // Use a random cluster ID instead of deriving it from the flags. Otherwise, if a member's disk were replaced while `--restore-from`
     // was still set, the member would create a newer incarnation of the same cluster and supersede the running cluster.
-    install(args, state, crate::random()?.max(1), id)
+    install(args, state, only_member(args, crate::random()?.max(1), id), |_| Ok(()))
+}
+
+pub(super) fn seed_options(args: &Args, stamp: RestoreStamp) -> SeedOptions {
+    SeedOptions { version_max: args.version_max(), confirms_participants: args.confirm_participants, stamp }
+}
+
+fn only_member(args: &Args, cluster_id: u64, id: MemberId) -> SeedMember {
+    let info = MemberInfo {
+        name: args.name.clone(),
+        peer_urls: args.initial_advertise_peer_urls.clone(),
+        client_urls: args.advertise_client_urls.clone(),
+    };
+    let config = Membership { voters: [id].into(), members: [(id, info)].into(), ..Membership::default() };
+    SeedMember { cluster_id, id, config }
 }
 
 /// Executes `--force-new-cluster`. The flag takes effect only once, so that it cannot split the cluster later if it is left in a unit
@@ -89,9 +106,12 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
     let old_urls = survivor.config.members.get(&id).map_or(&[][..], |info| &info.client_urls);
     let has_moved = !old_urls.is_empty() && !old_urls.iter().any(|url| args.advertise_client_urls.contains(url));
     let confirms_participants = args.confirm_participants || !has_moved;
-    let options = SeedOptions { version_max: args.version_max(), confirms_participants };
-    block_in_place(|| install(args, SeedState::of_survivor(&survivor, &args.data_dir, options)?, cluster_id, id))
-        .context("--force-new-cluster")
+    let options = SeedOptions { confirms_participants, ..seed_options(args, recovery::stamp()?) };
+    let recover = || {
+        let state = SeedState::of_survivor(&survivor, &args.data_dir, options)?;
+        install(args, state, only_member(args, cluster_id, id), |_| Ok(()))
+    };
+    block_in_place(recover).context("--force-new-cluster")
 }
 
 /// Fails if the old cluster still has a quorum. The check asks the other members for the cluster configuration, which a member reports
@@ -99,6 +119,16 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
 async fn refuse_live_quorum(args: &Args, peer_tls: &ListenerGroup, survivor: &Survivor) -> Result<()> {
     let hello = &Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(args));
     let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);
+    // A member that made this one halt has the newer data. It would halt in turn if it reached the recovered cluster.
+    if let Some(halt) = HaltRecord::read(&args.data_dir)?
+        && transport::is_running(&halt.witness_urls, peer_tls, hello.token_hash).await
+    {
+        bail!(
+            "--force-new-cluster: the member at {}, which proved this data directory outdated, is still running, so nothing was \
+             changed: recover from that member, or stop it to discard its data",
+            halt.witness_urls.join(",")
+        );
+    }
     let probes = others.map(|(_, info)| async move {
         let answer = tokio::time::timeout(QUORUM_PROBE, transport::ask_members(&info.peer_urls, peer_tls, hello)).await;
         matches!(answer, Ok(Ok(Frame::Members { cluster_id, .. })) if cluster_id == survivor.owner.cluster_id)
@@ -113,23 +143,35 @@ async fn refuse_live_quorum(args: &Args, peer_tls: &ListenerGroup, survivor: &Su
     }
 }
 
-fn install(args: &Args, state: SeedState, cluster_id: u64, id: MemberId) -> Result<()> {
+/// Records in a new data directory that `--force-new-cluster` has been used, if it is set.
+pub(super) fn note_force(args: &Args, dir: &Path) -> Result<()> {
+    if args.force_new_cluster {
+        write_durably(&dir.join(FORCED), b"yes\n")?;
+    }
+    Ok(())
+}
+
+/// Replaces the member's files with the restored state. `add_files` can write further files, which appear in the same atomic step.
+pub(super) fn install(
+    args: &Args,
+    state: SeedState,
+    member: SeedMember,
+    add_files: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
     let overview = state.machine.overview();
     if let Some(held) = args.max_cluster_version.filter(|held| *held < overview.cluster_version()) {
         let needed = overview.cluster_version();
         bail!("a restore needs cluster version {needed}: raise --max-cluster-version from {held} to {needed}");
     }
     state.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let info = MemberInfo {
-        name: args.name.clone(),
-        peer_urls: args.initial_advertise_peer_urls.clone(),
-        client_urls: args.advertise_client_urls.clone(),
+    let size = match member.config.voters.len() {
+        1 => "one member".to_owned(),
+        count => format!("{count} members"),
     };
     swap::replace(&args.data_dir, |staging| {
-        if args.force_new_cluster {
-            write_durably(&staging.join(FORCED), b"yes\n")?;
-        }
-        state.write(staging, SeedMember { cluster_id, id, info }, args.log_options(crate::random()?))
+        note_force(args, staging)?;
+        add_files(staging)?;
+        state.write(staging, member, args.log_options(crate::random()?))
     })?;
     let (incarnation, revision) = (overview.catalog().incarnation(), overview.revision());
     let settings: Vec<_> =
@@ -142,7 +184,7 @@ fn install(args: &Args, state: SeedState, cluster_id: u64, id: MemberId) -> Resu
         incarnation,
         revision,
         ?settings,
-        "restored the data as a cluster of one member"
+        "restored the data as a cluster of {size}"
     );
     Ok(())
 }

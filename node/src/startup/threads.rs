@@ -5,6 +5,7 @@ use std::sync::{Arc, mpsc};
 use anyhow::Result;
 use quorate_datadir::checkpoints::Snapshots;
 use quorate_member::Member;
+use quorate_member::objection::StartingPoint;
 use quorate_raft::types::SnapshotMeta;
 use quorate_state::StateWriter;
 
@@ -13,7 +14,6 @@ use crate::engine::driver::{Driver, Outlets};
 use crate::engine::handle::Shared;
 use crate::engine::{apply, checkpoint_thread, log_thread};
 use crate::mailbox::inbox::{Inbox, Inputs};
-use crate::startup::halted_file;
 use crate::system::threads::spawn;
 use crate::system::{clock, memory};
 use crate::transport::Peers;
@@ -25,6 +25,7 @@ pub(crate) struct Threads<'a> {
     pub shared: Arc<Shared>,
     pub snapshots: Arc<Snapshots>,
     pub ending: Arc<()>,
+    pub starting_point: StartingPoint,
 }
 
 impl Threads<'_> {
@@ -65,7 +66,8 @@ impl Threads<'_> {
             peers,
             shared: self.shared,
             is_activated,
-            halted: halted_file(self.args),
+            data_dir: self.args.data_dir.clone(),
+            starting_point: self.starting_point,
         };
         let ending = self.ending;
         spawn("driver", move || {

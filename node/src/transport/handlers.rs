@@ -6,9 +6,11 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quorate_member::restore_agreement::RestoreReply;
 use quorate_register::{Asked, Reply};
 use quorate_state::request::holds::HoldUpdate;
 
+use super::RestoreCall;
 use super::frame::{CheckAnswer, CheckQuestion, LeaseAnswer, LeaseQuestion};
 
 #[derive(Debug, Default)]
@@ -22,6 +24,8 @@ pub(crate) struct PeerHandlers {
     pub load: PeerHandler<u32, Bytes>,
     /// Takes the bits of the optional parts, and returns the member's encoded state.
     pub state: PeerHandler<u32, Bytes>,
+    /// Answers a member that starts from the output of etcdutl.
+    pub restores: PeerHandler<RestoreCall, RestoreReply>,
 }
 
 type Callback<Q, A> = Box<dyn Fn(Q) -> BoxFuture<'static, A> + Send + Sync>;

@@ -1,7 +1,7 @@
 //! This member's durable record of the other members' data directories.
 //!
 //! [`quorate_member::check_identity`] decides whether a peer's data directory is accepted. A peer that runs on an outdated copy of its
-//! data directory is refused. If a member runs on two directories, both processes must halt permanently, because it is unknown which
+//! data directory must halt. If a member runs on two directories, both processes must halt permanently, because it is unknown which
 //! directory has the member's votes and acknowledgements.
 //!
 //! A member sends the process starts that it has recorded to each peer that connects to it. A new member therefore knows the other
@@ -175,7 +175,10 @@ impl Identities {
                     self.seen.store(Arc::new(next.clone()));
                     Err(Refused { why: duplicate.to_string(), halts: true })
                 }
-                Err(stale @ IdentityError::StaleCopy { .. }) => return Err(stale.to_string().into()),
+                // The current directory may return, for example if its volume was not mounted, so only the caller halts.
+                Err(stale @ IdentityError::StaleCopy { .. }) => {
+                    return Err(Refused { why: stale.to_string(), halts: true });
+                }
             };
         self.replace(seen, next)?;
         checked
@@ -292,7 +295,7 @@ mod tests {
         let later = Identities::open(file.clone()).expect("readable");
         assert_eq!(later.started(), [MemberId(7)]);
         let old = later.admit(&hello(1, 60)).expect_err("an old copy");
-        assert!(!old.halts, "{old:?}");
+        assert!(old.halts, "{old:?}");
         later.admit(&hello(4, 60)).expect("restarted again");
         std::fs::write(&file, "7 1 1\n00000000\n").expect("writable");
         assert!(Identities::open(file).is_err());
@@ -331,7 +334,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = |name: &str| Identities::open(dir.path().join(name)).unwrap();
         open("informed").merge(&report(3, 51)).unwrap();
-        assert!(!open("informed").admit(&hello(2, 60)).unwrap_err().halts);
+        assert!(open("informed").admit(&hello(2, 60)).unwrap_err().halts);
         // A process with a copied data directory connects before a peer reports the original's process start.
         let late = open("late");
         late.admit(&hello(2, 60)).unwrap();

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::BytesMut;
-use quorate_member::MemberInput;
+use quorate_member::objection::REDIAL_US;
+use quorate_member::{MemberInput, is_stale_copy_refusal};
 use quorate_raft::frame as envelope;
 use quorate_raft::types::MemberId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -25,10 +26,9 @@ use crate::tls::{ListenerGroup, Mode, Stream};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is closed if sent data stays unacknowledged for this long.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(4);
-/// The first and the longest pause between connection attempts. The pause doubles after each attempt.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// The pause after a peer refuses the connection. A refusal usually persists, and frequent retries would fill both members' logs.
-const REFUSED_PAUSE: Duration = Duration::from_secs(3);
+/// The first and the longest pause between connection attempts. The pause doubles after each attempt. It is no longer after a
+/// refusal, because the next process at that address may be waiting for this member's objection.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_micros(REDIAL_US));
 /// Queued frames are combined into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -164,7 +164,16 @@ async fn introduced(
     loop {
         match (read_frame(&mut stream).await?, caller.local) {
             (Frame::Welcome { refusal: None }, _) => return Ok(stream),
-            (Frame::Welcome { refusal: Some(why) }, _) => return Err(RefusedByPeer(why).into()),
+            (Frame::Welcome { refusal: Some(why) }, local) => {
+                // The process at this address may have replaced a member that lost its disk, so tell it whether that member has run.
+                let mut starts = local.map(|local| local.identities.known_starts()).unwrap_or_default();
+                starts.retain(|start| start.member == caller.hello.to);
+                if !starts.is_empty() {
+                    // Releases before 0.6 have already closed the connection.
+                    let _ = write_frame(&mut stream, &Frame::Identity(IdentityMessage::KnownStarts(starts))).await;
+                }
+                return Err(RefusedByPeer(why).into());
+            }
             (Frame::Identity(IdentityMessage::KnownStarts(starts)), Some(local)) => {
                 let local = local.clone();
                 tokio::task::spawn_blocking(move || local.identities.merge(&starts))
@@ -227,13 +236,10 @@ pub(super) async fn keep(
                     tracing::info!(%to, ?purpose, "cannot connect: {text}");
                     last_logged = text;
                 }
-                if let Some(RefusedByPeer(refused)) = error.downcast_ref::<RefusedByPeer>() {
-                    if refused.halts {
-                        return local
-                            .inbox
-                            .post(DriverInput::Halt { why: format!("member {to} says: {}", refused.why) });
-                    }
-                    pause = REFUSED_PAUSE;
+                if let Some(RefusedByPeer(refused)) = error.downcast_ref::<RefusedByPeer>()
+                    && (refused.halts || is_stale_copy_refusal(&refused.why))
+                {
+                    return local.inbox.post(DriverInput::Halt { why: format!("member {to} says: {}", refused.why) });
                 }
             }
         }
@@ -297,6 +303,11 @@ async fn carry(
 async fn write_all(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     writer.write_all(bytes).await?;
     writer.flush().await
+}
+
+/// Whether a member accepts connections at one of `urls`, with or without a quorum.
+pub(crate) async fn is_running(urls: &[String], peer_tls: &ListenerGroup, token_hash: u64) -> bool {
+    connect(urls, peer_tls, &Hello::anonymous(ConnectionPurpose::Members, token_hash)).await.is_ok()
 }
 
 /// Requests the configuration from the first of `urls` that accepts a connection.

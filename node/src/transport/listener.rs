@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
+use quorate_member::objection::PeerCall;
 use quorate_member::{MemberInput, ReadLevel};
 use quorate_raft::frame as envelope;
 use quorate_raft::io::ReadMode;
@@ -16,11 +17,12 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::link::{read_frame, tune, write_frame};
-use super::{Local, NO_TOKEN, Refused, checks, holds, leases, load, registers, repairs, snapshots};
+use super::refusal_log::RefusalLog;
+use super::{Local, Refused, checks, holds, leases, load, registers, repairs, restores, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
 use crate::system::connections::ConnectionSlots;
 use crate::system::tasks;
-use crate::tls::{Stream, is_silence};
+use crate::tls::{ListenerGroup, Stream, is_silence};
 
 /// The time within which a caller must send its hello frame.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,6 +34,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts peer connections until the process exits.
 pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<ConnectionSlots>) {
+    let refusals = Arc::new(RefusalLog::default());
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
@@ -39,9 +42,9 @@ pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<C
                     slots.refuse("peers");
                     continue;
                 };
-                let local = local.clone();
+                let (local, refusals) = (local.clone(), refusals.clone());
                 tasks::spawn(async move {
-                    if let Err(error) = connection(stream, address, &local).await {
+                    if let Err(error) = connection(stream, address, &local, &refusals).await {
                         tracing::debug!(%address, "peer connection ended: {error:#}");
                     }
                     drop(slot);
@@ -55,20 +58,36 @@ pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<C
     }
 }
 
-async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) -> Result<()> {
+/// Completes the TLS handshake of an accepted connection, and reads the caller's hello.
+pub(super) async fn greeted(
+    stream: TcpStream,
+    address: SocketAddr,
+    tls: &ListenerGroup,
+) -> Result<(Stream, Box<Hello>)> {
     tune(&stream)?;
-    let mut stream = match local.peer_tls.accepted(stream, local.peer_tls.mode).await {
+    let mut stream = match tls.accepted(stream, tls.mode).await {
         Ok(stream) => stream,
         Err(error) => {
             if !is_silence(&error) {
-                local.peer_tls.log_rejection(address, &format!("{error:#}"));
+                tls.log_rejection(address, &format!("{error:#}"));
             }
             return Err(error);
         }
     };
     let first = tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream)).await.context("no hello")??;
-    let Frame::Hello(mut hello) = first else { bail!("the first frame is not a hello") };
+    let Frame::Hello(hello) = first else { bail!("the first frame is not a hello") };
+    Ok((stream, hello))
+}
+
+async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>, refusals: &RefusalLog) -> Result<()> {
+    let (mut stream, mut hello) = greeted(stream, address, &local.peer_tls).await?;
     let is_link = matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk);
+    // A member that has reached itself through another member's former address is no witness.
+    if (is_link || hello.purpose == ConnectionPurpose::Restore) && hello.boot_nonce != local.hello.boot_nonce {
+        local
+            .inbox
+            .post(DriverInput::Called { call: call(&local.hello, &hello), caller_urls: hello.peer_urls.clone() });
+    }
     if let Some(recorded) = local.identities.start_to_verify(&hello).filter(|_| is_link) {
         // Ask the caller about the process start that is recorded here, and add the answer to the caller's list of earlier starts. The
         // answer replaces the oldest start in the list, so that the recent starts are still checked.
@@ -82,21 +101,28 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     };
     if let Err(refused) = checked {
         let why = refused.why.clone();
-        tracing::warn!(member = %hello.member, halts = refused.halts, "refused a peer: {why}");
+        refusals.note(hello.member, &refused);
         write_frame(&mut stream, &Frame::Welcome { refusal: Some(refused) }).await?;
+        if is_link && hello.cluster_id != local.hello.cluster_id && has_met_callee(&mut stream, &hello).await {
+            let call = PeerCall { has_met_callee: true, ..call(&local.hello, &hello) };
+            local.inbox.post(DriverInput::Called { call, caller_urls: hello.peer_urls });
+        }
         bail!(why);
     }
     if hello.purpose == ConnectionPurpose::Control && hello.version >= ClusterVersion::V0_4 {
         share_known_starts(&mut stream, local, hello.member).await?;
     }
     write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
-    local.learn_urls_if_unknown(hello.member, &hello.peer_urls);
+    if hello.purpose != ConnectionPurpose::Restore {
+        local.learn_urls_if_unknown(hello.member, &hello.peer_urls);
+    }
     if is_link {
         local.peer_restarts.note(hello.member, hello.boot_nonce);
     }
     match hello.purpose {
         ConnectionPurpose::Members => members(&mut stream, local).await,
         ConnectionPurpose::Repair => repairs::answer(&mut stream, local).await,
+        ConnectionPurpose::Restore => restores::answer(&mut stream, *hello, local.handlers.restores.get()?).await,
         ConnectionPurpose::Leases => leases::answer(stream, local).await,
         ConnectionPurpose::Registers => registers::answer(stream, local, hello.member).await,
         ConnectionPurpose::ConsistencyCheck => checks::answer(&mut stream, local).await,
@@ -116,6 +142,23 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
             ended
         }
     }
+}
+
+fn call(own: &Hello, hello: &Hello) -> PeerCall {
+    PeerCall {
+        caller: hello.member,
+        incarnation: hello.incarnation,
+        has_same_cluster_id: hello.cluster_id == own.cluster_id,
+        has_same_token: hello.token_hash == own.token_hash,
+        callee: hello.to,
+        has_met_callee: false,
+    }
+}
+
+/// Whether a caller that was refused sends a start of the member that it expected. Other callers close the connection.
+async fn has_met_callee(stream: &mut Stream, hello: &Hello) -> bool {
+    let frame = tokio::time::timeout(HELLO_TIMEOUT, read_frame(stream)).await;
+    matches!(frame, Ok(Ok(Frame::Identity(IdentityMessage::KnownStarts(starts)))) if starts.iter().any(|start| start.member == hello.to))
 }
 
 /// Asks the caller for the nonce of its process start at the recorded generation. The caller is not refused if it has no record of that
@@ -138,23 +181,26 @@ async fn share_known_starts(stream: &mut Stream, local: &Local, to: MemberId) ->
 /// a data directory.
 pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     let own = &local.hello;
-    if hello.purpose == ConnectionPurpose::Members {
-        // A joining member has no cluster ID yet, so it presents the cluster token if it has one.
-        let is_same = hello.token_hash == own.token_hash || [hello.token_hash, own.token_hash].contains(&NO_TOKEN);
-        return if is_same {
+    if matches!(hello.purpose, ConnectionPurpose::Members | ConnectionPurpose::Restore) {
+        // A joining or restoring member has no cluster ID yet, so it presents the cluster token if it has one.
+        return if hello.accepts_token(own.token_hash) {
             Ok(())
         } else {
             Err("another --initial-cluster-token: this is another cluster".to_owned().into())
         };
     }
     if hello.cluster_id != own.cluster_id {
-        return Err(format!("cluster {:x} is not {:x}", hello.cluster_id, own.cluster_id).into());
+        let why = format!(
+            "cluster {:x} is not {:x}: stop the members of a cluster that was replaced, or correct --initial-cluster",
+            hello.cluster_id, own.cluster_id
+        );
+        return Err(why.into());
     }
     if hello.incarnation < own.incarnation {
         // Halt the connecting member. Otherwise, if several members from before the restore returned together, they could elect a
         // leader and continue the abandoned log.
         let why = format!(
-            "the cluster was recovered without this member (cluster incarnation {} replaced {}): add this member again with an empty data directory",
+            "the cluster was recovered without this member (cluster incarnation {} replaced {})",
             own.incarnation, hello.incarnation
         );
         return Err(Refused { why, halts: true });

@@ -21,8 +21,10 @@ mod listener;
 mod load;
 mod peer_restarts;
 mod questions;
+mod refusal_log;
 mod registers;
 mod repairs;
+mod restores;
 mod shared;
 mod snapshots;
 #[cfg(test)]
@@ -55,12 +57,13 @@ pub(crate) use identities::reread_identities;
 pub(crate) use leases::LeaderLink;
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use link::read_frame;
-pub(crate) use link::{addresses, ask_members};
+pub(crate) use link::{addresses, ask_members, is_running};
 pub(crate) use listener::serve;
 pub(crate) use load::{LoadLinks, LoadQuestion};
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
 pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
+pub(crate) use restores::{RestoreCall, ask_restore, serve_restores};
 use shared::SharedSocket;
 pub(crate) use traffic::{PeerTraffic, Traffic};
 

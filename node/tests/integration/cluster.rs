@@ -163,7 +163,7 @@ async fn a_member_that_lost_its_disk_cannot_rejoin_under_its_old_id() {
     cluster.run(lost, "new");
     // The wiped member halts at the first refusal, so it may never reach the second peer.
     until("a peer refuses the wiped member, which then halts", || async {
-        let is_refused = [leader, other].iter().any(|at| cluster.log(*at).contains("replace it under a new id"));
+        let is_refused = [leader, other].iter().any(|at| cluster.log(*at).contains("its disk was lost"));
         (is_refused && cluster.log(lost).contains("halted permanently")).then_some(())
     })
     .await;

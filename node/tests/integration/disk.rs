@@ -96,7 +96,7 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
-    copy_dir(&original, &copy);
+    quorate_testbed::copy_directory(&original, &copy).expect("the directory is copied");
     // The member now starts once from the original directory and once from the copy. Each start increments the directory's generation
     // and picks a random nonce, so the two directories end up with the same generation but different nonces.
     cluster.run(2, "new");
@@ -133,7 +133,7 @@ async fn restarts_that_no_peer_observed_do_not_affect_the_detection_of_copied_da
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
-    copy_dir(&original, &copy);
+    quorate_testbed::copy_directory(&original, &copy).expect("the directory is copied");
     start_unobserved(&original, 0..70);
     cluster.run(2, "new");
     cluster.members[2].put_surely("k2", "v").await;
@@ -155,7 +155,7 @@ async fn lost_log_entries_are_detected_even_after_the_leader_has_failed() {
     // generation cannot reveal that the copy is outdated.
     let (original, copy) = (cluster.data_dir(reverted), cluster.data_dir(reverted).with_extension("copy"));
     cluster.members[reverted].signal(Signal::STOP).expect("the member runs");
-    copy_dir(&original, &copy);
+    quorate_testbed::copy_directory(&original, &copy).expect("the directory is copied");
     cluster.members[reverted].signal(Signal::CONT).expect("the member runs");
     // The leader periodically reports the log index that each member has stored. The test cannot observe these reports, so it keeps
     // writing for longer than the reporting interval.
@@ -170,17 +170,4 @@ async fn lost_log_entries_are_detected_even_after_the_leader_has_failed() {
     std::fs::rename(&copy, &original).expect("renamable");
     cluster.run(reverted, "new");
     until("the copy halts", || async { cluster.log(reverted).contains("has halted permanently").then_some(()) }).await;
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("listable") {
-        let path = entry.expect("an entry").path();
-        let target = to.join(path.file_name().expect("a name"));
-        if path.is_dir() {
-            copy_dir(&path, &target);
-        } else {
-            std::fs::copy(&path, &target).expect("copied");
-        }
-    }
 }

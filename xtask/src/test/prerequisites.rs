@@ -30,7 +30,7 @@ pub enum Needs {
     /// curl, openssl, ssh-keygen and strace.
     Utilities,
     Postgres,
-    /// etcd, etcdctl and MinIO.
+    /// etcd, etcdctl, etcdutl and MinIO.
     Servers,
     Python,
     /// Node.js with the tools that check the console.
@@ -134,7 +134,9 @@ impl Needs {
             host::apt(self.packages())?;
         }
         match self {
-            Needs::Servers => tools::minio().and_then(|_| tools::etcdctl()).and_then(|_| tools::etcd()).map(drop),
+            Needs::Servers => {
+                [tools::minio, tools::etcdctl, tools::etcdutl, tools::etcd].iter().try_for_each(|tool| tool().map(drop))
+            }
             Needs::Python => release::packages::python_tools().map(drop),
             Needs::Node => console::node_tools().map(drop),
             Needs::Kind => kind::prepare(),

@@ -55,6 +55,24 @@ pub(crate) async fn ask_for_vote(handle: Handle) {
     }
 }
 
+/// Generates the ID of a new member. The ID is a hash that includes a random number instead of the time, so a wrong clock cannot cause
+/// an ID to be reused.
+fn new_member_id(handle: &Handle, peer_urls: &[String]) -> Result<u64, Status> {
+    let chance = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
+    let (cluster, chance) = (handle.identity().cluster_id.to_string(), chance.to_string());
+    let mut parts = vec![cluster.as_str(), chance.as_str()];
+    parts.extend(peer_urls.iter().map(String::as_str));
+    Ok(crate::hash(&parts))
+}
+
+/// Makes one attempt to add a member that will become a voter, provided that the configuration is still at `expect`.
+pub(crate) async fn add_voter(handle: &Handle, expect: ConfigId, peer_urls: Vec<String>) -> Result<(), Status> {
+    check_urls(&handle.status().raft.committed_config.config, &peer_urls, None)?;
+    let id = MemberId(voting_id(new_member_id(handle, &peer_urls)?));
+    let change = Change::AddLearner { id, info: MemberInfo { peer_urls, ..MemberInfo::default() } };
+    change_members(handle, Some(expect), change).await.map(drop).map_err(status::of_call)
+}
+
 #[derive(Clone)]
 pub(crate) struct ClusterApi;
 
@@ -70,16 +88,6 @@ impl Call<ClusterApi> {
 
     fn members(&self) -> Vec<pb::Member> {
         members(&self.config())
-    }
-
-    /// Generates the ID of a new member. The ID is a hash that includes a random number instead of the time, so a wrong clock cannot
-    /// cause an ID to be reused.
-    fn new_member_id(&self, peer_urls: &[String]) -> Result<u64, Status> {
-        let chance = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
-        let (cluster, chance) = (self.handle().identity().cluster_id.to_string(), chance.to_string());
-        let mut parts = vec![cluster.as_str(), chance.as_str()];
-        parts.extend(peer_urls.iter().map(String::as_str));
-        Ok(crate::hash(&parts))
     }
 
     /// Applies a membership change, and retries it after a temporary rejection until the request timeout. Retrying is safe, because a
@@ -171,7 +179,7 @@ impl Cluster for Call<ClusterApi> {
         if is_learner && learners >= self.options().learners_max {
             return Err(status::too_many_learners());
         }
-        let drawn = self.new_member_id(&peer_ur_ls)?;
+        let drawn = new_member_id(self.handle(), &peer_ur_ls)?;
         let id = MemberId(if is_learner { drawn } else { voting_id(drawn) });
         let info = MemberInfo { name: String::new(), peer_urls: peer_ur_ls.clone(), client_urls: Vec::new() };
         self.change(Change::AddLearner { id, info }).await?;

@@ -11,6 +11,9 @@ use crate::api::request::admit;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
 use crate::engine::handle::{CallError, Handle};
+use crate::system::clock;
+
+const REGISTERS: &str = "/quorate.v1.Register/";
 
 /// The methods that are served at once, because they diagnose or repair a cluster without a quorum, or do not use the log.
 const SERVED_AT_ONCE: [&str; 12] = [
@@ -24,13 +27,17 @@ const SERVED_AT_ONCE: [&str; 12] = [
     "/grpc.",
     "/quorate.admin.",
     "/quorate.v1.Diagnostics/Diagnose",
-    "/quorate.v1.Register/",
+    REGISTERS,
     "/quorate.v1.Usage/Top",
 ];
 
 /// Returns the read that must complete before a call to `path` is served.
 pub(super) fn needed_read(handle: &Handle, path: &str) -> Option<ReadLevel> {
-    handle.read_needed_after_start().filter(|_| !SERVED_AT_ONCE.iter().any(|served| path.starts_with(served)))
+    // The only voter is a quorum for its registers even without a leader, so they must wait for objections too.
+    let is_unchecked = || path.starts_with(REGISTERS) && clock::now().0 < handle.shared.objections_until_us;
+    handle
+        .read_needed_after_start()
+        .filter(|_| is_unchecked() || !SERVED_AT_ONCE.iter().any(|served| path.starts_with(served)))
 }
 
 /// Completes the read, or returns the error for a call to `path`.

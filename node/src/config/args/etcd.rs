@@ -56,7 +56,10 @@ const REVOCATION: &str = "PEM or DER; also closes open connections";
 /// All flags of etcd, in the order of `etcd --help`.
 pub(super) const FLAGS: &[Flag] = &[
     same("name", ""),
-    same("data-dir", "defaults to `NAME.quorate`; an etcd data directory is refused"),
+    same(
+        "data-dir",
+        "defaults to `NAME.quorate`; can be a freshly restored etcd snapshot, but not a directory in which etcd has run",
+    ),
     refused("wal-dir", "", "the log is stored in --data-dir: put that directory on the log disk"),
     same("snapshot-count", "entries between two checkpoints"),
     same("snapshot-catchup-entries", "defaults to 10000; at most 32 MiB are kept, or 64 MiB with a higher number"),

@@ -15,12 +15,13 @@ use anyhow::{Result, bail};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, Error, FromArgMatches, Parser, ValueEnum};
+use quorate_member::objection;
 use quorate_state::ClusterVersion;
 
 use crate::config::auth::AuthArgs;
 use crate::config::compaction::CompactionArgs;
 use crate::config::logging::LoggingArgs;
-use crate::config::urls::{host_and_port, parse_cluster, socket_path};
+use crate::config::urls::{host_and_port, is_loopback, parse_cluster, socket_path};
 pub use crate::tls::TlsArgs;
 use crate::tls::{ListenUrls, Tls};
 use given::FlagEnvironment;
@@ -48,7 +49,7 @@ pub enum ClusterState {
     after_help = "A cluster of three on one machine (start m2 and m3 likewise, with ports 3379, 3380 and 4379, 4380):\n  \
         quorate-node --name m1 --listen-client-urls http://127.0.0.1:2379 --listen-peer-urls http://127.0.0.1:2380 \\\n    \
         --initial-cluster m1=http://127.0.0.1:2380,m2=http://127.0.0.1:3380,m3=http://127.0.0.1:4380\n\n\
-        To add a member, run `etcdctl member add m4 --peer-urls http://127.0.0.1:5380`; it prints the variables to start it with.\n\
+        To add a member, run `quoratectl member add m4 --peer-urls http://127.0.0.1:5380`; it prints the flags to start it with.\n\
         A member that finds its data in --data-dir continues with it, and does not create or join a cluster again. Keep the --initial-*\n\
         flags anyway: the token is compared when members join, and a damaged log is repaired from the members they name.\n\n\
         Every flag can also be set by an environment variable, QUORATE_NAME_OF_FLAG, or by a key of the YAML file that --config-file\n\
@@ -107,10 +108,13 @@ pub struct Args {
     /// version
     #[arg(long, value_name = "VERSION", value_parser = units::cluster_version)]
     pub max_cluster_version: Option<ClusterVersion>,
-    /// Start a new cluster of one member from a backup, a snapshot of etcd, a directory of backups, or the data directory
-    /// of a stopped member. It has no effect once --data-dir has data
+    /// Start a new cluster of one member from a backup, a snapshot of etcd, a directory of backups, a directory into which an etcd
+    /// snapshot was restored, or the data directory of a stopped member. It has no effect once --data-dir has data
     #[arg(long, value_name = "PATH")]
     pub restore_from: Option<PathBuf>,
+    /// With --restore-from: accept a file without a checksum, such as a copy of etcd's member/snap/db
+    #[arg(long, requires = "restore_from")]
+    pub skip_hash_check: bool,
     /// Exit after --restore-from has written the data directory
     #[arg(long, requires = "restore_from")]
     pub restore_only: bool,
@@ -133,6 +137,10 @@ pub struct Args {
     /// and twice this value. At least 3 heartbeats
     #[arg(long, default_value_t = 150, value_parser = units::milliseconds)]
     pub election_timeout: u64,
+    /// Time for which a member that starts a cluster, or is its only voter, waits before it serves. If the member has lost its data, its
+    /// former peers connect during this time and make it halt [default: 2s, or 1s with a loopback peer URL]
+    #[arg(long, value_parser = units::duration, value_name = "DURATION")]
+    pub objection_timeout: Option<Duration>,
     /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set this flag on every
     /// member or on none. Lease reads are safe only if all clocks run at the same speed to within 5 % and do not stop when a machine is
     /// paused
@@ -226,6 +234,7 @@ const HEARTBEATS_MIN: u64 = 3;
 const SNAPSHOT_COUNT_DEFAULT: u64 = 100_000;
 /// The upper limit of --max-batch-delay. Longer delays would be noticeable to clients.
 const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
+const OBJECTION_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The minimum interval between progress notifications. With a shorter interval, idle watchers would cost more than busy watchers.
 const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 
@@ -335,6 +344,18 @@ impl Args {
         self.max_cluster_version.unwrap_or(ClusterVersion::SUPPORTED)
     }
 
+    /// See [`Args::objection_timeout`].
+    pub(crate) fn objection_wait_us(&self) -> u64 {
+        let is_local = self.initial_advertise_peer_urls.iter().all(|url| is_loopback(url));
+        let default = if is_local { objection::LOOPBACK_WAIT_US } else { objection::NETWORK_WAIT_US };
+        self.objection_timeout.map_or(default, |wait| u64::try_from(wait.as_micros()).unwrap_or(u64::MAX))
+    }
+
+    /// Whether the operator appears to have started this member.
+    pub(crate) fn has_operator(&self) -> bool {
+        std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() && (self.await_activation || !self.join_urls.is_empty())
+    }
+
     /// Loads the certificates of all listeners.
     pub(crate) fn open_tls(&self) -> Result<Tls> {
         let urls = ListenUrls {
@@ -394,6 +415,9 @@ impl Args {
         }
         if self.max_batch_delay > BATCH_DELAY_MAX {
             bail!("--max-batch-delay of {:?} is above {BATCH_DELAY_MAX:?}: lower it", self.max_batch_delay);
+        }
+        if let Some(wait) = self.objection_timeout.filter(|wait| *wait > OBJECTION_TIMEOUT_MAX) {
+            bail!("--objection-timeout of {wait:?} is above {OBJECTION_TIMEOUT_MAX:?}: lower it");
         }
         if self.max_txn_ops == 0 {
             bail!("--max-txn-ops is 0: give at least 1");

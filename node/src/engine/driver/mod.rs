@@ -14,7 +14,9 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use quorate_datadir::checkpoints::Staged;
+use quorate_datadir::halted::HaltRecord;
 use quorate_log::MissingEntries;
+use quorate_member::objection::{PeerCall, StartingPoint};
 use quorate_member::{CallError, Member, MemberEffect, MemberInput, OwnSpace, ReadBatches, ReadLevel, WakeCondition};
 use quorate_raft::io::{RaftEvent, ReadMode};
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Time, Token, WriteSeq};
@@ -45,8 +47,9 @@ pub(crate) struct Outlets {
     pub peers: Peers,
     pub shared: Arc<Shared>,
     pub is_activated: bool,
-    /// The file that records why this member has halted permanently.
-    pub halted: PathBuf,
+    /// The directory in which a permanent halt is recorded.
+    pub data_dir: PathBuf,
+    pub starting_point: StartingPoint,
 }
 
 /// A caller that waits for a response from the driver. The callers of writes wait in [`Shared`] instead, where the apply thread answers
@@ -266,9 +269,8 @@ impl Driver {
                     "writing to the log failed, so this member can no longer vote or acknowledge entries: {error}"
                 ),
             ),
-            DriverInput::Halt { why } => {
-                self.stop_with_error(now, &format!("this member has halted permanently: {why}"))
-            }
+            DriverInput::Called { call, caller_urls } => self.on_call(&call, caller_urls),
+            DriverInput::Halt { why } => Err(self.halt(HaltRecord::new(why))),
             DriverInput::TooOld { why } => self.stop_with_error(now, &why),
         }
     }
@@ -414,16 +416,23 @@ impl Driver {
         }
     }
 
-    /// Records on disk that this member has halted permanently, so that it stays halted after a restart.
-    fn halt(&self, why: &str) -> anyhow::Error {
-        let file = &self.out.halted;
-        match quorate_datadir::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {
-            Ok(()) => anyhow::anyhow!("this member has halted permanently: {why}"),
-            Err(error) => anyhow::anyhow!(
-                "this member has halted permanently: {why}; the halt cannot be recorded in {}: {error}",
-                file.display()
-            ),
+    /// Halts this member if a call on the peer port proves that its history is not the cluster's.
+    fn on_call(&self, call: &PeerCall, caller_urls: Vec<String>) -> anyhow::Result<()> {
+        let Some(objection) = self.out.starting_point.objection(self.member.node(), call) else { return Ok(()) };
+        let why = format!("member {} at {} {objection}", call.caller, caller_urls.join(","));
+        Err(self.halt(HaltRecord {
+            why,
+            known_as: Some(call.callee).filter(|id| id.0 != 0),
+            witness_urls: caller_urls,
+        }))
+    }
+
+    /// Records the halt, so that it outlasts a restart. Returns the error that ends the driver.
+    fn halt(&self, record: HaltRecord) -> anyhow::Error {
+        if let Err(error) = record.write(&self.out.data_dir) {
+            tracing::error!("the halt cannot be recorded, so do not restart this member: {error:#}");
         }
+        record.into()
     }
 
     fn on_event(&mut self, now: Time, event: &RaftEvent) -> anyhow::Result<()> {
@@ -434,10 +443,10 @@ impl Driver {
             // Disconnect the clients, so that they switch to another member instead of waiting here until the process is stopped.
             RaftEvent::Removed { .. } => drop(self.out.shared.leaving.send_replace(true)),
             RaftEvent::Reverted { held, last_index } => {
-                return Err(self.halt(&format!(
+                return Err(self.halt(HaltRecord::new(format!(
                     "its log, which ends at index {last_index}, lacks the entry that it acknowledged at index {held}: its disk \
-                     was lost, replaced or rolled back; replace it under a new id"
-                )));
+                     was lost, replaced or rolled back"
+                ))));
             }
             _ => {}
         }

@@ -102,7 +102,11 @@ fn log_event(event: &RaftEvent) {
             tracing::info!(?at, voters = ?config.voters, joint = config.is_joint(), "configuration committed");
         }
         RaftEvent::Removed { at } => {
-            tracing::warn!(?at, "this member was removed; it no longer serves requests and is waiting to be stopped");
+            tracing::warn!(
+                ?at,
+                "this member was removed; it no longer serves requests and is waiting to be stopped. To add it again, move its \
+                 whole data directory aside first"
+            );
         }
         RaftEvent::TransferStarted { to } => tracing::info!(%to, "handing leadership over"),
         RaftEvent::SteppedDown { term, why } => tracing::warn!(term, ?why, "stepped down"),

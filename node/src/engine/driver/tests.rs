@@ -34,6 +34,7 @@ impl Bench {
         let config = Membership { voters: [OWN, LEADER, MemberId(3)].into(), members, ..Membership::default() };
         let snapshot = SnapshotMeta { config, ..SnapshotMeta::default() };
         let recovered = Recovered { snapshot, ..Recovered::default() };
+        let starting_point = StartingPoint::of(OWN, &recovered);
         let node = Node::restart(Settings::lan(OWN), recovered, Time(0), 1);
         let dir = small_member(0);
         let (inbox, inputs) = inbox::channel();
@@ -46,7 +47,8 @@ impl Bench {
             peers: Peers::new(Arc::new(local(&dir, inbox.clone())), tokio::runtime::Handle::current()),
             shared: shared.clone(),
             is_activated: true,
-            halted: dir.dir.path().join("halted"),
+            data_dir: dir.dir.path().to_owned(),
+            starting_point,
         };
         let time = Arc::new(AtomicU64::new(0));
         let clock = {

@@ -7,7 +7,7 @@ use quorate_state::ClusterVersion;
 
 use super::PeerFrameError;
 use super::fields::{put_text, put_texts, text, texts, u8_of, u16_of, u64_of};
-use crate::transport::Refused;
+use crate::transport::{NO_TOKEN, Refused};
 
 /// The version of the protocol between members. A peer with another version is refused.
 pub(super) const PROTOCOL: u16 = 3;
@@ -35,6 +35,8 @@ pub enum ConnectionPurpose {
     VoteHolds,
     /// Requests the counts of the member's recent client requests.
     Load,
+    /// Agrees on a restore from the output of etcdutl. The caller has no log yet, and releases before 0.6 close the connection.
+    Restore,
 }
 
 /// The first frame of each connection, sent by the member that connects.
@@ -58,6 +60,11 @@ pub struct Hello {
 }
 
 impl Hello {
+    /// Whether a caller without a cluster ID may belong to the cluster with this token. The default token matches any other.
+    pub(crate) fn accepts_token(&self, token_hash: u64) -> bool {
+        self.token_hash == token_hash || [self.token_hash, token_hash].contains(&NO_TOKEN)
+    }
+
     /// Returns the hello frame for a process that is not running as a member. It has no cluster ID or member ID, and is not addressed
     /// to a particular member.
     pub(crate) fn anonymous(purpose: ConnectionPurpose, token_hash: u64) -> Hello {
@@ -91,6 +98,7 @@ pub(super) fn put_hello(hello: &Hello, out: &mut BytesMut) {
         ConnectionPurpose::ConsistencyCheck => 8,
         ConnectionPurpose::VoteHolds => 9,
         ConnectionPurpose::Load => 10,
+        ConnectionPurpose::Restore => 11,
     });
     let words = [
         hello.cluster_id,
@@ -128,6 +136,7 @@ pub(super) fn hello(body: &mut Bytes) -> Result<Hello, PeerFrameError> {
         8 => ConnectionPurpose::ConsistencyCheck,
         9 => ConnectionPurpose::VoteHolds,
         10 => ConnectionPurpose::Load,
+        11 => ConnectionPurpose::Restore,
         other => return Err(PeerFrameError::Kind(other)),
     };
     Ok(Hello {

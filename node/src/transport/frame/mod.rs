@@ -11,6 +11,7 @@ mod identity;
 mod lease;
 mod member;
 mod membership;
+mod restore;
 #[cfg(any(test, feature = "test-support"))]
 mod samples;
 mod snapshot;
@@ -18,6 +19,7 @@ mod snapshot;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_datadir::checkpoints::{RUNS_MAX, RunFile};
 use quorate_member::PeerMessage;
+use quorate_member::restore_agreement::{RestoreReply, RestoreRequest, RestoreSubject};
 use quorate_raft::codec;
 use quorate_raft::frame as envelope;
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, SnapshotMeta, Term};
@@ -101,6 +103,8 @@ pub enum Frame {
         number: u64,
         summary: Bytes,
     },
+    RestoreAsked(RestoreSubject, RestoreRequest),
+    RestoreAnswer(RestoreReply),
     SnapshotBegin {
         term: Term,
         meta: SnapshotMeta,
@@ -289,6 +293,14 @@ impl Frame {
                 out.put_u64_le(*number);
                 out.put_slice(summary);
             }
+            Frame::RestoreAsked(subject, request) => {
+                out.put_u8(80);
+                restore::put_request(*subject, *request, out);
+            }
+            Frame::RestoreAnswer(reply) => {
+                out.put_u8(81);
+                restore::put_reply(*reply, out);
+            }
             Frame::LeaseAsked { number, question } => {
                 out.put_u8(17);
                 out.put_u64_le(*number);
@@ -362,6 +374,8 @@ impl Frame {
                 parts: body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?,
             },
             61 => Frame::LoadResponse { number: u64_of(&mut body)?, summary: std::mem::take(&mut body) },
+            80 => Frame::RestoreAsked(restore::subject(&mut body)?, restore::request(&mut body)?),
+            81 => Frame::RestoreAnswer(restore::reply(&mut body)?),
             kind => Frame::Peer(member::message(kind, &mut body)?),
         };
         if body.has_remaining() { Err(PeerFrameError::Short) } else { Ok(frame) }

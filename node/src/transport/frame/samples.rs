@@ -136,6 +136,6 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::SnapshotTaken,
         Frame::Members { cluster_id: 1, incarnation: 1, at, config: Membership::default(), started: vec![MemberId(3)] },
     ];
-    all.extend(asked.chain(replies));
+    all.extend(asked.chain(replies).chain(super::restore::samples()));
     all
 }

@@ -255,6 +255,7 @@ impl Cluster {
             format!("--election-timeout={}", self.election_timeout),
             "--heartbeat-interval=100".to_owned(),
             quorate_testbed::Testbed::SMALL_LOG.to_owned(),
+            quorate_testbed::Testbed::NO_OBJECTIONS.to_owned(),
         ];
         let member = &mut self.members[at];
         // Kill the member's previous process, if any. A process that has logged its refusal to start may not have exited yet.

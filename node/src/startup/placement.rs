@@ -1,0 +1,104 @@
+//! Compares the flags with the stored membership, to notice a data directory at the wrong member and a member at a new address.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use quorate_raft::types::{MemberId, MemberInfo, Membership};
+
+use super::bootstrap::{OpenedDirectory, resolve_to_same_member};
+use crate::config::args::Args;
+use crate::config::urls::{is_loopback, parse_cluster, share_an_address};
+use crate::engine::handle::Handle;
+
+/// The delay before the addresses are compared. A member whose URLs were updated while it was stopped learns of that in this time.
+const COMPARE_AFTER: Duration = Duration::from_secs(3);
+
+/// Fails if the data directory is another member's. If the member ran, the peers would see two directories with one ID, and halt both.
+pub(super) fn check_owner(args: &Args, opened: &OpenedDirectory) -> Result<()> {
+    let (id, config) = (MemberId(opened.identity.member_id), opened.recovered.newest_config());
+    let flagged = MemberInfo {
+        name: args.name.clone(),
+        peer_urls: args.initial_advertise_peer_urls.clone(),
+        ..MemberInfo::default()
+    };
+    let listed = parse_cluster(&args.initial_cluster).unwrap_or_default();
+    let Some(owner) = other_owner(id, config, &flagged, &listed) else { return Ok(()) };
+    bail!(
+        "--data-dir {} belongs to member {:?} at {}, not to {:?}, so this member did not start. {}",
+        args.data_dir.display(),
+        owner.name,
+        owner.peer_urls.join(","),
+        args.name,
+        super::remedies::replace(args, None)
+    )
+}
+
+/// Returns the directory's owner if the flags describe a different member. A member may change both its name and its address, so that
+/// alone is not enough: the stored membership or `--initial-cluster` must also list the two as separate members.
+fn other_owner<'a>(
+    id: MemberId,
+    config: &'a Membership,
+    flagged: &MemberInfo,
+    listed: &BTreeMap<String, Vec<String>>,
+) -> Option<&'a MemberInfo> {
+    let is_same =
+        |one: &MemberInfo, name: &str, urls: &[String]| one.name == name || share_an_address(&one.peer_urls, urls);
+    let owner = config.members.get(&id).filter(|owner| !is_same(owner, &flagged.name, &flagged.peer_urls))?;
+    let is_stored = config.members.values().any(|other| is_same(flagged, &other.name, &other.peer_urls));
+    let is_listed = listed.contains_key(&flagged.name)
+        && listed.iter().any(|(name, urls)| *name != flagged.name && is_same(owner, name, urls));
+    (is_stored || is_listed).then_some(owner)
+}
+
+/// Logs a warning if the cluster has another peer address for this member than the flags have.
+pub(super) async fn watch_address(handle: Handle, args: Args) {
+    tokio::time::sleep(COMPARE_AFTER).await;
+    let config = handle.status().raft.newest_config.config.clone();
+    let (id, flagged) = (handle.identity().member_id, &args.initial_advertise_peer_urls);
+    let Some(stored) = config.members.get(&id).map(|info| &info.peer_urls) else { return };
+    // A member that listens on all addresses and is given no peer URL advertises `localhost`, which says nothing about its address.
+    let is_wildcard = |url: &String| url.contains("://0.0.0.0:") || url.contains("://[::]:");
+    let is_unknown = args.listen_peer_urls.iter().any(is_wildcard) && flagged.iter().all(|url| is_loopback(url));
+    if is_unknown || share_an_address(stored, flagged) || resolve_to_same_member(stored, flagged).await {
+        return;
+    }
+    let (stored, flagged) = (stored.join(","), flagged.join(","));
+    tracing::warn!(
+        "the other members connect to this member at {stored}, but its flags give it the peer URL {flagged}. If it has moved, run \
+         `quoratectl member update {id} --peer-urls {flagged}` against a member that has a quorum. If none has one without \
+         this member, move it back, run the command, and then move it again"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether the directory of member `a`, which stores the membership `stored`, is refused to the first member of `flags`.
+    fn is_refused(stored: &str, flags: &str) -> bool {
+        let infos = |text: &str| -> Vec<MemberInfo> {
+            let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+            let info = |(name, host): (&str, &str)| MemberInfo {
+                name: name.to_owned(),
+                peer_urls: vec![format!("http://{host}:1")],
+                ..MemberInfo::default()
+            };
+            pairs.map(info).collect()
+        };
+        let config = Membership { members: (1..).map(MemberId).zip(infos(stored)).collect(), ..Membership::default() };
+        let listed = infos(flags).into_iter().map(|info| (info.name, info.peer_urls)).collect();
+        other_owner(MemberId(1), &config, &infos(flags)[0], &listed).is_some()
+    }
+
+    #[test]
+    fn a_directory_is_refused_only_if_it_belongs_to_a_separate_member() {
+        assert!(is_refused("a=x,b=y", "b=y"));
+        assert!(is_refused("a=x", "b=y,a=x"), "the copy is older than member b");
+        assert!(is_refused("a=x,=y", "b=y"), "member b has not published its name");
+        assert!(!is_refused("a=x,b=y", "a=y,b=x"), "the members have exchanged their addresses");
+        assert!(!is_refused("a=x,b=y", "c=x,a=x"), "the member was renamed");
+        assert!(!is_refused("=x,b=y", "c=z,c=x,b=y"), "the member advertises another form of its address");
+        assert!(!is_refused("a=x,b=y", "c=z,b=y"), "the member was moved to another machine");
+    }
+}

@@ -1,0 +1,48 @@
+//! The advice that a member prints when it cannot serve from its data directory.
+
+use quorate_datadir::halted::HaltRecord;
+use quorate_raft::types::MemberId;
+
+use crate::config::args::Args;
+
+const BY_OPERATOR: &str = "The member must be replaced under a new id, which the operator does if a majority remains";
+
+/// The commands that give this member's place to a member with a new ID. `member` is a name or an ID.
+fn commands(args: &Args, member: &str) -> String {
+    let (name, urls) = (&args.name, args.initial_advertise_peer_urls.join(","));
+    format!(
+        "run `quoratectl member remove {member}` and `quoratectl member add {name} --peer-urls {urls}` against a running member"
+    )
+}
+
+/// The remedy for a member that waits to join under an ID that has already run.
+pub(super) fn add_again(args: &Args, id: MemberId) -> String {
+    if args.has_operator() {
+        return BY_OPERATOR.to_owned();
+    }
+    format!("To add it again under a new id, {}", commands(args, &id.to_string()))
+}
+
+/// The remedy for a member that has halted permanently. Without an ID from a peer it uses the member's name, because the ID in the data
+/// directory may be that of an earlier member.
+pub(super) fn replace(args: &Args, id: Option<MemberId>) -> String {
+    if args.has_operator() {
+        return BY_OPERATOR.to_owned();
+    }
+    format!(
+        "If its own, current data directory still exists, put that back. Otherwise, to replace it under a new id, stop it, move {} \
+         aside, {}, and start it with the flags that the second command prints. The first command fails harmlessly if the member was \
+         already removed. If no majority remains, or if you meant to restore or re-create the cluster, see \
+         docs/operate/recovery.md#halted-members",
+        args.data_dir.display(),
+        commands(args, &id.map_or_else(|| args.name.clone(), |id| id.to_string()))
+    )
+}
+
+/// Adds the remedy to the error with which a running member has ended, if it has halted.
+pub(super) fn explain(args: &Args, error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<HaltRecord>() {
+        Ok(halt) => anyhow::anyhow!("{halt}. {}", replace(args, halt.known_as)),
+        Err(other) => other,
+    }
+}

@@ -1,0 +1,92 @@
+//! Handles signals, and ends the process.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use quorate_member::MemberInput;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::config::args::Args;
+use crate::mailbox::inbox::Inbox;
+use crate::system::tasks;
+
+/// The longest time that an exiting process waits for its connections to send their last responses.
+const LAST_RESPONSES_WITHIN: Duration = Duration::from_secs(1);
+/// The time that an exiting process gives its last peer messages and log lines.
+const LAST_MESSAGES: Duration = Duration::from_millis(50);
+/// A shutdown that takes longer than an election timeout plus this is considered hung.
+const STOPS_WITHIN: Duration = Duration::from_secs(3);
+
+pub(super) fn handle_signals(args: &Args) -> Result<Interrupts> {
+    // Handle SIGXFSZ, so that exceeding a file size limit fails the write instead of killing the process.
+    let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
+    // Ignore SIGHUP, SIGUSR1 and SIGUSR2. Log rotation tools send these signals, and their default action would end the process.
+    let _ = (signal(SignalKind::hangup())?, signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
+    let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
+    tasks::spawn(exit_after_deadline(Interrupts::new()?, stops_within));
+    Interrupts::new()
+}
+
+/// Runs until the driver exits, either by itself or after a stop signal.
+pub(super) async fn until_the_end(
+    driver: std::thread::JoinHandle<Result<()>>,
+    served: impl Future<Output = Result<()>>,
+    mut interrupts: Interrupts,
+    inbox: &Inbox,
+    exiting: &tokio::sync::watch::Sender<bool>,
+) -> Result<()> {
+    let second_signal = async {
+        interrupts.next().await;
+        tracing::info!("received a stop signal");
+        inbox.post(MemberInput::Stop);
+        // A second signal skips the graceful shutdown.
+        interrupts.next().await;
+    };
+    tokio::select! {
+        ended = tokio::task::spawn_blocking(move || driver.join()) => {
+            let result = ended?.map_err(|_| anyhow::anyhow!("the driver panicked: a broken invariant"))?;
+            exiting.send_replace(true);
+            // After a fatal error, exit soon: the peers notice the exit, and elect a leader at once.
+            let limit = if result.is_ok() { LAST_RESPONSES_WITHIN } else { LAST_MESSAGES };
+            let _ = tokio::join!(tokio::time::timeout(limit, exiting.closed()), tokio::time::sleep(LAST_MESSAGES));
+            result
+        }
+        served = served => served,
+        () = second_signal => Ok(()),
+    }
+}
+
+/// Ends the process some time after a stop signal, even if a disk, a name server or a bug blocks the shutdown.
+async fn exit_after_deadline(mut interrupts: Interrupts, within: Duration) {
+    interrupts.next().await;
+    tokio::time::sleep(within).await;
+    let ms = within.as_millis();
+    tracing::error!(
+        "shutdown did not finish within {ms} ms of the stop signal: exiting now; no acknowledged write is lost"
+    );
+    tokio::time::sleep(LAST_MESSAGES).await;
+    std::process::exit(1);
+}
+
+pub(super) struct Interrupts {
+    term: tokio::signal::unix::Signal,
+    int: tokio::signal::unix::Signal,
+}
+
+impl Interrupts {
+    fn new() -> Result<Interrupts> {
+        Ok(Interrupts { term: signal(SignalKind::terminate())?, int: signal(SignalKind::interrupt())? })
+    }
+
+    pub(super) async fn next(&mut self) {
+        tokio::select! { _ = self.term.recv() => {}, _ = self.int.recv() => {} }
+    }
+
+    /// Runs `work`. Returns `None` if a stop signal arrives before it completes.
+    pub(super) async fn unless_stopped<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+        tokio::select! {
+            done = work => done.map(Some),
+            () = self.next() => Ok(None),
+        }
+    }
+}

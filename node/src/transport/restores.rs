@@ -1,0 +1,79 @@
+//! The requests with which members [agree on a restore](quorate_member::restore_agreement). Each request uses a new connection.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use futures::future::{ready, select_all};
+use futures::{StreamExt, stream};
+use quorate_member::restore_agreement::{RestoreReply, RestoreRequest, RestoreSubject};
+use quorate_raft::types::MemberId;
+use tokio::net::TcpListener;
+
+use super::frame::{ConnectionPurpose, Frame, Hello};
+use super::link::{connect, read_frame, write_frame};
+use super::listener::greeted;
+use crate::tls::{ListenerGroup, Stream};
+
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of connections that a member without a log serves at once.
+const CONNECTIONS_MAX: usize = 32;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(crate) struct RestoreCall {
+    pub caller: MemberId,
+    pub caller_urls: Vec<String>,
+    pub subject: RestoreSubject,
+    pub request: RestoreRequest,
+}
+
+pub(crate) async fn ask_restore(
+    urls: &[String],
+    peer_tls: &ListenerGroup,
+    hello: &Hello,
+    subject: RestoreSubject,
+    request: RestoreRequest,
+) -> Result<RestoreReply> {
+    let mut stream = connect(urls, peer_tls, hello).await?;
+    write_frame(&mut stream, &Frame::RestoreAsked(subject, request)).await?;
+    let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, read_frame(&mut stream)).await.context("no answer")??;
+    let Frame::RestoreAnswer(reply) = answer else { bail!("unexpected response frame") };
+    Ok(reply)
+}
+
+pub(super) async fn answer<F: Future<Output = RestoreReply>>(
+    stream: &mut Stream,
+    hello: Hello,
+    handler: impl FnOnce(RestoreCall) -> F,
+) -> Result<()> {
+    let asked = tokio::time::timeout(EXCHANGE_TIMEOUT, read_frame(stream)).await.context("no request")??;
+    let Frame::RestoreAsked(subject, request) = asked else { bail!("unexpected request frame") };
+    let call = RestoreCall { caller: hello.member, caller_urls: hello.peer_urls, subject, request };
+    write_frame(stream, &Frame::RestoreAnswer(handler(call).await)).await
+}
+
+/// Serves the peer port of a member that has no log yet, until the future is dropped. Connections for other purposes are closed.
+pub(crate) async fn serve_restores(
+    sockets: &[TcpListener],
+    peer_tls: &ListenerGroup,
+    token_hash: u64,
+    handler: impl Fn(RestoreCall) -> RestoreReply,
+) {
+    let accept = async |()| Some((select_all(sockets.iter().map(|socket| Box::pin(socket.accept()))).await.0, ()));
+    let serve = async |(stream, address)| {
+        let (mut stream, hello) = greeted(stream, address, peer_tls).await?;
+        ensure!(hello.purpose == ConnectionPurpose::Restore, "this member is still restoring its data");
+        ensure!(hello.accepts_token(token_hash), "the caller has another cluster token");
+        write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
+        answer(&mut stream, *hello, |call| ready(handler(call))).await
+    };
+    let handle = async |accepted| match accepted {
+        Ok(connection) => {
+            if let Err(error) = serve(connection).await {
+                tracing::debug!("peer connection ended: {error:#}");
+            }
+        }
+        Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+    };
+    stream::unfold((), &accept).for_each_concurrent(CONNECTIONS_MAX, &handle).await;
+}
