@@ -21,6 +21,9 @@ impl World {
         let before = self.members.get(&from).and_then(|member| member.process.as_ref());
         let before = before.filter(|process| process.boot == boot).map(|process| *process.log.lineage());
         let before = before.unwrap_or_default();
+        if self.halts_for_call(to, from, boot)? {
+            return Ok(false);
+        }
         let Some(member) = self.members.get_mut(&to) else { return Ok(false) };
         let seen = member.seen.get(&from).copied();
         let Some(process) = member.process.as_mut() else { return Ok(true) };
@@ -50,12 +53,7 @@ impl World {
         hold!(is_impostor, "I14 {to} refuses {from}, which is itself: {why}");
         self.count("old copy refused");
         self.say(|| format!("{to} refuses {from}: {why}"));
-        // Every peer rejects this member, so an administrator or the operator has to replace it.
-        self.crash(from, false)?;
-        if let Some(member) = self.members.get_mut(&from) {
-            member.is_dead = true;
-        }
-        Ok(false)
+        self.halt(from).map(|()| false)
     }
 
     pub(crate) fn snapshot_failed(
@@ -97,42 +95,38 @@ impl World {
         others.map(|(_, member)| member.seen.get(&id)).all(knows)
     }
 
-    /// Restarts a member on an old copy of its volume, and returns whether it did. Copies taken while the member was the only voter are
-    /// skipped: such a member elects itself without contacting a peer, so the rollback cannot be detected.
+    /// Restarts a member on an old copy of its volume, and returns whether it did.
     pub fn restore_copy(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(copy) = self.members.get(&id).and_then(|member| member.copies.first()) else { return Ok(false) };
         // Add 1, because starting from the copy increments its generation (boot count).
-        if !copy.needs_others || !self.all_know_better(id, copy.generation + 1) {
+        if !self.all_know_better(id, copy.generation + 1) {
             return Ok(false);
         }
         self.crash(id, true)?;
         let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
         let copy = member.copies.remove(0);
-        self.replace_volume(id, copy.storage);
+        self.replace_volume(id, copy.storage, !copy.needs_others);
         Ok(true)
     }
 
     /// Restarts a member with its old ID on an empty disk, and returns whether it did.
     pub fn lose_volume(&mut self, id: MemberId) -> Result<bool, SimViolation> {
-        // An empty disk starts with generation 2: a new data directory has generation 1, and opening it adds 1. Skip a member that
-        // bootstrapped the cluster alone, because it would bootstrap again without contacting a peer. A real node prevents that with
-        // `--await-activation`, which is not simulated.
-        let founded = self.members.get(&id).is_some_and(|member| member.storage.founded_alone());
-        if founded || !self.all_know_better(id, 2) {
+        // An empty disk starts with generation 2: a new data directory has generation 1, and opening it adds 1.
+        if !self.all_know_better(id, 2) {
             return Ok(false);
         }
         self.crash(id, true)?;
         let seed = self.rng.next_u64();
         let Some(member) = self.members.get(&id) else { return Ok(false) };
-        let empty = member.storage.empty(seed);
-        self.replace_volume(id, empty);
+        self.replace_volume(id, member.storage.empty(seed), member.storage.founded_alone());
         Ok(true)
     }
 
-    fn replace_volume(&mut self, id: MemberId, storage: crate::storage::Storage) {
+    fn replace_volume(&mut self, id: MemberId, storage: crate::storage::Storage, may_be_alone: bool) {
         let Some(member) = self.members.get_mut(&id) else { return };
         member.storage = storage;
         member.lost = Some(std::mem::take(&mut member.durable));
+        member.lone_impostor = may_be_alone.then_some(false);
         member.copies.clear();
         member.under_way.clear();
         member.is_corrupt = true;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use quorate_log::{Boot, ErrorVerdict, LogError, RepairStatus};
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
+use quorate_member::objection::{LOOPBACK_WAIT_US, StartingPoint};
 use quorate_member::{Lessor, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::Node;
 use quorate_raft::types::{Entry, Index, MemberId, Payload, Recovered, SnapshotMeta, Time, WriteSeq};
@@ -33,9 +34,10 @@ pub(crate) const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_2
 
 impl SimMember {
     /// Marks the member as permanently failed if it runs on a stale copy of its volume or on a truncated log. If such a member
-    /// restarted often enough, its peers could no longer distinguish it from the original member.
+    /// restarted often enough, its peers could no longer distinguish it from the original member. A lone impostor may restart,
+    /// because its peers do not depend on its starts to recognize it.
     fn give_up_copy(&mut self) {
-        self.is_dead |= self.lost.is_some() || self.forgot.is_some();
+        self.is_dead |= (self.lost.is_some() && self.lone_impostor.is_none()) || self.forgot.is_some();
     }
 
     /// Resumes a paused process and its clock.
@@ -50,7 +52,7 @@ impl SimMember {
 impl Process {
     /// Creates a newly started process from the engine's last checkpoint.
     fn started(
-        member: Member,
+        (member, starting_point): (Member, StartingPoint),
         boot: Boot,
         log: SimLog,
         (meta, machine): (&SnapshotMeta, SimMachine),
@@ -59,6 +61,7 @@ impl Process {
     ) -> Process {
         Process {
             member,
+            starting_point,
             boot,
             admitted: BTreeMap::new(),
             log,
@@ -199,11 +202,20 @@ impl World {
         Ok(())
     }
 
+    /// Stops a member permanently.
+    pub(crate) fn halt(&mut self, id: MemberId) -> Result<(), SimViolation> {
+        self.crash(id, false)?;
+        if let Some(member) = self.members.get_mut(&id) {
+            member.is_dead = true;
+        }
+        Ok(())
+    }
+
     pub fn restart(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let now = self.now;
         let (seed, nonce) = (self.rng.next_u64(), self.rng.next_u64());
         self.draw_settings(id);
-        let cfg = self.cfg(id);
+        let mut cfg = self.cfg(id);
         let Some((log, recovered)) = self.open_log(id, nonce)? else { return Ok(()) };
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let under_way = std::mem::take(&mut member.under_way);
@@ -228,6 +240,11 @@ impl World {
             timeouts: TIME_ALLOWED,
             ..MemberSettings::of(cfg.election_us.0)
         };
+        let starting_point = StartingPoint::of(id, &recovered);
+        // A cluster's first start does not wait, as with `--objection-timeout=0`, so that the run's faults meet a serving cluster.
+        if starting_point.must_wait() && member.life > 0 {
+            cfg.objection_wait_us = LOOPBACK_WAIT_US;
+        }
         let time = member.clock.read(now);
         let watch = Watch::new(id, &cfg, time);
         let node = Node::restart(cfg, recovered, time, seed);
@@ -239,11 +256,12 @@ impl World {
         let boot = Boot { generation: log.generation(), nonce };
         let mut logic = Member::new(node, machine.reader(), settings);
         logic.trace.start();
-        member.process = Some(Process::started(logic, boot, log, (&meta, machine), watch, time));
+        member.process = Some(Process::started((logic, starting_point), boot, log, (&meta, machine), watch, time));
         member.was_repaired = false;
         let life = member.life;
         self.say(|| format!("{id} starts"));
         self.open_registers(id)?;
+        self.schedule_dials(id);
         let first = self.rng.below(DISK_SPACE_REPORT_EVERY_US);
         self.at(now + first, WorldEvent::Measure { member: id, life });
         if meta.index > committed {

@@ -179,7 +179,7 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
 }
 
 /// Runs `body` and reports a panic as a violation, because a panic means that the code under test detected a broken invariant.
-fn guarded(body: impl FnOnce() -> Result<(), SimViolation>) -> Result<(), SimViolation> {
+pub(crate) fn guarded(body: impl FnOnce() -> Result<(), SimViolation>) -> Result<(), SimViolation> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text =
             panic.downcast_ref::<String>().cloned().or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
@@ -221,7 +221,7 @@ pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), SimViolation>
     spare.map_or(Ok(()), |id| world.crash(id, true))
 }
 
-fn serve(world: &mut World) -> Result<(), SimViolation> {
+pub(crate) fn serve(world: &mut World) -> Result<(), SimViolation> {
     let before = world.acknowledged();
     let serve_us = if world.shape.mixed_timeouts { SERVE_MIXED_US } else { SERVE_US };
     let limit = world.now + serve_us;

@@ -178,6 +178,16 @@ pub(crate) enum WorldEvent {
     Restart {
         member: MemberId,
     },
+    /// A member attempts to connect to a peer. Only the attempts that concern a lone impostor are simulated.
+    Dial {
+        from: MemberId,
+        to: MemberId,
+    },
+    /// Every peer of a lone impostor has made one attempt to connect.
+    DialsEnd {
+        member: MemberId,
+        life: u64,
+    },
     /// The member halts permanently.
     Halt {
         member: MemberId,
@@ -214,6 +224,8 @@ impl WorldEvent {
             | WorldEvent::Link { .. }
             | WorldEvent::Eager { .. }
             | WorldEvent::Restart { .. }
+            | WorldEvent::Dial { .. }
+            | WorldEvent::DialsEnd { .. }
             | WorldEvent::Halt { .. }
             | WorldEvent::Resume { .. }
             | WorldEvent::Work { .. }
@@ -284,6 +296,8 @@ pub struct SimMember {
     /// Set if the member runs on a stale copy or an empty disk under its old ID. The value holds the records that were durable before
     /// the volume was replaced.
     pub(crate) lost: Option<DurableRecords>,
+    /// Set if `lost` is, and the volume makes the member the only voter. The value tells whether a peer has connected since.
+    pub(crate) lone_impostor: Option<bool>,
     /// Set if the log lost acknowledged entries and the member has not been notified yet.
     pub(crate) forgot: Option<Forgot>,
     /// Whether log flushes report success without persisting anything.
@@ -472,6 +486,7 @@ impl World {
             seen: BTreeMap::new(),
             copies: Vec::new(),
             lost: None,
+            lone_impostor: None,
             forgot: None,
             is_lying: false,
             read_fails: false,
@@ -650,13 +665,9 @@ impl World {
             }
             WorldEvent::Eager { member } => self.eager_change(member),
             WorldEvent::Restart { member } => self.restart(member),
-            WorldEvent::Halt { member } => {
-                self.crash(member, false)?;
-                if let Some(member) = self.members.get_mut(&member) {
-                    member.is_dead = true;
-                }
-                Ok(())
-            }
+            WorldEvent::Dial { from, to } => self.dial(from, to),
+            WorldEvent::DialsEnd { member, life } => self.end_dials(member, life),
+            WorldEvent::Halt { member } => self.halt(member),
             WorldEvent::Resume { member } => self.resume(member),
             WorldEvent::Fault => unreachable!("faults are handled by the caller"),
         }
@@ -708,7 +719,8 @@ impl World {
     pub fn jump_clock(&mut self, id: MemberId, by_us: i64) {
         let now = self.now;
         self.are_clocks_true = false;
-        if let Some(member) = self.members.get_mut(&id) {
+        // A jump of the clock would shorten the wait for objections.
+        if let Some(member) = self.members.get_mut(&id).filter(|member| member.lone_impostor.is_none()) {
             member.clock.jump(now, by_us);
             if let Some(process) = member.process.as_mut() {
                 // Restart the timers of the free-space check, because a clock jump can make the disk space reports from peers appear

@@ -51,6 +51,17 @@ fn regression_seeds_pass() {
     }
 }
 
+/// The first member of a cluster loses its volume, or returns to an old copy of it.
+#[test]
+fn a_founder_that_lost_its_data_never_begins_a_second_history() {
+    let mut unseen = vec!["objections", "impostors out of reach", "impostor restarts", "old copy", "lost volume"];
+    for seed in 1..=if is_long() { 500 } else { 16 } {
+        let counts = quorate_sim::founder::run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {}", violation.0));
+        unseen.retain(|event| !counts.contains_key(event));
+    }
+    assert!(unseen.is_empty(), "no seed had {unseen:?}");
+}
+
 /// Money moves between several clusters, each of which has its own faults.
 #[test]
 #[ignore = "slow: `cargo xtask test slow`"]
