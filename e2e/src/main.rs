@@ -7,9 +7,11 @@ mod acks;
 mod application;
 mod bench;
 mod chaos;
+mod explore;
 mod hosted;
 mod kube_apiserver;
 mod kubernetes;
+mod lives;
 mod local;
 mod migration;
 mod monitoring;
@@ -55,6 +57,8 @@ enum Command {
     SwitchoverLoad(switchover_load::SwitchoverLoadArgs),
     /// Migrates between a real etcd and Quorate with `quoratectl migrate`, under load and while processes are killed
     Migration(migration::MigrationArgs),
+    /// Explores the life of a member: lost, outdated and misplaced data directories, new addresses, restarts, pauses and partitions
+    Lives(lives::LivesArgs),
     /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share one pod
     Hosted(hosted::HostedArgs),
     /// Runs members as processes, controlled by JSON lines on standard input (used by `hosted`)
@@ -98,6 +102,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Transfers(args) => transfers::run(args).await,
         Command::SwitchoverLoad(args) => switchover_load::run(args).await,
         Command::Migration(args) => migration::run(args).await,
+        Command::Lives(args) => lives::run(args).await,
         Command::Hosted(args) => hosted::run(args).await,
         Command::Host(args) => hosted::host::run(args).await,
         Command::Upgrade(args) => upgrade::rolling::run(args).await,

@@ -150,6 +150,15 @@ pub fn migration_suite(programs: &Programs) -> Result<()> {
     cmd::run(command.arg("--kube-apiserver").arg(tools::kube_apiserver()?))
 }
 
+/// Runs the explorer of members' lives with the first `runs` seeds.
+pub fn lives_suite(programs: &Programs, runs: u64) -> Result<()> {
+    cmd::run(
+        Command::new(programs.e2e())
+            .args(["lives", "--runs", &runs.to_string()])
+            .env("QUORATE_PROGRAMS", &programs.dir),
+    )
+}
+
 pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let mut tools = vec![tools::etcdctl()?];
     if args.all {

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use futures::StreamExt;
 use quorate_client::{Client, Keys, Txn};
 use quorate_proto::quorate::v1::ReplicaStatus;
 use quorate_proto::quorate::v1::replica_status::Role;
@@ -16,11 +15,9 @@ use tokio::time::{sleep, timeout};
 use super::MigrationArgs;
 use super::rig::{LoggedProcess, POLL, transact};
 use super::sites::ExploredSites;
-use crate::poll;
+use crate::{explore, poll};
 
 const EVENTS: usize = 14;
-/// A run mostly waits, so several share the machine.
-const CONCURRENT_RUNS: usize = 4;
 /// How long a command may run before the next event, if the explorer lets it finish.
 const COMMAND_TIME: Duration = Duration::from_secs(4);
 /// How long the guards may take to recover after their commands have ended.
@@ -64,20 +61,7 @@ pub async fn run(args: &MigrationArgs) -> Result<String> {
         let result = Box::pin(explorer.explore()).await;
         result.with_context(|| explorer.transcript())
     };
-    let seeds = futures::stream::iter(args.seed..args.seed + args.runs);
-    let mut runs = seeds.map(async |seed| (seed, Box::pin(explore(seed)).await)).buffer_unordered(CONCURRENT_RUNS);
-    let mut failed = Vec::new();
-    while let Some((seed, result)) = runs.next().await {
-        match result {
-            Ok(()) => eprintln!("    seed {seed}: ok"),
-            Err(error) => {
-                eprintln!("{error}\n    seed {seed}: {}", error.root_cause());
-                failed.push(seed);
-            }
-        }
-    }
-    ensure!(failed.is_empty(), "the seeds {failed:?} failed: repeat one with --seed SEED --runs 1");
-    Ok(format!("{} runs", args.runs))
+    explore::run_seeds(args.seed..args.seed + args.runs, explore).await
 }
 
 impl ProcessExplorer {

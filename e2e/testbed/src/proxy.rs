@@ -1,4 +1,4 @@
-//! A TCP proxy that can switch servers, pause connections and lose responses.
+//! A TCP proxy that can switch servers, pause or cut connections, and lose responses.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -32,6 +32,7 @@ type PauseListener = mpsc::UnboundedSender<PausedConnection>;
 struct ProxyFaults {
     breakpoint: Mutex<Option<(Breakpoint, PauseListener)>>,
     loses_responses: watch::Sender<bool>,
+    cut_callers: watch::Sender<Vec<String>>,
 }
 
 /// Dropping the proxy closes its port and all its connections.
@@ -76,6 +77,11 @@ impl TcpProxy {
             self.faults.loses_responses.send_replace(false);
         };
         tokio::join!(call, heal).0
+    }
+
+    /// Closes every present and future connection whose first request contains one of `texts`. This replaces the previous list.
+    pub fn cut_callers(&self, texts: Vec<String>) {
+        self.faults.cut_callers.send_replace(texts);
     }
 
     /// Like dropping the proxy, but waits until its port is closed.
@@ -123,9 +129,16 @@ async fn forward(mut client: TcpStream, servers: Vec<SocketAddr>, faults: Arc<Pr
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (mut request, mut response) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
-    let mut pause_at_response = None;
+    let (mut pause_at_response, mut first_request) = (None, None::<String>);
+    let mut cut_callers = faults.cut_callers.subscribe();
+    let is_cut_caller = |first: &String| faults.cut_callers.borrow().iter().any(|text| first.contains(text));
     loop {
         tokio::select! {
+            _ = cut_callers.changed() => {
+                if first_request.as_ref().is_some_and(is_cut_caller) {
+                    return Ok(());
+                }
+            }
             _ = loses_responses.changed() => {
                 if !*loses_responses.borrow_and_update() {
                     return Ok(());
@@ -134,6 +147,9 @@ async fn forward(mut client: TcpStream, servers: Vec<SocketAddr>, faults: Arc<Pr
             }
             read = client.read(&mut request) => {
                 let length @ 1.. = read? else { return Ok(()) };
+                if is_cut_caller(first_request.get_or_insert_with(|| String::from_utf8_lossy(&request[..length]).into())) {
+                    return Ok(());
+                }
                 match faults.breakpoint_for(&request[..length]) {
                     Some((Breakpoint::After(_), listener)) => pause_at_response = Some(listener),
                     Some((_, listener)) => pause(&listener).await,

@@ -96,6 +96,7 @@ pub static PARTS: &[TestPart] = {
         part("tools", System, Foreground, &[Tests, Servers, Utilities], |run| {
             run.ignored_tests().and(suite::local_suite(&run.programs()?, Some(tools::etcdctl()?)))
         }),
+        part("lives", System, Foreground, &[Build], |run| suite::lives_suite(&run.programs()?, 6)),
         part("postgres", System, Foreground, &[Tests, Postgres], TestRun::ignored_tests),
         part("fixtures", System, Foreground, &[Build, Postgres], |run| compatibility::check_fixtures(&run.programs()?)),
         part("upgrade", System, Foreground, &[Build, History], |run| run.upgrade(&LATEST_RELEASE)),
@@ -147,6 +148,7 @@ pub static PARTS: &[TestPart] = {
             tests.arg("slow_machines::");
             cmd::run(tests.env("ALL_FAULTS", "1").env("QUORATE_PROGRAMS", run.programs()?.dir))
         }),
+        full("lives-long", Code, &[Build], |run| suite::lives_suite(&run.programs()?, 200)),
         full("replicas", Code, &[Tests], TestRun::ignored_tests),
         full("simulation-long", Package("quorate-sim"), &[], |_| xtask(&["sim", "--seeds", "10000"])),
         full("raft-search", Package("quorate-spec"), &[Tests], TestRun::ignored_tests),
