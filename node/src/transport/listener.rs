@@ -218,11 +218,15 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
             format!("the peer uses this member's own id {}: two processes run with the same identity", hello.member);
         // Halt only if the caller is a different process. This member may have connected to itself through another member's outdated
         // address.
-        let halts = hello.boot_nonce != own.boot_nonce;
-        if halts {
+        let is_twin = hello.boot_nonce != own.boot_nonce;
+        if is_twin {
             local.inbox.post(DriverInput::Halt { why: why.clone() });
         }
-        return Err(Refused { why, halts });
+        // If this directory has no record of the member that belongs at this address, it is an early copy of the caller's. Halting the
+        // caller too would cost the cluster a second member.
+        let (_, config) = local.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_early_copy = !config.contains(hello.to) && !config.removed.contains(&hello.to);
+        return Err(Refused { why, halts: is_twin && !is_early_copy });
     }
     if hello.to.0 != 0 && hello.to != own.member {
         let why = format!("this is member {}, not {}: that member's address has changed", own.member, hello.to);

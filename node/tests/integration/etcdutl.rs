@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{HashKvRequest, MemberListRequest};
 use quorate_testbed::{initial_cluster, tool};
 
 use crate::common::{Cluster, until};
-use crate::identity::restart_until;
+use crate::identity::{listing_only_itself, restart_until};
 
 const REVISION_FLAGS: [&str; 2] = ["--bump-revision=1000000000", "--mark-compacted"];
 
@@ -143,16 +143,19 @@ async fn different_snapshots_never_form_one_cluster() {
 async fn members_with_the_flags_of_kubeadm_form_one_cluster_after_a_restore_without_member_flags() {
     let mut cluster = Cluster::start(3, &[]);
     let file = save(&cluster, "good").await;
-    let alone = |cluster: &Cluster, at: usize| format!("--initial-cluster=m{at}={}", cluster.members[at].peer_url);
     restore(&mut cluster, 0, &file, false, &[]);
-    let first = alone(&cluster, 0);
+    let first = listing_only_itself(&cluster, 0);
     restart_until(&mut cluster, 0, &[&first], "is running with its own data").await;
     // A member lists its predecessors after `kubeadm join`, and only itself after `kubeadm upgrade`.
     for is_upgraded in [false, true] {
         (0..3).for_each(|at| restore(&mut cluster, at, &file, false, &[]));
         for at in [2, 1, 0] {
             let listed = initial_cluster(cluster.members[..=at].iter().map(|member| &**member));
-            cluster.flags = vec![if is_upgraded { alone(&cluster, at) } else { format!("--initial-cluster={listed}") }];
+            cluster.flags = vec![if is_upgraded {
+                listing_only_itself(&cluster, at)
+            } else {
+                format!("--initial-cluster={listed}")
+            }];
             cluster.run(at, if at == 0 || is_upgraded { "new" } else { "existing" });
         }
         assert_one_cluster(&cluster, &[0, 1, 2], "good").await;

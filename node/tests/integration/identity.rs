@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use quorate_proto::etcdserverpb::MemberAddRequest;
 use quorate_proto::quorate::v1::WriteRegisterRequest;
@@ -25,16 +26,15 @@ pub async fn restart_until(cluster: &mut Cluster, at: usize, flags: &[&str], tex
     until(text, || async { Some(cluster.members[at].log_since(since)).filter(|log| log.contains(text)) }).await
 }
 
-fn replace_directory(cluster: &mut Cluster, at: usize, copy: Option<&std::path::Path>) {
+fn replace_directory(cluster: &mut Cluster, at: usize, copy: Option<&Path>) {
     cluster.members[at].kill();
     fs::remove_dir_all(cluster.data_dir(at)).unwrap();
     copy.iter().for_each(|copy| copy_directory(copy, &cluster.data_dir(at)).unwrap());
 }
 
-#[tokio::test]
-async fn a_first_member_with_an_empty_or_early_directory_halts_before_it_serves_and_stays_halted() {
+/// Grows a cluster from one member to three. Returns it with a copy of the first member's directory from before the growth.
+async fn grown_cluster() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::start(1, &[]);
-    let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
     let early = cluster.data_dir(0).with_extension("early");
     cluster.members[0].put_surely("k0", "v").await;
     cluster.members[0].kill();
@@ -47,6 +47,30 @@ async fn a_first_member_with_an_empty_or_early_directory_halts_before_it_serves_
         cluster.run(at, "existing");
         cluster.members[at].put_surely("k1", "v").await;
     }
+    (cluster, early)
+}
+
+pub fn listing_only_itself(cluster: &Cluster, at: usize) -> String {
+    format!("--initial-cluster=m{at}={}", cluster.members[at].peer_url)
+}
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn an_early_copy_of_the_first_member_at_another_address_does_not_halt_the_original() {
+    let (mut cluster, early) = grown_cluster().await;
+    // Only the original can then call the copy.
+    cluster.members[1].kill();
+    replace_directory(&mut cluster, 2, Some(&early));
+    let alone = listing_only_itself(&cluster, 2);
+    restart_until(&mut cluster, 2, &[&alone, LONG_WAIT], HALTED).await;
+    cluster.run(1, "existing");
+    cluster.members[0].put_surely("k2", "v").await;
+}
+
+#[tokio::test]
+async fn a_first_member_with_an_empty_or_early_directory_halts_before_it_serves_and_stays_halted() {
+    let (mut cluster, early) = grown_cluster().await;
+    let alone = listing_only_itself(&cluster, 0);
     for copy in [None, Some(early.as_path())] {
         replace_directory(&mut cluster, 0, copy);
         let log = restart_until(&mut cluster, 0, &[&alone, LONG_WAIT], HALTED).await;
