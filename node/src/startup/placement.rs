@@ -11,8 +11,9 @@ use crate::config::args::Args;
 use crate::config::urls::{is_loopback, parse_cluster, share_an_address};
 use crate::engine::handle::Handle;
 
-/// The delay before the addresses are compared. A member whose URLs were updated while it was stopped learns of that in this time.
+/// The delay before the addresses are first compared. A member whose URLs were updated while it was stopped learns of that in this time.
 const COMPARE_AFTER: Duration = Duration::from_secs(3);
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
 /// Fails if the data directory is another member's. If the member ran, the peers would see two directories with one ID, and halt both.
 pub(super) fn check_owner(args: &Args, opened: &OpenedDirectory) -> Result<()> {
@@ -51,24 +52,33 @@ fn other_owner<'a>(
     (is_stored || is_listed).then_some(owner)
 }
 
-/// Logs a warning if the cluster has another peer address for this member than the flags have.
+/// Logs a warning whenever the cluster stores another peer address for this member than the flags have. Established connections hide a
+/// wrong address until a member restarts.
 pub(super) async fn watch_address(handle: Handle, args: Args) {
-    tokio::time::sleep(COMPARE_AFTER).await;
-    let config = handle.status().raft.newest_config.config.clone();
     let (id, flagged) = (handle.identity().member_id, &args.initial_advertise_peer_urls);
-    let Some(stored) = config.members.get(&id).map(|info| &info.peer_urls) else { return };
     // A member that listens on all addresses and is given no peer URL advertises `localhost`, which says nothing about its address.
     let is_wildcard = |url: &String| url.contains("://0.0.0.0:") || url.contains("://[::]:");
-    let is_unknown = args.listen_peer_urls.iter().any(is_wildcard) && flagged.iter().all(|url| is_loopback(url));
-    if is_unknown || share_an_address(stored, flagged) || resolve_to_same_member(stored, flagged).await {
+    if args.listen_peer_urls.iter().any(is_wildcard) && flagged.iter().all(|url| is_loopback(url)) {
         return;
     }
-    let (stored, flagged) = (stored.join(","), flagged.join(","));
-    tracing::warn!(
-        "the other members connect to this member at {stored}, but its flags give it the peer URL {flagged}. If it has moved, run \
-         `quoratectl member update {id} --peer-urls {flagged}` against a member that has a quorum. If none has one without \
-         this member, move it back, run the command, and then move it again"
-    );
+    tokio::time::sleep(COMPARE_AFTER).await;
+    let mut compared = None;
+    loop {
+        let stored = handle.status().raft.newest_config.config.members.get(&id).map(|info| info.peer_urls.clone());
+        if let Some(stored) = stored.as_ref().filter(|_| stored != compared)
+            && !share_an_address(stored, flagged)
+            && !resolve_to_same_member(stored, flagged).await
+        {
+            let (stored, flagged) = (stored.join(","), flagged.join(","));
+            tracing::warn!(
+                "the other members connect to this member at {stored}, but its flags give it the peer URL {flagged}. If the flags \
+                 are right, run `quoratectl member update {id} --peer-urls {flagged}` against a member that has a quorum. If none \
+                 has one without this member, first start it at {stored}"
+            );
+        }
+        compared = stored;
+        tokio::time::sleep(COMPARE_EVERY).await;
+    }
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(super) fn replace(args: &Args, id: Option<MemberId>) -> String {
     }
     format!(
         "If its own, current data directory still exists, put that back. Otherwise, to replace it under a new id, stop it, move {} \
-         aside, {}, and start it with the flags that the second command prints. The first command fails harmlessly if the member was \
+         aside, {}, and start it with its usual flags followed by those that the second command prints. The first command fails harmlessly if the member was \
          already removed. If no majority remains, or if you meant to restore or re-create the cluster, see \
          docs/operate/recovery.md#halted-members",
         args.data_dir.display(),

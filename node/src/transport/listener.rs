@@ -229,7 +229,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(Refused { why, halts: is_twin && !is_early_copy });
     }
     if hello.to.0 != 0 && hello.to != own.member {
-        let why = format!("this is member {}, not {}: that member's address has changed", own.member, hello.to);
+        let why = format!("this is member {}, not {}, which has moved or was replaced", own.member, hello.to);
         return Err(why.into());
     }
     local.identities.admit(hello)

@@ -37,6 +37,8 @@ pub(super) struct RestoreProposer<'a> {
     pub args: &'a Args,
     pub tls: &'a ListenerGroup,
     pub own: MemberId,
+    /// Whether this member is the only initial member.
+    pub is_alone: bool,
     /// The peer URLs of each member to ask.
     pub others: Vec<Vec<String>>,
     pub subject: RestoreSubject,
@@ -52,8 +54,12 @@ fn replies(answers: &[Result<RestoreReply>]) -> Vec<RestoreReply> {
 }
 
 impl RestoreProposer<'_> {
+    pub(super) async fn run(&self) -> Result<Agreed> {
+        if self.is_alone { self.go_alone().await } else { self.propose().await }
+    }
+
     /// Agrees with a majority of the initial members, or joins one that has restored without this member.
-    pub(super) async fn propose(&self) -> Result<Agreed> {
+    async fn propose(&self) -> Result<Agreed> {
         let prepare = |round| RestoreRequest::Prepare(RestoreBallot { round, proposer: self.own });
         let (mut request, mut wait) = (prepare(1), RestoreWait::new());
         loop {
@@ -83,7 +89,7 @@ impl RestoreProposer<'_> {
     }
 
     /// Restores as the only member, unless another member goes first or still runs with other data.
-    pub(super) async fn go_alone(&self) -> Result<Agreed> {
+    async fn go_alone(&self) -> Result<Agreed> {
         let (mut wait, mut heard_at) = (RestoreWait::new(), Instant::now());
         loop {
             let asked_at = Instant::now();
@@ -156,7 +162,9 @@ impl RestoreWait {
 
     /// Logs the obstacles if they have changed, and sleeps until the next round.
     async fn pause(&mut self, proposer: &RestoreProposer<'_>, answers: &[Result<RestoreReply>]) -> Result<()> {
-        let describe = |(urls, answer): (&Vec<String>, _)| Some(format!("{} {}", urls.join(","), obstacle(answer)?));
+        let describe = |(urls, answer): (&Vec<String>, _)| {
+            Some(format!("{} {}", urls.join(","), obstacle(answer, proposer.is_alone)?))
+        };
         let reasons = proposer.others.iter().zip(answers).filter_map(describe).collect::<Vec<_>>().join("; ");
         if self.began.elapsed() > QUIET_FOR && !reasons.is_empty() && reasons != self.last_logged {
             let is_running =
@@ -171,8 +179,8 @@ impl RestoreWait {
             };
             tracing::warn!(
                 "the restore waits for other members: {reasons}. To restore the cluster, which discards every write after the \
-                 snapshot, restore the same snapshot on each member, or stop the others and start this one with \
-                 --force-new-cluster{repair}"
+                 snapshot, restore the same snapshot on each member, and give all of them the same --initial-cluster. To \
+                 restore this member alone, stop the others and start it with --force-new-cluster{repair}"
             );
             self.last_logged = reasons;
         }
@@ -181,14 +189,15 @@ impl RestoreWait {
     }
 }
 
-fn obstacle(answer: &Result<RestoreReply>) -> Option<String> {
+fn obstacle(answer: &Result<RestoreReply>, is_alone: bool) -> Option<String> {
     let what = match answer {
         Ok(RestoreReply::OtherSnapshot) => "has restored another snapshot, or used other revision flags",
-        Ok(RestoreReply::OtherSetup) => {
+        Ok(RestoreReply::OtherSetup) if !is_alone => {
             "has another list of members, release, --max-cluster-version or --confirm-participants"
         }
         Ok(RestoreReply::NotRestored) => "is running with its own data",
         Ok(RestoreReply::AlreadyRan(_)) => "is running in a cluster in which this member has already run",
+        Ok(RestoreReply::Busy) => "is restoring the same snapshot, and will add this member",
         Ok(_) => return None,
         Err(error) => return Some(format!("does not answer ({})", error.root_cause())),
     };

@@ -58,10 +58,9 @@ pub(super) async fn restore(
     } else {
         config.members.iter().filter(|(id, _)| **id != own).map(|(_, info)| info.peer_urls.clone()).collect()
     };
-    let proposer = RestoreProposer { args, tls, own, others, subject, acceptor: &acceptor };
+    let proposer = RestoreProposer { args, tls, own, is_alone, others, subject, acceptor: &acceptor };
     let restoring = async {
-        let agreed = if is_alone { proposer.go_alone().await? } else { proposer.propose().await? };
-        let Agreed::Restore(identity) = agreed else { return join(args, tls, &proposer.others).await };
+        let Agreed::Restore(identity) = proposer.run().await? else { return join(args, tls, &proposer.others).await };
         let (args, member) =
             (args.clone(), SeedMember { cluster_id: identity.cluster_id, id: own, config: config.clone() });
         let install = move || {
