@@ -52,8 +52,8 @@ fn other_owner<'a>(
     (is_stored || is_listed).then_some(owner)
 }
 
-/// Logs a warning whenever the cluster stores another peer address for this member than the flags have. Established connections hide a
-/// wrong address until a member restarts.
+/// Logs a warning whenever the cluster stores another peer address for this member than the flags have. The member keeps working while
+/// it can call its peers, which hides the wrong address.
 pub(super) async fn watch_address(handle: Handle, args: Args) {
     let (id, flagged) = (handle.identity().member_id, &args.initial_advertise_peer_urls);
     // A member that listens on all addresses and is given no peer URL advertises `localhost`, which says nothing about its address.
@@ -71,9 +71,8 @@ pub(super) async fn watch_address(handle: Handle, args: Args) {
         {
             let (stored, flagged) = (stored.join(","), flagged.join(","));
             tracing::warn!(
-                "the other members connect to this member at {stored}, but its flags give it the peer URL {flagged}. If the flags \
-                 are right, run `quoratectl member update {id} --peer-urls {flagged}` against a member that has a quorum. If none \
-                 has one without this member, first start it at {stored}"
+                "the cluster expects this member at {stored}, but its flags give it the peer URL {flagged}. If the flags \
+                 are right, run `quoratectl member update {id} --peer-urls {flagged}` against a member that has a quorum"
             );
         }
         compared = stored;

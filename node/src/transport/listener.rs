@@ -113,10 +113,8 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>, 
         share_known_starts(&mut stream, local, hello.member).await?;
     }
     write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
-    if hello.purpose != ConnectionPurpose::Restore {
-        local.learn_urls_if_unknown(hello.member, &hello.peer_urls);
-    }
     if is_link {
+        local.learn_announced_urls(&hello);
         local.peer_restarts.note(hello.member, hello.boot_nonce);
     }
     match hello.purpose {
@@ -282,13 +280,4 @@ async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<(
 fn begins_with_frame(bytes: &[u8]) -> bool {
     let Some(header) = bytes.first_chunk() else { return false };
     envelope::body_bytes(*header, bytes.len()).is_ok_and(|body| FRAME_HEADER_BYTES + body <= bytes.len())
-}
-
-impl Local {
-    /// Records the peer URLs from a member's hello frame. They are used until a configuration has URLs for that member.
-    fn learn_urls_if_unknown(&self, id: MemberId, urls: &[String]) {
-        if id.0 != 0 && self.urls_of(id).is_empty() {
-            self.learn_urls(id, urls);
-        }
-    }
 }

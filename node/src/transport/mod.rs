@@ -67,6 +67,7 @@ pub(crate) use restores::{RestoreCall, ask_restore, serve_restores};
 use shared::SharedSocket;
 pub(crate) use traffic::{PeerTraffic, Traffic};
 
+use crate::config::urls::{is_loopback, share_an_address};
 use crate::mailbox::inbox::Inbox;
 use crate::system::opaque::Opaque;
 use crate::tls::ListenerGroup;
@@ -90,9 +91,7 @@ pub(crate) struct LocalParts {
     pub hello: Hello,
     pub inbox: Inbox,
     pub snapshots: Arc<Snapshots>,
-    /// The peer URLs of each member, taken from the cluster configurations. For a member that is in no known configuration yet, the
-    /// URLs come from its hello frame.
-    pub addresses: Mutex<BTreeMap<MemberId, Vec<String>>>,
+    pub addresses: Mutex<BTreeMap<MemberId, PeerAddress>>,
     /// The newest committed configuration, which is sent to joining members.
     pub members: Mutex<(ConfigId, Arc<Membership>)>,
     pub identities: Identities,
@@ -105,15 +104,38 @@ pub(crate) struct LocalParts {
     pub handlers: PeerHandlers,
 }
 
+/// Where another member can be reached.
+#[derive(Default, Debug)]
+pub(crate) struct PeerAddress {
+    /// The peer URLs in the newest configuration that has this member.
+    stored: Vec<String>,
+    /// The peer URLs in its latest hello. A member that has missed a change of the leader's address needs them to answer that leader.
+    announced: Vec<String>,
+}
+
 impl Local {
+    /// Returns the URLs to try, in order.
     pub(crate) fn urls_of(&self, id: MemberId) -> Vec<String> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned().unwrap_or_default()
+        let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(PeerAddress { stored, announced }) = addresses.get(&id) else { return Vec::new() };
+        // A member that is given no peer URL announces a loopback address, which is of no use on another machine.
+        let is_useful = |url: &&String| {
+            let url = std::slice::from_ref(*url);
+            !share_an_address(stored, url) && (!is_loopback(&url[0]) || stored.iter().all(|url| is_loopback(url)))
+        };
+        stored.iter().chain(announced.iter().filter(is_useful)).cloned().collect()
     }
+
     pub(crate) fn learn_urls(&self, id: MemberId, urls: &[String]) {
-        let mut addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
         if !urls.is_empty() {
-            addresses.insert(id, urls.to_vec());
+            self.addresses.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().stored = urls.to_vec();
         }
+    }
+
+    /// Records the peer URLs in the hello of a member that has been admitted.
+    fn learn_announced_urls(&self, hello: &Hello) {
+        let mut addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        addresses.entry(hello.member).or_default().announced.clone_from(&hello.peer_urls);
     }
 }
 

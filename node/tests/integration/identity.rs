@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_proto::etcdserverpb::MemberAddRequest;
+use quorate_proto::etcdserverpb::{MemberAddRequest, MemberUpdateRequest};
 use quorate_proto::quorate::v1::WriteRegisterRequest;
 use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_testbed::copy_directory;
@@ -174,6 +174,27 @@ async fn a_joining_member_remembers_that_its_id_has_run_on_another_directory() {
         cluster.run(at, "new");
     }
     restart_until(&mut cluster, 2, &joins, "has run before").await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn a_member_that_missed_the_leaders_change_of_address_catches_up() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.members[2].put_surely("k", "v").await;
+    cluster.members[2].kill();
+    // Both of the others move, so that the leader has a new address whichever of them it is.
+    for at in 0..2 {
+        let id = cluster.members[at].status().await.unwrap().member_id;
+        let member = &mut cluster.members[at];
+        member.ports.peer = quorate_testbed::free_port();
+        member.peer_url = format!("http://127.0.0.1:{}", member.ports.peer);
+        let update = MemberUpdateRequest { id, peer_ur_ls: vec![member.peer_url()] };
+        until("the update", || async { member.cluster().member_update(update.clone()).await.ok() }).await;
+        cluster.run(at, "new");
+        cluster.members[at].put_surely("k", "v").await;
+    }
+    cluster.run(2, "new");
+    cluster.members[2].put_surely("k", "v").await;
 }
 
 #[tokio::test]
