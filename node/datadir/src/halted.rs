@@ -10,16 +10,13 @@ use quorate_raft::types::MemberId;
 use crate::durable_file::write_durably;
 use crate::layout::{HALTED, LOST_IDS};
 
-const KNOWN_AS: &str = "known as ";
 const WITNESS: &str = "reported by ";
 
-/// Why a member has halted permanently. The file has the reason on its first line, and each optional field on a line of its own.
+/// Why a member has halted permanently. The file has the reason on its first line, and each URL on a line of its own.
 #[derive(Clone, PartialEq, Eq, Debug, Default, thiserror::Error)]
 #[error("this member has halted permanently: {why}")]
 pub struct HaltRecord {
     pub why: String,
-    /// The ID under which the running cluster knows the member at this address. It can differ from the ID in the directory.
-    pub known_as: Option<MemberId>,
     /// The peer URLs of the member that objected. The directory's configuration may not have that member.
     pub witness_urls: Vec<String>,
 }
@@ -32,18 +29,20 @@ impl HaltRecord {
     /// Returns `None` if the member has not halted. A damaged file still counts as a halt.
     pub fn read(data_dir: &Path) -> Result<Option<HaltRecord>> {
         let Some(text) = read_text(&data_dir.join(HALTED))? else { return Ok(None) };
-        let values = |name: &'static str| text.lines().skip(1).filter_map(move |line| line.strip_prefix(name));
         Ok(Some(HaltRecord {
             why: text.lines().next().unwrap_or_default().to_owned(),
-            known_as: values(KNOWN_AS).find_map(parse_id),
-            witness_urls: values(WITNESS).map(str::to_owned).collect(),
+            witness_urls: text
+                .lines()
+                .skip(1)
+                .filter_map(|line| line.strip_prefix(WITNESS))
+                .map(str::to_owned)
+                .collect(),
         }))
     }
 
     pub fn write(&self, data_dir: &Path) -> Result<()> {
-        let known_as = self.known_as.map(|id| format!("{KNOWN_AS}{:x}", id.0));
         let witness = self.witness_urls.iter().map(|url| format!("{WITNESS}{url}"));
-        let lines = [self.why.clone()].into_iter().chain(known_as).chain(witness);
+        let lines = [self.why.clone()].into_iter().chain(witness);
         let text: String = lines.map(|line| line.replace('\n', " ") + "\n").collect();
         write_text(&data_dir.join(HALTED), &text)
     }
@@ -83,8 +82,7 @@ mod tests {
     fn a_halt_is_read_back_and_so_is_that_of_an_earlier_release() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(HaltRecord::read(dir.path()).unwrap(), None);
-        let record =
-            HaltRecord { why: "lost".into(), known_as: Some(MemberId(0xab)), witness_urls: vec!["http://a:1".into()] };
+        let record = HaltRecord { why: "lost".into(), witness_urls: vec!["http://a:1".into()] };
         record.write(dir.path()).unwrap();
         assert_eq!(HaltRecord::read(dir.path()).unwrap(), Some(record));
         std::fs::write(dir.path().join(HALTED), "its log is short\n").unwrap();

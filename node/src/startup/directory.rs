@@ -66,7 +66,7 @@ pub(super) async fn recover(
         Err(_) => None,
     };
     let Some(halt) = halt else { return recovered };
-    let remedy = remedies::replace(args, halt.known_as);
+    let remedy = remedies::replace(args);
     tracing::error!("{halt}. {remedy}");
     lost.send_replace(format!("{}. {remedy}", halt.why));
     // Close the ports that nothing will serve, so that clients turn to another member at once.

@@ -31,7 +31,7 @@ pub(super) fn check_owner(args: &Args, opened: &OpenedDirectory) -> Result<()> {
         owner.name,
         owner.peer_urls.join(","),
         args.name,
-        super::remedies::replace(args, None)
+        super::remedies::replace(args)
     )
 }
 

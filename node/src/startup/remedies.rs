@@ -23,9 +23,9 @@ pub(super) fn add_again(args: &Args, id: MemberId) -> String {
     format!("To add it again under a new id, {}", commands(args, &id.to_string()))
 }
 
-/// The remedy for a member that has halted permanently. Without an ID from a peer it uses the member's name, because the ID in the data
-/// directory may be that of an earlier member.
-pub(super) fn replace(args: &Args, id: Option<MemberId>) -> String {
+/// The remedy for a member that has halted permanently. It uses the member's name, because both the ID in the data directory
+/// and the ID that a peer calls may be those of an earlier member.
+pub(super) fn replace(args: &Args) -> String {
     if args.has_operator() {
         return BY_OPERATOR.to_owned();
     }
@@ -35,14 +35,14 @@ pub(super) fn replace(args: &Args, id: Option<MemberId>) -> String {
          already removed. If no majority remains, or if you meant to restore or re-create the cluster, see \
          docs/operate/recovery.md#halted-members",
         args.data_dir.display(),
-        commands(args, &id.map_or_else(|| args.name.clone(), |id| id.to_string()))
+        commands(args, &args.name)
     )
 }
 
 /// Adds the remedy to the error with which a running member has ended, if it has halted.
 pub(super) fn explain(args: &Args, error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<HaltRecord>() {
-        Ok(halt) => anyhow::anyhow!("{halt}. {}", replace(args, halt.known_as)),
+        Ok(halt) => anyhow::anyhow!("{halt}. {}", replace(args)),
         Err(other) => other,
     }
 }

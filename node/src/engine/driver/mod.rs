@@ -420,11 +420,7 @@ impl Driver {
     fn on_call(&self, call: &PeerCall, caller_urls: Vec<String>) -> anyhow::Result<()> {
         let Some(objection) = self.out.starting_point.objection(self.member.node(), call) else { return Ok(()) };
         let why = format!("member {} at {} {objection}", call.caller, caller_urls.join(","));
-        Err(self.halt(HaltRecord {
-            why,
-            known_as: Some(call.callee).filter(|id| id.0 != 0),
-            witness_urls: caller_urls,
-        }))
+        Err(self.halt(HaltRecord { why, witness_urls: caller_urls }))
     }
 
     /// Records the halt, so that it outlasts a restart. Returns the error that ends the driver.

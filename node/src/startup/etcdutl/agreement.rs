@@ -170,10 +170,7 @@ impl RestoreWait {
             let is_running =
                 |reply: &RestoreReply| matches!(reply, RestoreReply::NotRestored | RestoreReply::AlreadyRan(_));
             let repair = if replies(answers).iter().any(is_running) {
-                format!(
-                    ". To repair only this member, no restore is needed. {}",
-                    remedies::replace(proposer.args, None)
-                )
+                format!(". To repair only this member, no restore is needed. {}", remedies::replace(proposer.args))
             } else {
                 String::new()
             };
