@@ -47,11 +47,9 @@ kubeadmConfigPatches:
         node-monitor-period: 2s
   - |
     kind: ClusterConfiguration
-    # The cluster's own store is a Quorate member.
+    # The cluster's own store is a Quorate member, except at the start of the kubeadm suite.
     etcd:
-      local:
-        imageRepository: @STORE_REPOSITORY@
-        imageTag: @STORE_TAG@
+      local: @STORE@
     apiServer:
       extraVolumes:
         - name: audit-policy

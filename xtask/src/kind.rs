@@ -16,6 +16,7 @@ use crate::tools::run::{Run, step, wait_for};
 use crate::tools::{self, content_hash, write};
 
 mod engine;
+mod etcd_image;
 mod firewall;
 pub mod kubeadm;
 mod node_image;
@@ -106,6 +107,32 @@ impl KindSlot {
     }
 }
 
+/// The store with which kubeadm creates a cluster.
+#[derive(Clone, Copy)]
+enum InitialStore<'a> {
+    Quorate(&'a Programs),
+    Etcd,
+}
+
+impl InitialStore<'_> {
+    /// The value of `etcd.local` in kubeadm's configuration.
+    fn settings(self) -> String {
+        match self {
+            InitialStore::Quorate(_) => format!("{{imageRepository: {STORE_REPOSITORY}, imageTag: {STORE_TAG}}}"),
+            InitialStore::Etcd => "{}".to_owned(),
+        }
+    }
+
+    fn write_image(self, engine: &Engine, archive: &Path) -> Result<()> {
+        match self {
+            InitialStore::Quorate(programs) => {
+                crate::release::kubeadm_image(programs, STORE_REPOSITORY, STORE_TAG, archive)
+            }
+            InitialStore::Etcd => etcd_image::write(engine, archive),
+        }
+    }
+}
+
 /// A cluster that is up.
 #[derive(Debug)]
 pub struct KindCluster {
@@ -120,17 +147,21 @@ pub struct KindCluster {
 
 /// Starts the kind cluster with a member from `programs` as its store. A running cluster is reused, and keeps the store that it has.
 pub fn up(slot: KindSlot, programs: &Programs) -> Result<KindCluster> {
+    up_with(slot, InitialStore::Quorate(programs))
+}
+
+fn up_with(slot: KindSlot, store: InitialStore<'_>) -> Result<KindCluster> {
     let started = Instant::now();
     let _lock = tools::lock(CLUSTER_LOCK)?;
     let cluster = KindCluster::new(slot, Engine::ensure()?)?;
     let image = node_image::ensure(&cluster.engine)?;
-    let (config, identity) = configuration(slot, &image)?;
+    let (config, identity) = configuration(slot, &image, store)?;
     if fs::read_to_string(slot.identity_file()).is_ok_and(|found| found == identity) && slot.is_up() {
         eprintln!("[kind] reusing the running cluster ({:.1} s)", started.elapsed().as_secs_f64());
         return Ok(cluster);
     }
     cluster.delete()?;
-    cluster.create(&image, &config, programs).inspect_err(|_| cluster.show_logs())?;
+    cluster.create(&image, &config, store).inspect_err(|_| cluster.show_logs())?;
     write(&slot.identity_file(), identity)?;
     node_image::remove_others(&cluster.engine, &image)?;
     eprintln!("[kind] up after {:.1} s; KUBECONFIG={}", started.elapsed().as_secs_f64(), cluster.kubeconfig.display());
@@ -220,7 +251,7 @@ fn ip_family() -> Result<String> {
 }
 
 /// Returns kind's configuration for this machine and image, and a string that identifies clusters created from that configuration.
-fn configuration(slot: KindSlot, image: &NodeImage) -> Result<(String, String)> {
+fn configuration(slot: KindSlot, image: &NodeImage, store: InitialStore<'_>) -> Result<(String, String)> {
     let policy = rig_file("audit-policy.yaml")?;
     // The nodes mount this file, so it must be outside the checkout, which may be deleted while the cluster runs.
     let policy_path = slot.state_dir().join("audit-policy.yaml");
@@ -238,8 +269,7 @@ fn configuration(slot: KindSlot, image: &NodeImage) -> Result<(String, String)> 
         .replace("@KUBELET@", &kubelet.join("\n    "))
         .replace("@AUDIT_POLICY@", &policy_path.display().to_string())
         .replace("@STORE_DIR@", &slot.store_dir().display().to_string())
-        .replace("@STORE_REPOSITORY@", STORE_REPOSITORY)
-        .replace("@STORE_TAG@", STORE_TAG)
+        .replace("@STORE@", &store.settings())
         .replace("@AUDIT_DIR@", &slot.audit_dir().display().to_string());
     let hash = content_hash([config.as_bytes(), policy.as_bytes()]);
     Ok((config, format!("{} {hash}\n", image.name)))
@@ -290,15 +320,10 @@ impl KindCluster {
         self.engine.environment(Run::new(&self.kind, purpose)).env("KUBECONFIG", &self.kubeconfig)
     }
 
-    fn create(&self, image: &NodeImage, config: &str, programs: &Programs) -> Result<()> {
+    fn create(&self, image: &NodeImage, config: &str, store: InitialStore<'_>) -> Result<()> {
         fresh_dir(&self.slot.audit_dir())?;
         fresh_dir(&self.slot.store_dir().join("image"))?;
-        crate::release::kubeadm_image(
-            programs,
-            STORE_REPOSITORY,
-            STORE_TAG,
-            &self.slot.store_dir().join("image/store.tar"),
-        )?;
+        store.write_image(&self.engine, &self.slot.store_dir().join("image/store.tar"))?;
         write(&self.slot.store_dir().join("unit/store.conf"), IMPORT_STORE)?;
         let policy = self.slot.state_dir().join("audit-policy.yaml");
         // If `down` ran while the engine was stopped, the engine later restarts the old nodes and creates their missing mounts as
@@ -564,7 +589,7 @@ mod tests {
     fn the_kind_configuration_has_no_unfilled_placeholder() {
         for local in [true, false] {
             let image = NodeImage { name: "n".to_owned(), local };
-            let (config, _) = configuration(KindSlot::Test, &image).unwrap();
+            let (config, _) = configuration(KindSlot::Test, &image, InitialStore::Etcd).unwrap();
             let open = config.lines().find(|line| !line.trim_start().starts_with('#') && line.contains('@'));
             assert_eq!(open, None);
             assert_eq!(config.contains("cgroupDriver: cgroupfs"), local);

@@ -1,178 +1,49 @@
-//! Tests Quorate as the store of kubeadm, with the procedures of docs/operate/control-plane.md.
+//! Tests Quorate as the store of kubeadm, with the procedures of docs/operate/control-plane.md and moving-kubeadm.md.
 //!
-//! The kind cluster starts with one stacked member. Its workers then join as control-plane nodes. A ConfigMap is written after each
-//! step, and all of them must exist at the end.
+//! The kind cluster starts with one stacked member of etcd. Its workers join as control-plane nodes, and the cluster moves to Quorate.
+//! It moves back after the procedures for Quorate. A ConfigMap is written after each step, and all of them must exist at the end.
 
-use std::time::Duration;
+use anyhow::Result;
 
-use anyhow::{Context, Result, ensure};
-
-use super::{KindCluster, KindSlot, STORE_REPOSITORY, STORE_TAG};
+use super::InitialStore;
 use crate::cmd::Programs;
 use crate::tools::run::{step, wait_for};
 
-const LIMIT: Duration = Duration::from_secs(240);
-const SLOT: KindSlot = KindSlot::Test;
-const NODES: [&str; 3] = SLOT.nodes();
-const FIRST: &str = NODES[0];
-const PKI: &str = "/etc/kubernetes/pki";
-const NEWER_TAG: &str = "99.0.0";
-/// The tag of an image that has no `etcd` command.
-const BROKEN_TAG: &str = "99.0.1";
+mod lifecycle;
+mod manual;
+mod moves;
+mod nodes;
+mod recovery;
+mod traffic;
+
+use nodes::{KubeadmTest, LIMIT, SLOT};
 
 type KubeadmStep = fn(&KubeadmTest) -> Result<()>;
 
-const STEPS: [(&str, KubeadmStep); 6] = [
+const STEPS: [(&str, KubeadmStep); 12] = [
     ("joining two control-plane nodes", KubeadmTest::join),
+    ("aborting a move to Quorate", KubeadmTest::abort_move),
+    ("moving to Quorate", KubeadmTest::move_to_quorate),
     ("renewing the certificates", KubeadmTest::renew),
     ("upgrading the store", KubeadmTest::upgrade),
     ("rolling back a failed upgrade", KubeadmTest::roll_back),
+    ("restoring a backup", KubeadmTest::restore),
+    ("changing the address of a node", KubeadmTest::change_address),
+    ("replacing a control-plane node", KubeadmTest::replace),
+    ("moving back to etcd", KubeadmTest::move_to_etcd),
     ("removing a control-plane node", KubeadmTest::remove),
     ("starting a control plane on an external store", KubeadmTest::external),
 ];
 
 pub fn suite(programs: &Programs) -> Result<()> {
     super::down(SLOT)?;
-    let test = KubeadmTest(super::up(SLOT, programs)?);
+    let test = KubeadmTest(super::up_with(SLOT, InitialStore::Etcd)?);
+    test.install(programs)?;
     for (number, (what, run)) in STEPS.iter().enumerate() {
         step("kubeadm", what, || run(&test))?;
-        wait_for("a write", LIMIT, || {
-            let manifest =
-                format!(r#"{{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {{"name": "step-{number}"}}}}"#);
-            test.0.kubectl("writing a ConfigMap").args(["apply", "-f", "-"]).input(manifest).run()
-        })?;
+        wait_for("a write", LIMIT, || test.write_config_map(&format!("step-{number}")))?;
     }
     let written = (0..STEPS.len()).map(|number| format!("step-{number}"));
     test.0.kubectl("reading the ConfigMaps").args(["get", "configmaps"]).args(written).run()?;
     super::down(SLOT)
-}
-
-struct KubeadmTest(KindCluster);
-
-impl KubeadmTest {
-    fn sh(&self, node: &str, script: &str) -> Result<String> {
-        let exec =
-            self.0.docker(format!("{node}: {script}")).args(["exec", node, "bash", "-euo", "pipefail", "-c", script]);
-        exec.limit(2 * LIMIT.as_secs()).output()
-    }
-
-    /// Runs the image's quoratectl in the first member's pod.
-    fn ctl(&self, command: &str) -> Result<String> {
-        let line = format!(
-            "-n kube-system exec etcd-{FIRST} -- quoratectl --endpoints https://127.0.0.1:2379 --cacert {PKI}/etcd/ca.crt \
-             --cert {PKI}/etcd/healthcheck-client.crt --key {PKI}/etcd/healthcheck-client.key {command}"
-        );
-        self.0.kubectl("running quoratectl").args(line.split(' ')).limit(30).output()
-    }
-
-    /// Waits until exactly these nodes have a member, and each of those members is a ready voter.
-    fn await_members(&self, nodes: &[&str]) -> Result<()> {
-        wait_for("the members", LIMIT, || {
-            let members = self.ctl("member list")?;
-            ensure!(members.lines().count() == nodes.len(), "{members}");
-            nodes.iter().try_for_each(|node| self.sh(node, "curl -fsS -m 5 http://127.0.0.1:2381/readyz").map(drop))
-        })
-    }
-
-    fn reset(&self, node: &str) -> Result<()> {
-        self.sh(node, "cp -r /etc/cni/net.d /root/; cp /var/lib/kubelet/config.yaml /root/kubelet.yaml; kubeadm reset --force; cp -r /root/net.d /etc/cni/")?;
-        self.0.kubectl("deleting a node").args(["delete", "node", node]).run()
-    }
-
-    fn join(&self) -> Result<()> {
-        self.0.load_archive(&SLOT.store_dir().join("image/store.tar"))?;
-        let key =
-            self.sh(FIRST, "kubeadm init phase upload-certs --upload-certs --config /kind/kubeadm.conf | tail -1")?;
-        let join = self.sh(FIRST, "kubeadm token create --print-join-command")?;
-        for node in &NODES[1..] {
-            self.reset(node)?;
-            // The API server's manifest mounts the audit policy, and a locally built node imports these images only on a control plane.
-            self.sh(
-                node,
-                "mkdir -p /etc/kubernetes/audit
-                 printf 'apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: None}]' > /etc/kubernetes/audit/policy.yaml
-                 [ ! -e /kind/images/control-plane.tar ] || ctr -n k8s.io images import /kind/images/control-plane.tar",
-            )?;
-            let (join, key) = (join.trim(), key.trim());
-            self.sh(node, &format!("{join} --control-plane --certificate-key {key} --skip-phases preflight"))?;
-        }
-        self.await_members(&NODES)
-    }
-
-    fn renew(&self) -> Result<()> {
-        let served = "openssl s_client -connect 127.0.0.1:2379 < /dev/null 2> /dev/null || true";
-        let is_current = format!(
-            "diff <(({served}) | openssl x509 -noout -serial) <(openssl x509 -noout -serial -in {PKI}/etcd/server.crt)"
-        );
-        for node in NODES {
-            let process = self.sh(node, "pgrep -x etcd")?;
-            self.sh(node, "for name in etcd-server etcd-peer etcd-healthcheck-client apiserver-etcd-client; do kubeadm certs renew $name; done")?;
-            wait_for("the new certificate", LIMIT, || self.sh(node, &is_current))?;
-            ensure!(self.sh(node, "pgrep -x etcd")? == process, "the member on {node} restarted");
-        }
-        self.await_members(&NODES)
-    }
-
-    /// Sets `imageTag` in the cluster's configuration, and gives that tag to `image` on every node.
-    fn select_image(&self, image: &str, tag: &str) -> Result<()> {
-        for node in NODES {
-            self.sh(node, &format!("ctr -n k8s.io images tag --force {image} {STORE_REPOSITORY}/etcd:{tag}"))?;
-        }
-        let kubectl = "kubectl --kubeconfig /etc/kubernetes/admin.conf -n kube-system";
-        let edit = format!(
-            "{kubectl} get configmap kubeadm-config -o yaml | sed 's/imageTag: .*/imageTag: {tag}/' | {kubectl} replace -f -"
-        );
-        self.sh(FIRST, &edit).map(drop)
-    }
-
-    fn upgrade_node(&self, node: &str, timeout: &str) -> Result<String> {
-        let config = format!(
-            "apiVersion: kubeadm.k8s.io/v1beta4\nkind: UpgradeConfiguration\ntimeouts: {{upgradeManifests: {timeout}}}"
-        );
-        let upgrade =
-            "kubeadm upgrade node phase control-plane --certificate-renewal=false --config /root/upgrade.yaml";
-        self.sh(node, &format!("echo '{config}' > /root/upgrade.yaml; {upgrade} 2>&1"))
-    }
-
-    fn require_tag(&self, node: &str, tag: &str) -> Result<()> {
-        self.sh(node, &format!("grep 'image: {STORE_REPOSITORY}/etcd:{tag}' /etc/kubernetes/manifests/etcd.yaml"))
-            .map(drop)
-    }
-
-    fn upgrade(&self) -> Result<()> {
-        self.select_image(&format!("{STORE_REPOSITORY}/etcd:{STORE_TAG}"), NEWER_TAG)?;
-        for node in NODES {
-            self.upgrade_node(node, "4m")?;
-            self.require_tag(node, NEWER_TAG)?;
-        }
-        self.await_members(&NODES)
-    }
-
-    fn roll_back(&self) -> Result<()> {
-        let node = NODES[1];
-        self.select_image(super::BUSYBOX, BROKEN_TAG)?;
-        let failure = self.upgrade_node(node, "40s").err().context("the upgrade to a broken image succeeded")?;
-        ensure!(format!("{failure:#}").contains("rolled the state back"), "{failure:#}");
-        self.require_tag(node, NEWER_TAG)?;
-        self.select_image(&format!("{STORE_REPOSITORY}/etcd:{STORE_TAG}"), NEWER_TAG)?;
-        self.await_members(&NODES)?;
-        // If the cluster stays unavailable, kubeadm up to 1.36 also runs this copy. It must not replace the member's newer files.
-        self.sh(
-            node,
-            "cp -r $(ls -d /etc/kubernetes/tmp/kubeadm-backup-etcd-* | tail -1) /var/lib/etcd; pkill -x etcd; sleep 3",
-        )?;
-        self.await_members(&NODES)
-    }
-
-    fn remove(&self) -> Result<()> {
-        self.reset(NODES[2])?;
-        self.await_members(&NODES[..2])
-    }
-
-    /// Makes the removed node a cluster of its own, whose store is a member that kubeadm does not manage.
-    fn external(&self) -> Result<()> {
-        let script =
-            super::rig_file("external-store.sh")?.replace("@IMAGE@", &format!("{STORE_REPOSITORY}/etcd:{STORE_TAG}"));
-        self.sh(NODES[2], &script).map(drop)
-    }
 }
