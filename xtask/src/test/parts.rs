@@ -115,7 +115,7 @@ pub static PARTS: &[TestPart] = {
             let examples = crate::ecosystem::build_examples()?;
             cargo::ignored_tests(run.part, &run.programs()?, &[("QUORATE_EXAMPLES", examples.path())])
         }),
-        full("kubeadm", Code, &[Build, Kind], |run| kind::kubeadm::suite(&run.programs()?)),
+        full("kubeadm", Tree, &[Build, Kind], |run| kind::kubeadm::suite(&run.programs()?)),
         full("client-releases", Code, &[Build, History, Servers, Utilities, Python], |run| {
             clients::released::check_rust_and_run_tests(&run.programs()?)
         }),
