@@ -1,5 +1,6 @@
 //! Sends the requests of [`quorate_member::restore_agreement`], and explains why a restore is waiting.
 
+use std::io::ErrorKind;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -22,9 +23,8 @@ use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 const PAUSE_MS_MAX: u64 = 400;
 /// Members that are started together agree within this time, so a shorter wait is not logged.
 const QUIET_FOR: Duration = Duration::from_secs(1);
-/// A round that takes this long has met an address that neither answers nor refuses the connection.
-const SILENT_ROUND: Duration = Duration::from_millis(1_500);
-/// How long a member that could restore alone waits for a silent one, which may be loading the data that it has just restored.
+/// How long a member that could restore alone waits for one that neither answers nor refuses the connection. That one may be reading
+/// the snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) enum Agreed {
@@ -47,6 +47,14 @@ pub(super) struct RestoreProposer<'a> {
 
 fn fresh_identity() -> Result<RestoreIdentity> {
     Ok(RestoreIdentity { cluster_id: crate::random()?.max(1), stamp: crate::recovery::stamp()? })
+}
+
+/// Whether the error shows that no process listens at the address.
+fn is_closed_port(error: &anyhow::Error) -> bool {
+    error
+        .root_cause()
+        .downcast_ref::<std::io::Error>()
+        .is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
 fn replies(answers: &[Result<RestoreReply>]) -> Vec<RestoreReply> {
@@ -91,21 +99,26 @@ impl RestoreProposer<'_> {
     /// Restores as the only member, unless another member goes first or still runs with other data.
     async fn go_alone(&self) -> Result<Agreed> {
         let (mut wait, mut heard_at) = (RestoreWait::new(), Instant::now());
+        // Whether each member's last reply promised to add this one. Such a member is silent while it loads its data, however long.
+        let mut promised = vec![false; self.others.len()];
         loop {
-            let asked_at = Instant::now();
             let answers = join_all(self.others.iter().map(|urls| self.ask_alone(urls))).await;
             let replies = replies(&answers);
             if replies.contains(&RestoreReply::Added) {
                 return Ok(Agreed::Join);
             }
-            let is_unopposed = replies.iter().all(|reply| *reply == RestoreReply::OtherSetup);
+            for (has_promised, answer) in promised.iter_mut().zip(&answers) {
+                *has_promised = answer.as_ref().map_or(*has_promised, |reply| *reply == RestoreReply::Busy);
+            }
+            let is_unopposed =
+                replies.iter().all(|reply| *reply == RestoreReply::OtherSetup) && !promised.contains(&true);
             if !is_unopposed {
                 heard_at = Instant::now();
             }
-            let may_be_loading =
-                replies.len() < answers.len() && asked_at.elapsed() > SILENT_ROUND && heard_at.elapsed() < SILENCE_MAX;
+            let is_silent = |answer: &Result<RestoreReply>| answer.as_ref().is_err_and(|error| !is_closed_port(error));
+            let may_be_starting = answers.iter().any(is_silent) && heard_at.elapsed() < SILENCE_MAX;
             let identity = fresh_identity()?;
-            if is_unopposed && !may_be_loading && self.acceptor().decide(identity) {
+            if is_unopposed && !may_be_starting && self.acceptor().decide(identity) {
                 return Ok(Agreed::Restore(identity));
             }
             wait.pause(self, &answers).await?;
@@ -113,25 +126,29 @@ impl RestoreProposer<'_> {
     }
 
     async fn ask_alone(&self, urls: &[String]) -> Result<RestoreReply> {
-        let asked_at = Instant::now();
         let answer = self.ask(urls, RestoreRequest::Join { is_alone: true }).await;
         let needs_quorum = match &answer {
             Ok(RestoreReply::Added | RestoreReply::Busy | RestoreReply::OtherSetup) => false,
             // The flag overrides a member that runs without a quorum, as it does in a recovery.
             Ok(_) => self.args.force_new_cluster,
             // A member before release 0.6 closes the connection, but can say that it has a quorum.
-            Err(_) => asked_at.elapsed() < SILENT_ROUND,
+            Err(error) => !is_closed_port(error),
         };
         if !needs_quorum {
             return answer;
         }
         let hello = Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(self.args));
-        let Frame::Members { config, .. } = transport::ask_members(urls, self.tls, &hello).await? else {
-            return answer;
-        };
         let own = &self.args.initial_advertise_peer_urls;
-        let has_own = config.members.values().any(|info| share_an_address(&info.peer_urls, own));
-        Ok(if has_own { RestoreReply::NotRestored } else { RestoreReply::OtherSetup })
+        if let Ok(Frame::Members { config, .. }) = transport::ask_members(urls, self.tls, &hello).await {
+            if config.members.values().any(|info| share_an_address(&info.peer_urls, own)) {
+                return Ok(RestoreReply::NotRestored);
+            }
+            // The member may have finished its restore in between. Ask it again instead of taking it for another cluster.
+            if answer.is_err() {
+                return self.ask(urls, RestoreRequest::Join { is_alone: true }).await;
+            }
+        }
+        answer.map(|_| RestoreReply::OtherSetup)
     }
 
     async fn ask(&self, urls: &[String], request: RestoreRequest) -> Result<RestoreReply> {
