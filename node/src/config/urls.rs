@@ -24,7 +24,8 @@ pub(crate) fn host_and_port(url: &str) -> Result<String> {
 /// Whether two URL lists share a host and port. The scheme is ignored.
 pub(crate) fn share_an_address(some: &[String], others: &[String]) -> bool {
     let addresses = |urls: &[String]| urls.iter().filter_map(|url| host_and_port(url).ok()).collect::<Vec<_>>();
-    addresses(some).iter().any(|address| addresses(others).contains(address))
+    let others = addresses(others);
+    addresses(some).iter().any(|address| others.contains(address))
 }
 
 /// Whether the URL's host is `localhost` or a loopback address. Other names are not resolved.

@@ -1,13 +1,14 @@
 //! Accepts and serves incoming connections from other members.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 use quorate_member::objection::PeerCall;
 use quorate_member::{MemberInput, ReadLevel};
+use quorate_process::locked;
 use quorate_raft::frame as envelope;
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::MemberId;
@@ -169,7 +170,7 @@ async fn ask_for_start(stream: &mut Stream, recorded: Boot) -> Result<Boot> {
 }
 
 async fn share_known_starts(stream: &mut Stream, local: &Local, to: MemberId) -> Result<()> {
-    let (_, config) = local.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let (_, config) = locked(&local.members).clone();
     let mut starts = local.identities.known_starts();
     starts.retain(|start| start.member != to && !config.removed.contains(&start.member));
     write_frame(stream, &Frame::Identity(IdentityMessage::KnownStarts(starts))).await
@@ -222,7 +223,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         }
         // If this directory has no record of the member that belongs at this address, it is an early copy of the caller's. Halting the
         // caller too would cost the cluster a second member.
-        let (_, config) = local.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (_, config) = locked(&local.members).clone();
         let is_early_copy = !config.contains(hello.to) && !config.removed.contains(&hello.to);
         return Err(Refused { why, halts: is_twin && !is_early_copy });
     }
@@ -241,7 +242,7 @@ async fn members(stream: &mut Stream, local: &Local) -> Result<()> {
     tokio::time::timeout(MEMBERS_TIMEOUT, view)
         .await
         .context("no leader confirmed the cluster configuration in time")???;
-    let (at, config) = local.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let (at, config) = locked(&local.members).clone();
     let (cluster_id, incarnation) = (local.hello.cluster_id, local.hello.incarnation);
     let started = local.identities.started();
     let answer = Frame::Members { cluster_id, incarnation, at, config: (*config).clone(), started };

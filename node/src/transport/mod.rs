@@ -34,12 +34,13 @@ pub(crate) mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwapOption;
 use bytes::{Bytes, BytesMut};
 use quorate_datadir::checkpoints::Snapshots;
 use quorate_member::{ForwardRefusal, MemberInput, PeerMessage, PeerVersions};
+use quorate_process::locked;
 use quorate_raft::types::{ConfigId, Index, MemberId, Membership, Term, Time};
 use quorate_raft::wire::Msg;
 use tokio::sync::mpsc;
@@ -116,7 +117,7 @@ pub(crate) struct PeerAddress {
 impl Local {
     /// Returns the URLs to try, in order.
     pub(crate) fn urls_of(&self, id: MemberId) -> Vec<String> {
-        let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = locked(&self.addresses);
         let Some(PeerAddress { stored, announced }) = addresses.get(&id) else { return Vec::new() };
         // A member that is given no peer URL announces a loopback address, which is of no use on another machine.
         let is_useful = |url: &&String| {
@@ -128,13 +129,13 @@ impl Local {
 
     pub(crate) fn learn_urls(&self, id: MemberId, urls: &[String]) {
         if !urls.is_empty() {
-            self.addresses.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().stored = urls.to_vec();
+            locked(&self.addresses).entry(id).or_default().stored = urls.to_vec();
         }
     }
 
     /// Records the peer URLs in the hello of a member that has been admitted.
     fn learn_announced_urls(&self, hello: &Hello) {
-        let mut addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut addresses = locked(&self.addresses);
         addresses.entry(hello.member).or_default().announced.clone_from(&hello.peer_urls);
     }
 }
@@ -259,7 +260,7 @@ impl Peers {
 
     /// Stores the committed configuration, which is sent to members that ask to join.
     pub(crate) fn set_committed(&self, at: ConfigId, config: Arc<Membership>) {
-        *self.local.members.lock().unwrap_or_else(PoisonError::into_inner) = (at, config);
+        *locked(&self.local.members) = (at, config);
     }
 
     fn peer(&mut self, id: MemberId) -> &mut Peer {

@@ -1,9 +1,10 @@
 //! Logs the refusals of peers without repeating them. A refused peer connects again twice a second.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use quorate_process::locked;
 use quorate_raft::types::MemberId;
 
 use super::Refused;
@@ -16,7 +17,7 @@ pub(super) struct RefusalLog(Mutex<VecDeque<(Instant, MemberId, Refused)>>);
 
 impl RefusalLog {
     pub(super) fn note(&self, member: MemberId, refused: &Refused) {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = locked(&self.0);
         recent.retain(|(at, ..)| at.elapsed() < REPEAT_AFTER);
         let is_new = !recent.iter().any(|(_, other, earlier)| (*other, earlier) == (member, refused));
         if is_new && recent.len() < REMEMBERED_MAX {

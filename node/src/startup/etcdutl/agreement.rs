@@ -1,7 +1,7 @@
 //! Sends the requests of [`quorate_member::restore_agreement`], and explains why a restore is waiting.
 
 use std::io::ErrorKind;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -10,6 +10,7 @@ use quorate_member::restore_agreement::{
     RestoreAcceptor, RestoreBallot, RestoreIdentity, RestoreReply, RestoreRequest, RestoreStep, RestoreSubject,
     next_step,
 };
+use quorate_process::locked;
 use quorate_raft::types::MemberId;
 use quorate_state::history::FIRST_INCARNATION;
 
@@ -163,7 +164,7 @@ impl RestoreProposer<'_> {
     }
 
     fn acceptor(&self) -> MutexGuard<'_, RestoreAcceptor> {
-        self.acceptor.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(self.acceptor)
     }
 }
 

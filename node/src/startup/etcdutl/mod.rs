@@ -7,7 +7,7 @@ mod agreement;
 mod late_members;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use anyhow::{Context, Result};
 use quorate_backup::BackupFile;
@@ -15,6 +15,7 @@ use quorate_datadir::etcd::EtcdutlOutput;
 use quorate_datadir::layout::LOG;
 use quorate_datadir::swap;
 use quorate_member::restore_agreement::{RestoreAcceptor, RestoreSubject};
+use quorate_process::locked;
 use quorate_raft::types::{MemberId, Membership};
 use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
@@ -50,7 +51,7 @@ pub(super) async fn restore(
     let is_alone = config.members.len() == 1;
     let acceptor = Mutex::new(RestoreAcceptor::new(is_alone.then_some(own)));
     let answer = |RestoreCall { caller, subject: other, request, .. }| {
-        let mut acceptor = acceptor.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut acceptor = locked(&acceptor);
         subject.mismatch(other, request).unwrap_or_else(|| acceptor.answer(caller, request))
     };
     let others = if is_alone {
