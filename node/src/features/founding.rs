@@ -4,12 +4,16 @@ use quorate_state::{Command, Feature, RestoreCommand};
 
 use crate::engine::handle::Handle;
 
-/// Proposes a founding ID if the cluster can have one and has none. Several members may do so at once, and the first proposal wins.
-pub(crate) async fn assign_if_missing(handle: &Handle) {
+/// Whether the cluster can have a founding ID and has none.
+pub(crate) fn is_missing(handle: &Handle) -> bool {
     let overview = handle.overview();
     let is_possible = overview.require(Feature::FoundingIds).is_ok() && overview.catalog().site().is_primary();
-    if is_possible
-        && overview.catalog().founding_id().is_none()
+    is_possible && overview.catalog().founding_id().is_none()
+}
+
+/// Proposes a founding ID if it is missing. Several members may do so at once, and the first proposal wins.
+pub(crate) async fn assign_if_missing(handle: &Handle) {
+    if is_missing(handle)
         && let Ok(founding_id) = crate::random()
         && let Err(error) = handle.propose(&Command::Restore(RestoreCommand::SetFoundingId { founding_id })).await
     {

@@ -18,15 +18,19 @@ const WAIT_MAX: Duration = Duration::from_micros(3 * INITIAL_MEMBERS_WAIT_US);
 
 pub(super) async fn run(handle: Handle, local: Arc<Local>, registers: Registers) {
     let mut leaderless_at = Instant::now();
-    while !is_complete(&handle, &local, &registers) && leaderless_at.elapsed() < WAIT_MAX {
-        if handle.status().raft.leader.is_none() {
+    loop {
+        let has_leader = handle.status().raft.leader.is_some();
+        if !has_leader {
             leaderless_at = Instant::now();
+        }
+        // A restored member has the other entries before it has a leader. Its first session tokens must carry the founding ID too.
+        let can_finish = is_complete(&handle, &local, &registers) || leaderless_at.elapsed() >= WAIT_MAX;
+        if can_finish && (has_leader || !founding::is_missing(&handle)) {
+            break;
         }
         sleep(INITIALIZATION_POLL).await;
     }
-    if handle.status().raft.leader.is_some() {
-        founding::assign_if_missing(&handle).await;
-    }
+    founding::assign_if_missing(&handle).await;
     handle.shared.initialized.send_replace(true);
     let (agreed, limit) = (handle.overview().cluster_version(), local.hello.version);
     if agreed > limit {
