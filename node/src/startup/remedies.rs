@@ -30,10 +30,11 @@ pub(super) fn replace(args: &Args) -> String {
         return BY_OPERATOR.to_owned();
     }
     format!(
-        "If its own, current data directory still exists, put that back. Otherwise, to replace it under a new id, stop it, move {} \
-         aside, {}, and start it with its usual flags followed by those that the second command prints. The first command fails harmlessly if the member was \
-         already removed. If no majority remains, or if you meant to restore or re-create the cluster, see \
-         docs/operate/recovery.md#halted-members",
+        "Do nothing if a member named {} serves again, because this message is then outdated. If its own, current data directory still \
+         exists, put that back. Otherwise, to replace it under a new id, stop it, move {} aside, {}, and start it with its usual flags \
+         followed by those that the second command prints. Skip the first command if the member is no longer listed. If no majority \
+         remains, or if you meant to restore or re-create the cluster, see docs/operate/recovery.md#halted-members",
+        args.name,
         args.data_dir.display(),
         commands(args, &args.name)
     )
