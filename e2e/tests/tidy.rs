@@ -94,11 +94,11 @@ fn pure_crates_use_no_clock_randomness_async_code_or_hash_ordering() {
 }
 
 #[test]
-fn only_the_call_that_configures_name_services_is_unsafe() {
+fn only_the_calls_that_configure_the_c_library_are_unsafe() {
     let lint = ["unsafe", "code"].join("_");
     let mut files = rust_files(&root());
     files.retain(|file| std::fs::read_to_string(file).expect("source files are text").contains(&lint));
-    assert_eq!(files, [root().join("common/process/src/name_services.rs")]);
+    assert_eq!(files, [root().join("common/process/src/c_library.rs")]);
 }
 
 /// The top-level directories as layers, lowest first. A crate may depend on crates in its own directory and in the directories of

@@ -1,10 +1,10 @@
 //! Process setup shared by all programs: file permissions, resource limits, logging and output.
 
+mod c_library;
 mod log;
-mod name_services;
 
+pub use c_library::restrict_name_services;
 pub use log::{Log, log, lost_lines};
-pub use name_services::restrict_name_services;
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,6 +19,9 @@ const MACOS_OPEN_MAX: u64 = 10_240;
 /// [`restrict_name_services`].
 pub fn prepare() {
     restrict_name_services();
+    if getrlimit(Resource::As).current.is_some() {
+        c_library::share_one_heap();
+    }
     umask(Mode::RWXG | Mode::RWXO);
     for resource in [Resource::Nofile, Resource::Fsize] {
         let limit = getrlimit(resource);
