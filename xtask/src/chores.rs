@@ -71,7 +71,10 @@ pub fn generate() -> Result<()> {
     };
     // Generate the protobuf code first and separately, because the other crates compile only if that code is up to date.
     update(&["--test", "generated"], &[])?;
-    update(&["--tests"], &["crd::", "chart::", "objects::", "network::", "reference"])
+    // A test program with a harness of its own accepts only one filter.
+    ["crd::", "chart::", "objects::", "network::", "reference"]
+        .iter()
+        .try_for_each(|filter| update(&["--tests"], &[filter]))
 }
 
 pub fn sim(args: &[String]) -> Result<()> {
