@@ -15,6 +15,9 @@ use crate::log::{
     META_NAME, Options, RESERVE_NAME, Segments, Tail, UNFINISHED_SUFFIX, failed, segment_id_of, segment_name,
 };
 
+/// Recovery reads a segment in pieces of this size, so that it needs no more memory than the running member did.
+const WINDOW_BYTES: u64 = 256 << 10;
+
 /// The result of recovery, from which `Log::open` builds the log.
 pub(crate) struct Found {
     pub(crate) hard: HardState,
@@ -71,8 +74,8 @@ pub(crate) fn recover<D: Disk>(
         let is_last = position + 1 == ids.len();
         let mut walk = Walk::read(disk, *id, &newest.identity, tail.as_ref())?;
         replay.segments.open(*id);
-        walk.replay(&mut replay)?;
-        let cut = walk.end(is_last, &newest)?;
+        walk.replay(disk, &mut replay)?;
+        let cut = walk.end(disk, is_last, &newest)?;
         if let Some(dirty) = cut {
             tail_was_cut = true;
             disk.zero_fill(walk.tail.file, dirty.0, dirty.1 - dirty.0)
@@ -189,10 +192,31 @@ fn remove_leftovers<D: Disk>(disk: &mut D, names: &[String], live: &[u64]) -> Re
     Ok(())
 }
 
+/// The part of a segment file that was read last.
+struct SegmentWindow {
+    file: FileId,
+    file_bytes: u64,
+    start: u64,
+    bytes: Vec<u8>,
+}
+
+impl SegmentWindow {
+    /// Returns `len_bytes` bytes from `offset`, or fewer at the end of the file.
+    fn read<D: Disk>(&mut self, disk: &mut D, name: &str, offset: u64, len_bytes: u64) -> Result<&[u8], LogError> {
+        let (offset, end) = (offset.min(self.file_bytes), (offset + len_bytes).min(self.file_bytes));
+        if offset < self.start || end > self.start + self.bytes.len() as u64 {
+            self.start = offset;
+            self.bytes.resize((end.max(offset + WINDOW_BYTES).min(self.file_bytes) - offset) as usize, 0);
+            disk.read_at(self.file, offset, &mut self.bytes).map_err(failed("reading", name))?;
+        }
+        Ok(&self.bytes[(offset - self.start) as usize..(end - self.start) as usize])
+    }
+}
+
 /// The progress of replaying one segment.
 struct Walk {
     name: String,
-    bytes: Vec<u8>,
+    window: SegmentWindow,
     tail: Tail,
     first: bool,
 }
@@ -208,10 +232,9 @@ impl Walk {
         let file = disk.open(&name).map_err(failed("opening", &name))?;
         disk.sync_and_forget(file).map_err(failed("flushing", &name))?;
         let len_bytes = disk.len_bytes(file).map_err(failed("measuring", &name))?;
-        let mut bytes = vec![0u8; len_bytes as usize];
-        disk.read_at(file, 0, &mut bytes).map_err(failed("reading", &name))?;
-        let header =
-            SegmentHeader::decode(&bytes).ok_or_else(|| corrupt(&name, 0, "the segment header cannot be read"))?;
+        let mut window = SegmentWindow { file, file_bytes: len_bytes, start: 0, bytes: Vec::new() };
+        let header = SegmentHeader::decode(window.read(disk, &name, 0, BLOCK_BYTES as u64)?)
+            .ok_or_else(|| corrupt(&name, 0, "the segment header cannot be read"))?;
         let is_ours = header.identity == *identity && header.segment_id == id;
         if !is_ours {
             return Err(corrupt(&name, 0, format!("it belongs to {:?}", header.identity)));
@@ -233,12 +256,12 @@ impl Walk {
             held: BatchEntries::default(),
             header,
         };
-        Ok(Walk { name, bytes, tail, first: before.is_none() })
+        Ok(Walk { name, window, tail, first: before.is_none() })
     }
 
     /// Replays batches until one is invalid or out of sequence.
-    fn replay(&mut self, replay: &mut Replay) -> Result<(), LogError> {
-        while let Some((header, crc, body)) = self.next_batch() {
+    fn replay<D: Disk>(&mut self, disk: &mut D, replay: &mut Replay) -> Result<(), LogError> {
+        while let Some((header, crc, body)) = self.next_batch(disk)? {
             let offset_bytes = self.tail.offset_bytes;
             let bad = |what: String| corrupt(&self.name, offset_bytes, what);
             let body_bytes = body.len();
@@ -253,33 +276,38 @@ impl Walk {
         Ok(())
     }
 
-    fn next_batch(&self) -> Option<(BatchHeader, u32, Bytes)> {
-        let at = self.tail.offset_bytes as usize;
-        let rest = self.bytes.get(at..)?;
-        let (header, crc) = BatchHeader::decode(rest, &self.tail.header)?;
-        let body = rest.get(HEADER_BYTES..HEADER_BYTES.checked_add(header.body_bytes as usize)?)?;
+    fn next_batch<D: Disk>(&mut self, disk: &mut D) -> Result<Option<(BatchHeader, u32, Bytes)>, LogError> {
+        let at = self.tail.offset_bytes;
+        let front = self.window.read(disk, &self.name, at, HEADER_BYTES as u64)?;
+        let Some((header, crc)) = BatchHeader::decode(front, &self.tail.header) else { return Ok(None) };
+        let body = self.window.read(disk, &self.name, at + HEADER_BYTES as u64, header.body_bytes.into())?;
         let whole = header.seq == self.tail.seq + 1
             && header.chain == self.tail.chain
+            && body.len() == header.body_bytes as usize
             && crc32c::crc32c(body) == header.body_crc;
-        // Copy the body, so that a long-lived entry does not keep the whole segment in memory.
-        whole.then(|| (header, crc, Bytes::copy_from_slice(body)))
+        Ok(whole.then(|| (header, crc, Bytes::copy_from_slice(body))))
     }
 
     /// Classifies the bytes after the last valid batch. Returns the range of a torn batch, which the caller must zero.
-    fn end(&self, is_last: bool, newest: &MetaSlot) -> Result<Option<(u64, u64)>, LogError> {
-        let at = self.tail.offset_bytes as usize;
+    fn end<D: Disk>(&mut self, disk: &mut D, is_last: bool, newest: &MetaSlot) -> Result<Option<(u64, u64)>, LogError> {
+        let at = self.tail.offset_bytes;
         if self.tail.seq < self.tail.header.first_seq {
             let what =
                 if self.first { "the segment's first batch cannot be read" } else { "its checkpoint cannot be read" };
-            return Err(corrupt(&self.name, at as u64, what));
+            return Err(corrupt(&self.name, at, what));
         }
-        let expected_seq = self.tail.seq + 1;
-        for offset in (at..self.bytes.len()).step_by(BLOCK_BYTES) {
-            if let Some((later, _)) = BatchHeader::decode(&self.bytes[offset..], &self.tail.header)
+        let (expected_seq, mut dirty_end) = (self.tail.seq + 1, None);
+        for offset in (at..self.tail.len_bytes).step_by(BLOCK_BYTES) {
+            let block = self.window.read(disk, &self.name, offset, BLOCK_BYTES as u64)?;
+            if *block == [0; BLOCK_BYTES][..block.len()] {
+                continue;
+            }
+            dirty_end = Some(offset + block.len() as u64);
+            if let Some((later, _)) = BatchHeader::decode(block, &self.tail.header)
                 && later.seq > expected_seq
             {
                 let what = format!("batch {expected_seq} was durable (batch {} follows) but cannot be read", later.seq);
-                return Err(corrupt(&self.name, at as u64, what));
+                return Err(corrupt(&self.name, at, what));
             }
         }
         if is_last && newest.durable_seq >= expected_seq {
@@ -287,16 +315,13 @@ impl Walk {
                 "batch {expected_seq} was durable (the durable sequence is {}) but cannot be read",
                 newest.durable_seq
             );
-            return Err(corrupt(&self.name, at as u64, what));
+            return Err(corrupt(&self.name, at, what));
         }
-        let rest = &self.bytes[at.min(self.bytes.len())..];
-        let Some(dirty_end) = rest.iter().rposition(|byte| *byte != 0) else { return Ok(None) };
-        if !is_last {
+        if dirty_end.is_some() && !is_last {
             // The log rotates only after the last batch is durable, so this cannot be a torn write.
-            return Err(corrupt(&self.name, at as u64, "unexpected data after the last batch of a finished segment"));
+            return Err(corrupt(&self.name, at, "unexpected data after the last batch of a finished segment"));
         }
-        let end = (at + dirty_end + 1).next_multiple_of(BLOCK_BYTES).min(self.bytes.len());
-        Ok(Some((at as u64, end as u64)))
+        Ok(dirty_end.map(|end| (at, end)))
     }
 }
 
