@@ -26,8 +26,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crate::model::cluster_version::ClusterVersion;
 use crate::model::codec::{DecodeError, get_i64, get_u8, get_u16, get_u64, put_bytes, put_i64, put_u64};
 use crate::model::hash;
+use crate::model::kv::KeyRange;
 use crate::model::lease::{LEASE_BYTES, Lease};
-use crate::model::version::{ChangePosition, KeyValue, KeyValueFields};
+use crate::model::version::{ChangePosition, KeyValue, KeyValueFields, VERSION_OVERHEAD_BYTES};
 use crate::storage::catalog;
 use crate::storage::catalog::Catalog;
 use crate::storage::leases::Leases;
@@ -53,6 +54,11 @@ const END: u8 = 2;
 const LEASE: u8 = 3;
 /// Catalog records follow the lease records. Like those, they exist only if the cluster version supports them.
 const CATALOG_ENTRY: u8 = 4;
+/// The bytes of a version's record besides its key and value.
+const RECORD_OVERHEAD_BYTES: u64 = 57;
+const LEASE_RECORD_BYTES: u64 = 25;
+/// Covers the headers of a run and the blocks of its file and directory.
+const RUN_OVERHEAD_BYTES: u64 = 32 << 10;
 /// A position after every change. It is stored as `first_unpruned` if compaction has already removed the versions that all retained
 /// changes replaced.
 const AFTER_ALL: ChangePosition = (i64::MAX, u32::MAX);
@@ -402,6 +408,11 @@ impl RunHeader {
         }
     }
 
+    /// Whether compaction had removed `version`, which `next` follows in the order of key and revision.
+    fn has_removed(&self, version: &KeyValue, next: &KeyValue) -> bool {
+        next.at() < self.first_unpruned && version.mod_revision() < next.mod_revision() && version.key() == next.key()
+    }
+
     fn put(&self, out: &mut BytesMut) {
         put_u64(out, self.applied_index);
         out.put_u8(u8::from(self.follows.is_some()));
@@ -666,6 +677,8 @@ pub struct Restorer {
     leases: Leases,
     catalog: Catalog,
     changes: Vec<KeyValue>,
+    /// The size of `changes` after their obsolete versions were last dropped.
+    pruned_bytes: u64,
     hash: u64,
     size_bytes: u64,
     merge: Option<Merge>,
@@ -680,6 +693,12 @@ impl Restorer {
                 return Err(RestoreError::Chunk { sequence, found: ChunkDamage::AfterLast });
             }
             self.end_run();
+            let state_bytes = self.ended.last().map_or(0, |(newest, _)| newest.size_bytes).max(self.pruned_bytes);
+            let is_full_run_next = decoded.header.as_ref().is_some_and(|header| header.follows.is_none());
+            // The margin limits how often the changes are sorted.
+            if is_full_run_next || self.size_bytes > state_bytes + state_bytes / 16 {
+                self.prune_changes();
+            }
         }
         self.run.take(&mut decoded)?;
         self.hash = self.hash.wrapping_add(decoded.hash);
@@ -691,13 +710,28 @@ impl Restorer {
         }
         if self.merge.is_none() {
             let newest = self.ended.last().map_or(header, |(newest, _)| newest);
-            let mut changes = std::mem::take(&mut self.changes);
-            // Use the stable sort, which is fast on input that consists of several sorted sequences.
-            changes.sort_by(|a, b| (a.key(), a.mod_revision()).cmp(&(b.key(), b.mod_revision())));
-            self.merge = Some(Merge::new(newest.clone(), changes));
+            self.merge = Some(Merge::new(newest.clone(), std::mem::take(&mut self.changes)));
         }
         let merge = self.merge.as_mut().expect("the merge was initialized above");
         decoded.versions.into_iter().try_for_each(|version| merge.push(version))
+    }
+
+    /// Sorts the changes, and drops those that compaction had removed by the end of the last run. Loading therefore needs little more
+    /// memory than the member used while it wrote the runs.
+    fn prune_changes(&mut self) {
+        let Some((newest, _)) = self.ended.last() else { return };
+        // Use the stable sort, which is fast on input that consists of several sorted sequences.
+        self.changes.sort_by(|a, b| (a.key(), a.mod_revision()).cmp(&(b.key(), b.mod_revision())));
+        self.changes.dedup_by(|next, version| {
+            let is_gone = newest.has_removed(version, next);
+            if is_gone {
+                self.hash = self.hash.wrapping_sub(hash::of_version(version));
+                self.size_bytes -= version.size_bytes();
+                std::mem::swap(version, next);
+            }
+            is_gone
+        });
+        self.pruned_bytes = self.size_bytes;
     }
 
     fn end_run(&mut self) {
@@ -767,18 +801,21 @@ impl Merge {
             Some(last) if last.mod_revision() >= version.mod_revision() => return Err(RestoreError::Order),
             Some(_) | None => {}
         }
+        if let Some(replaced) = self.group.pop_if(|last| self.header.has_removed(last, &version)) {
+            self.hash = self.hash.wrapping_add(hash::of_version(&replaced));
+            self.size_bytes += replaced.size_bytes();
+        }
         self.group.push(version);
         Ok(())
     }
 
-    /// Finishes the current key, dropping the versions that compaction had removed.
+    /// Finishes the current key, dropping the tombstones that compaction had removed.
     fn end_key(&mut self) {
         let first = self.header.first_change.unwrap_or(AFTER_ALL);
         let mut versions = self.group.drain(..).peekable();
         while let Some(version) = versions.next() {
             let at = version.at();
-            let is_replaced = versions.peek().is_some_and(|next| next.at() < self.header.first_unpruned);
-            if is_replaced || (version.is_tombstone() && at < first) {
+            if version.is_tombstone() && at < first {
                 self.hash = self.hash.wrapping_add(hash::of_version(&version));
                 self.size_bytes += version.size_bytes();
                 continue;
@@ -861,6 +898,20 @@ pub(crate) fn load_seed(parts: &[Bytes]) -> Option<State<TreeStore>> {
 }
 
 impl View {
+    /// An upper estimate of the file size of a full run. It takes O(log n).
+    pub fn full_run_bytes(&self) -> u64 {
+        let store = &self.state().store;
+        let versions_min = store.count(&KeyRange::all(), self.revision()).max(store.change_count()) as u64;
+        self.size_bytes() - versions_min * (VERSION_OVERHEAD_BYTES - RECORD_OVERHEAD_BYTES) + RUN_OVERHEAD_BYTES
+    }
+
+    /// An upper estimate of the file size of an incremental run with these changes. Every run repeats the leases and the catalog.
+    pub fn incremental_run_bytes(&self, changes: &[KeyValue]) -> u64 {
+        let catalog_bytes: u64 = self.catalog().entries().map(|(key, value)| catalog::entry_bytes(key, value)).sum();
+        let change_bytes: u64 = changes.iter().map(KeyValue::size_bytes).sum();
+        change_bytes + catalog_bytes + self.leases().len() as u64 * LEASE_RECORD_BYTES + RUN_OVERHEAD_BYTES
+    }
+
     /// Serializes the state as a full run. `meta` is stored with it and returned by [`crate::Machine::restore`].
     pub fn snapshot_chunks(&self, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::whole(self.clone(), meta)
@@ -870,5 +921,30 @@ impl View {
     /// contain all of those changes, in any order, as reported by [`crate::Applied::events`].
     pub fn change_chunks(&self, changes: Vec<KeyValue>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::changes(self, changes, follows, meta)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, Machine, Put};
+
+    #[test]
+    fn loading_drops_compacted_versions_before_it_has_read_all_runs() {
+        let (mut machine, mut restorer) = (Machine::new(), Restorer::default());
+        let whole: Vec<Bytes> = machine.view().snapshot_chunks(b"").collect();
+        let mut follows = RunEnd { index: 0, crc: check(&whole[0]).expect("a chunk").crc };
+        for _ in 0..20 {
+            let put = Command::Put(Put { key: "hot".into(), value: vec![0; 10_000].into(), ..Put::default() });
+            let changes =
+                machine.apply(follows.index + 1, 1, Some(&put)).events.into_iter().map(|event| event.kv).collect();
+            machine.apply(follows.index + 2, 1, Some(&Command::Compact { revision: machine.revision() }));
+            let mut chunks = machine.view().change_chunks(changes, follows, b"");
+            chunks.by_ref().for_each(|chunk| restorer.push(decode(&chunk, 0).expect("a chunk")).expect("fits"));
+            follows = RunEnd { index: follows.index + 2, crc: chunks.place().crc };
+            assert!(restorer.changes.len() <= 2, "{} versions are in memory", restorer.changes.len());
+        }
+        restorer.push(decode(&whole[0], 0).expect("a chunk")).expect("fits");
+        assert_eq!(restorer.into_state().expect("loads").0.whole_hash(), machine.state_hash());
     }
 }
