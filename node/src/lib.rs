@@ -26,12 +26,14 @@ pub use config::args::Args;
 pub use system::ids::hash;
 use system::ids::random;
 
+/// Services use half of the cores up to this limit. On two cores, two service threads used a sixth more CPU time per put than one.
+const SERVICE_THREADS_MAX: usize = 8;
+
 /// Runs a member until it is asked to stop or a fatal error occurs.
 pub(crate) fn run(args: Args, request_logs: api::RequestLogs) -> Result<()> {
     args.validate()?;
-    #[cfg(feature = "jemalloc")]
-    system::memory::configure_allocator();
-    let services = runtime("services", service_threads(std::thread::available_parallelism().map_or(1, usize::from)))?;
+    system::memory::Memory::open(&args.data_dir, args.quota_backend_bytes).configure_allocator();
+    let services = runtime("services", system::threads::half_of_cores().min(SERVICE_THREADS_MAX))?;
     // Peer traffic has its own thread, so that heartbeats never queue behind client requests.
     let peers = runtime("peers", 1)?;
     let result = services.block_on(startup::member(args, request_logs, peers.handle().clone()));
@@ -39,12 +41,6 @@ pub(crate) fn run(args: Args, request_logs: api::RequestLogs) -> Result<()> {
     peers.shutdown_background();
     services.shutdown_background();
     result
-}
-
-/// Returns the number of service threads: half of the cores, leaving the rest for the driver, log and apply threads that every write
-/// also needs. On two cores, two service threads used a sixth more CPU time per put than a single thread.
-fn service_threads(cores: usize) -> usize {
-    (cores / 2).clamp(1, 8)
 }
 
 fn runtime(name: &str, threads: usize) -> Result<tokio::runtime::Runtime> {

@@ -116,7 +116,7 @@ impl World {
                 && !member.is_corrupt
                 && member.clock.is_true()
                 && member.disk_slowness <= 2
-                && !member.storage.disk.is_limited()
+                && !member.storage.is_filled
         };
         let config = self.config();
         self.net.is_calm(self.now)

@@ -347,7 +347,8 @@ pub fn shape(rng: &mut Rng, profile: Profile) -> Shape {
     // In most runs, the link's queue is larger than the window of in-flight appends.
     let queue_bytes = inflight_bytes_max as u64 * 4 / *rng.pick(&[1, 1, 1, 8]).expect("not empty");
     let wire = (is_congested || rng.chance(300)).then_some(Wire { bytes_per_s, queue_bytes });
-    Shape {
+    let shape = Shape {
+        volume_bytes: None,
         voters: *rng.pick(&[1, 3, 3, 3, 3, 5]).expect("not empty"),
         clients: if is_congested { 4 } else { rng.between(2, 6) },
         think_us: if is_congested { 15_000 } else { rng.between(5_000, 60_000) },
@@ -373,7 +374,9 @@ pub fn shape(rng: &mut Rng, profile: Profile) -> Shape {
         mixed_leases: rng.chance(250),
         mixed_timeouts: rng.chance(300),
         watchers: usize::try_from(rng.below(4)).expect("a small number fits"),
-    }
+    };
+    // A congested run needs a long log, so that a slow follower gets no snapshot.
+    Shape { volume_bytes: (!is_congested).then_some((6 << 20) + 64 * shape.segment_bytes), ..shape }
 }
 
 /// Draws and injects faults until the time `until`.

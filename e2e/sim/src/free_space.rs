@@ -1,4 +1,5 @@
-//! Checks that the leader rejects writes that grow the store unless a majority of members has free disk space.
+//! Checks that the leader rejects writes that grow the store unless a majority of members has free disk space, and that no
+//! member fills a volume by itself.
 //!
 //! The production code in `quorate_member::disk_space` makes the decision. Each member measures its simulated volume, and the oracle
 //! inspects the disks independently.
@@ -19,10 +20,14 @@ impl World {
     /// Runs the driver's periodic check of free space and connected peers.
     pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let now = self.now;
+        let Some(storage) = self.members.get(&id).map(|member| &member.storage) else { return Ok(()) };
+        storage.limit_log();
+        let (sizing, is_filled) = (storage.sizing(), storage.is_filled);
         let Some(process) = self.alive(id, life) else { return Ok(()) };
         // Measuring fails if the machine crashed during a write. The failure of that write terminates the process, so there is nothing
         // to do here.
         let Ok(space) = process.log.space() else { return Ok(()) };
+        hold!(is_filled || !space.is_low, "I17 {id} has filled its own volume: {space:?}");
         if !space.is_low {
             // Restart the low-space timer. Small segments are created and deleted often, so a volume near the threshold can cross it
             // repeatedly.
@@ -34,7 +39,9 @@ impl World {
         }
         self.say(|| format!("{id} measures {space:?}"));
         self.at(now + DISK_SPACE_REPORT_EVERY_US, WorldEvent::Measure { member: id, life });
-        self.input(id, MemberInput::Space(OwnSpace { is_disk_low: space.is_low, ..OwnSpace::default() }))?;
+        let is_log_large = sizing.is_some_and(|sizing| space.log_bytes > sizing.log_bytes_max);
+        let own = OwnSpace { is_disk_low: space.is_low, is_log_large, sizing, ..OwnSpace::default() };
+        self.input(id, MemberInput::Space(own))?;
         self.input(id, MemberInput::Versions(versions))?;
         self.check_lease_expiry(id)
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::{Boot, ErrorVerdict, LogError, RepairStatus};
+use quorate_member::checkpointing::LogBacklog;
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
 use quorate_member::objection::{LOOPBACK_WAIT_US, StartingPoint};
 use quorate_member::{Lessor, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
@@ -64,6 +65,7 @@ impl Process {
             starting_point,
             boot,
             admitted: BTreeMap::new(),
+            backlog: LogBacklog::default(),
             log,
             machine,
             watch,
@@ -424,6 +426,7 @@ impl World {
                 member.is_lying = false;
             }
             member.storage.disk.heal();
+            member.storage.free_space();
             member.handling_us = 0;
             if member.rate_before.is_none() {
                 member.clock.set_rate(now, 1000);
@@ -434,8 +437,9 @@ impl World {
 
     /// Fills a member's disk. With `is_late`, the disk reports free space and accepts writes, but fails the flush.
     pub fn fill_disk(&mut self, id: MemberId, is_late: bool) {
-        if let Some(member) = self.members.get(&id) {
+        if let Some(member) = self.members.get_mut(&id) {
             let used = member.storage.disk.used_bytes();
+            member.storage.is_filled = true;
             member.storage.disk.refuse_late(is_late);
             if id.0.is_multiple_of(2) {
                 member.storage.disk.name_shortage(EDQUOT);
@@ -444,10 +448,10 @@ impl World {
         }
     }
 
-    /// Removes the disk's capacity limit.
+    /// Frees the space that [`World::fill_disk`] has taken.
     pub fn empty_disk(&mut self, id: MemberId) {
-        if let Some(member) = self.members.get(&id) {
-            member.storage.disk.set_capacity(None);
+        if let Some(member) = self.members.get_mut(&id) {
+            member.storage.free_space();
         }
     }
 

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_log::{Boot, ErrorVerdict, LogError};
+use quorate_member::checkpointing::LogBacklog;
+use quorate_member::sizing::{LogBytes, Sizing};
 use quorate_member::{CallError, ForwardRefusal, Lessor, MemberEffect, MemberInput, PeerMessage};
 use quorate_raft::io::RaftEvent;
 use quorate_raft::types::{
@@ -102,6 +104,7 @@ pub(crate) struct Process {
     /// Whether a check is scheduled for the end of the leader lease.
     pub(crate) watches_lease: bool,
     pub(crate) installing: Option<(SnapshotMeta, SimMachine)>,
+    pub backlog: LogBacklog,
     /// Whether the engine is writing a checkpoint.
     pub(crate) persisting: bool,
     /// The highest clock reading so far. If the clock jumps back, the process keeps using this value until the clock catches up.
@@ -587,6 +590,7 @@ impl World {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let Some(process) = member.process.as_mut().filter(|p| p.flush_number == flush) else { return Ok(()) };
         let Some(batch) = process.flushing.take() else { return Ok(()) };
+        let consumed_bytes = process.log.consumed_bytes();
         if let Err(error) = process.log.append(&batch) {
             process.flushing = Some(batch);
             return match error.verdict() {
@@ -600,6 +604,9 @@ impl World {
         }
         let upto = batch.last().expect("a batch is not empty").0;
         process.written = upto;
+        let bytes =
+            LogBytes::of_batch(batch.iter().map(|(_, record)| record), process.log.consumed_bytes() - consumed_bytes);
+        process.backlog.append(process.log.last_index(), bytes);
         self.refinement.flushed(id, upto)?;
         for (_, record) in &batch {
             let before = member.durable.term_at(member.durable.last_index());
@@ -675,7 +682,12 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         let applied = process.machine.applied();
-        let due = applied >= member.storage.engine.0.index + every && applied <= process.member.node().durable_index();
+        let checkpointed = member.storage.engine.0.index;
+        process.backlog.cover(checkpointed);
+        let is_log_due = |sizing: Sizing| process.backlog.up_to(applied).disk >= sizing.checkpoint_after.disk;
+        let due = (applied >= checkpointed + every
+            || (applied > checkpointed && member.storage.sizing().is_some_and(is_log_due)))
+            && applied <= process.member.node().durable_index();
         if !due || process.persisting || process.installing.is_some() {
             return Ok(());
         }

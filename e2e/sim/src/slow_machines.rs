@@ -45,6 +45,7 @@ pub enum SlowMembers {
 pub fn run(seed: u64, voters: u64, slowdown: Slowdown, members: SlowMembers) -> Result<(), SimViolation> {
     let mut rng = Rng::new(seed);
     let shape = Shape {
+        volume_bytes: None,
         voters,
         clients: 4,
         think_us: 40_000,

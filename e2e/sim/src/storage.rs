@@ -2,6 +2,7 @@
 
 use quorate_log::faulty::Survival;
 use quorate_log::{DirectoryOwner, FaultyDisk, Log, LogError, Options, Repair, RepairStatus};
+use quorate_member::sizing::{MemberLimits, Sizing};
 use quorate_raft::types::{MemberId, Record, Recovered, SnapshotMeta, WriteSeq};
 
 use crate::machine::SimMachine;
@@ -26,6 +27,9 @@ pub struct Storage {
     identity: DirectoryOwner,
     bootstrap: SnapshotMeta,
     segment_bytes: u64,
+    volume_bytes: Option<u64>,
+    /// Whether another program has taken all free space.
+    pub is_filled: bool,
     exists: bool,
     /// The disk operation at which the next start crashes.
     dies_at: Option<u64>,
@@ -34,13 +38,16 @@ pub struct Storage {
 }
 
 impl Storage {
-    pub fn new(id: MemberId, bootstrap: SnapshotMeta, segment_bytes: u64, rng: &mut Rng) -> Storage {
+    pub fn new(id: MemberId, bootstrap: SnapshotMeta, sizes: (u64, Option<u64>), rng: &mut Rng) -> Storage {
+        let (segment_bytes, volume_bytes) = sizes;
         Storage {
             disk: FaultyDisk::new(rng.next_u64()),
             identity: DirectoryOwner { cluster_id: CLUSTER_ID, member_id: id.0, incarnation: 1 },
             engine: (bootstrap.clone(), SimMachine::new()),
             bootstrap,
             segment_bytes,
+            volume_bytes,
+            is_filled: false,
             exists: false,
             dies_at: None,
         }
@@ -56,6 +63,8 @@ impl Storage {
             engine: self.engine.clone(),
             bootstrap: self.bootstrap.clone(),
             segment_bytes: self.segment_bytes,
+            volume_bytes: self.volume_bytes,
+            is_filled: self.is_filled,
             exists: self.exists,
             dies_at: None,
         }
@@ -64,7 +73,31 @@ impl Storage {
     /// Returns an empty volume for the same member.
     pub fn empty(&self, seed: u64) -> Storage {
         let mut rng = Rng::new(seed);
-        Storage::new(MemberId(self.identity.member_id), self.bootstrap.clone(), self.segment_bytes, &mut rng)
+        Storage::new(
+            MemberId(self.identity.member_id),
+            self.bootstrap.clone(),
+            (self.segment_bytes, self.volume_bytes),
+            &mut rng,
+        )
+    }
+
+    /// The shares of a finite volume.
+    pub fn sizing(&self) -> Option<Sizing> {
+        Some(Sizing::of(MemberLimits { volume_bytes: self.volume_bytes?, ..MemberLimits::default() }, 0))
+    }
+
+    /// Gives the log what the volume has beside the current checkpoint and the next one.
+    pub fn limit_log(&self) {
+        if !self.is_filled {
+            let checkpoints_bytes = 2 * self.engine.1.view().full_run_bytes();
+            self.disk.set_capacity(self.volume_bytes.map(|bytes| bytes.saturating_sub(checkpoints_bytes)));
+        }
+    }
+
+    /// Removes the other program's files.
+    pub fn free_space(&mut self) {
+        self.is_filled = false;
+        self.limit_log();
     }
 
     /// Whether this member would bootstrap a single-member cluster on an empty volume.

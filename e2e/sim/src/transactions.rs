@@ -250,7 +250,7 @@ impl Federation {
             if workload.is_contended {
                 // Raise the replication limits, because small limits would make the cluster itself the bottleneck.
                 (shape.max_append_bytes, shape.inflight_bytes_max, shape.wire) = (1 << 20, 1 << 20, None);
-                (shape.keep_entries, shape.persist_every) = (2_000, 500);
+                (shape.keep_entries, shape.persist_every, shape.volume_bytes) = (2_000, 500, None);
             }
             let mut world = World::new(rng.next_u64(), shape);
             world.calls.has_users = workload.has_users;

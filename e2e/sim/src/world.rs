@@ -56,6 +56,8 @@ pub struct Shape {
     /// The range of delays between committing and applying an entry. With `(0, 0)`, entries are applied immediately.
     pub apply_us: (u64, u64),
     pub segment_bytes: u64,
+    /// The size of each member's volume, which holds its log and its checkpoints. `None` is unlimited.
+    pub volume_bytes: Option<u64>,
     pub max_append_bytes: usize,
     pub inflight_bytes_max: usize,
     /// The bandwidth limit for appends. If this is `None`, an append has the same delay as any other message.
@@ -473,7 +475,7 @@ impl World {
         let durable = DurableRecords { snapshot: bootstrap.clone(), ..DurableRecords::default() };
         let clock = Clock { world: self.now, local: self.rng.below(1 << 40), rate: 1000 };
         let member = SimMember {
-            storage: Storage::new(id, bootstrap, self.shape.segment_bytes, &mut self.rng),
+            storage: Storage::new(id, bootstrap, (self.shape.segment_bytes, self.shape.volume_bytes), &mut self.rng),
             durable,
             clock,
             rate_before: None,

@@ -336,10 +336,6 @@ impl FaultyDisk {
     pub fn refused_late_count(&self) -> u64 {
         self.0.borrow().refused_late
     }
-    /// Whether a capacity limit is set.
-    pub fn is_limited(&self) -> bool {
-        self.0.borrow().capacity_bytes.is_some()
-    }
     /// Sum of all file lengths.
     pub fn used_bytes(&self) -> u64 {
         self.0.borrow().used_bytes()

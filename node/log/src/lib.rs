@@ -23,7 +23,7 @@ pub use error::{DirectoryOwner, ErrorVerdict, LogError, is_shortage};
 #[cfg(feature = "test-support")]
 pub use faulty::FaultyDisk;
 pub use identity::{Boot, LINEAGE_MAX, Lineage};
-pub use log::{Log, META_NAME, Options, SEGMENT_BYTES_DEFAULT, VolumeSpace};
+pub use log::{Log, META_NAME, Options, RESERVE_NAME, SEGMENT_BYTES_DEFAULT, VolumeSpace};
 pub use real::RealDisk;
 pub use repair::{ASIDE_SUFFIX, MissingEntries, Repair, RepairNote, RepairStatus};
 pub use salvage::{LogDamage, LogLoss, SalvagedLog, salvage_log};

@@ -35,7 +35,7 @@ pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";
 /// The name of the reserve file, a zero-filled segment file that is used only when the volume is full. While client writes are
 /// rejected, it lets the log still store votes, truncations, snapshot positions and entries from the leader.
-pub(crate) const RESERVE_NAME: &str = "reserve";
+pub const RESERVE_NAME: &str = "reserve";
 /// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// The maximum number of obsolete segments that may be waiting for [`Log::do_background_work`] to remove them. Beyond this limit,
@@ -127,8 +127,11 @@ pub struct Log<D> {
     /// The number of background work calls to skip before preallocation of the next segment is retried.
     spare_pause: u32,
     has_reserve: bool,
+    /// Whether a checkpoint needs the free space, so that nothing may be preallocated.
+    is_space_lent: bool,
     removals: VecDeque<u64>,
     last_write: WriteSeq,
+    consumed_bytes: u64,
     buffer: BytesMut,
     stopped: bool,
 }
@@ -196,8 +199,10 @@ impl<D: Disk> Log<D> {
             spare: None,
             spare_pause: 0,
             has_reserve: false,
+            is_space_lent: false,
             removals: VecDeque::new(),
             last_write: WriteSeq(0),
+            consumed_bytes: 0,
             buffer: BytesMut::new(),
             stopped: false,
         })
@@ -244,8 +249,10 @@ impl<D: Disk> Log<D> {
             spare: None,
             spare_pause: 0,
             has_reserve: found.has_reserve,
+            is_space_lent: false,
             removals: VecDeque::new(),
             last_write: WriteSeq(0),
+            consumed_bytes: 0,
             buffer: BytesMut::new(),
             stopped: false,
         };
@@ -372,6 +379,7 @@ impl<D: Disk> Log<D> {
         self.tail.chain = crc;
         self.tail.held = staged.held;
         self.tail.offset_bytes += len_bytes as u64;
+        self.consumed_bytes += len_bytes as u64;
         self.terms = staged.terms;
         self.hard = staged.hard;
         self.last_write = staged.last_write;
@@ -445,6 +453,7 @@ impl<D: Disk> Log<D> {
         );
         let before = std::mem::replace(&mut self.tail, tail?);
         self.disk.close(before.file);
+        self.consumed_bytes += before.len_bytes - before.offset_bytes + self.tail.offset_bytes;
         self.segments.open(place.segment_id);
         Ok(())
     }
@@ -523,6 +532,10 @@ impl<D: Disk> Log<D> {
     /// Number of segment files that are still needed.
     pub fn segment_count(&self) -> usize {
         self.segments.count()
+    }
+    /// The space that batches have taken since the log was opened, including padding and the unused ends of segments.
+    pub fn consumed_bytes(&self) -> u64 {
+        self.consumed_bytes
     }
     /// The index of the last entry. If the log has no entry after the last snapshot, this is the snapshot's index.
     pub fn last_index(&self) -> Index {

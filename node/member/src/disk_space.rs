@@ -2,12 +2,15 @@
 //!
 //! A follower cannot refuse log entries, so only the leader can stop the data from growing. Each member reports to the leader whether
 //! its disk or memory is nearly full, and whether its state has reached its quota. While too few members have space, the leader rejects
-//! commands that add data. Deletions, compactions, votes and the leader's own entries are still accepted.
+//! commands that add data. Deletions, compactions, votes and the leader's own entries are still accepted. A leader whose own
+//! volume is full first hands over, if a majority has space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_raft::io as core;
 use quorate_raft::quorum::majority;
+use quorate_raft::settings::BufferLimits;
 use quorate_raft::types::{MemberId, Membership, Payload, Time, Token};
 use quorate_state::StateReader;
 
@@ -15,11 +18,14 @@ use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
 use crate::proposal::decode_proposal;
 use crate::quota::StorageQuota;
+use crate::sizing::Sizing;
 
 /// A member's disk space report expires after ten reporting intervals.
 pub const DISK_SPACE_REPORT_VALID_US: u64 = 10 * DISK_SPACE_REPORT_EVERY_US;
 /// The interval at which each member reports its disk space.
 pub const DISK_SPACE_REPORT_EVERY_US: u64 = 1_000_000;
+/// A leader with a full volume tries to hand over at this interval.
+const HANDOVER_EVERY_US: u64 = 3 * DISK_SPACE_REPORT_EVERY_US;
 
 /// The time of each member's last report, and whether it was low on space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -39,18 +45,25 @@ impl DiskSpaceReports {
         self.reports.get(&id).is_some_and(|(_, is_low)| *is_low)
     }
 
+    /// Whether `id` has reported that it has space.
+    fn has_space(&self, id: MemberId) -> bool {
+        self.reports.get(&id).is_some_and(|(_, is_low)| !is_low)
+    }
+
     /// Whether any member of the configuration is low on space.
     pub fn is_any_low(&self, config: &Membership) -> bool {
         config.members.keys().any(|id| self.is_low(*id))
     }
 
     /// Whether the leader must reject writes that add data. This is true if the leader itself is low on space, or if fewer than a
-    /// majority of the voters have space. A member that has sent no report counts as having space.
-    pub fn must_refuse_growth(&self, leader: MemberId, config: &Membership) -> bool {
+    /// majority of the voters have space. A member that has sent no report counts as having space, unless it is `inactive`
+    /// and another voter is low. Every commit would then depend on that voter, and so would the deletions that free space.
+    pub fn must_refuse_growth(&self, leader: MemberId, config: &Membership, inactive: &[MemberId]) -> bool {
         let is_low = |id: &MemberId| self.is_low(*id);
+        let is_gone = |id: &MemberId| inactive.contains(id) && !self.reports.contains_key(id);
         let lacks = |voters: &BTreeSet<MemberId>| {
-            let with_space = voters.iter().filter(|id| !is_low(id)).count();
-            !voters.is_empty() && with_space < majority(voters.len())
+            let with_space = voters.iter().filter(|id| !is_low(id) && !is_gone(id)).count();
+            voters.iter().any(is_low) && with_space < majority(voters.len())
         };
         is_low(&leader) || lacks(&config.voters) || lacks(&config.voters_outgoing)
     }
@@ -63,12 +76,16 @@ pub struct OwnSpace {
     pub is_memory_low: bool,
     /// The maximum size of the state.
     pub quota_bytes: u64,
+    /// Whether the log is larger on disk than [`Sizing::log_bytes_max`].
+    pub is_log_large: bool,
+    /// `None` leaves the buffers of the Raft core as they were configured.
+    pub sizing: Option<Sizing>,
 }
 
 impl Default for OwnSpace {
     /// Returns measurements that indicate unlimited space.
     fn default() -> OwnSpace {
-        OwnSpace { is_disk_low: false, is_memory_low: false, quota_bytes: u64::MAX }
+        OwnSpace { is_disk_low: false, is_memory_low: false, quota_bytes: u64::MAX, is_log_large: false, sizing: None }
     }
 }
 
@@ -98,10 +115,15 @@ pub(crate) struct Space {
     has_reported_full: bool,
     limits: GrowthLimits,
     pub(crate) report_due: Time,
+    configured_buffers: BufferLimits,
+    /// When this member last tried to hand over because its volume was full.
+    handover_at: Option<Time>,
+    /// The target of such a handover, while it is in progress. Writes wait for the next leader meanwhile.
+    pub(crate) successor: Option<MemberId>,
 }
 
 impl Space {
-    pub(crate) fn new(own: OwnSpace) -> Space {
+    pub(crate) fn new(own: OwnSpace, configured_buffers: BufferLimits) -> Space {
         Space {
             own,
             low: DiskSpaceReports::default(),
@@ -111,7 +133,15 @@ impl Space {
             has_reported_full: false,
             limits: GrowthLimits::default(),
             report_due: Time(0),
+            configured_buffers,
+            handover_at: None,
+            successor: None,
         }
+    }
+
+    /// Whether `id` would have to refuse writes as the leader.
+    pub(crate) fn lacks_space(&self, id: MemberId) -> bool {
+        self.low.is_low(id)
     }
 
     fn is_low(&self) -> bool {
@@ -161,7 +191,17 @@ impl Member {
         let was_low = self.space.is_low();
         self.space.own = own;
         self.space.quota.set_limit(own.quota_bytes);
+        self.size_buffers();
         if self.space.is_low() == was_low { self.note_fullness(now, out) } else { self.report_space(now, out) }
+    }
+
+    pub(crate) fn size_buffers(&mut self) {
+        let Space { own, configured_buffers, .. } = self.space;
+        let Some(sizing) = own.sizing else { return };
+        let limits = sizing.buffer_limits(configured_buffers, self.settings.write_bytes_max);
+        // The core counts the size of commands, but many small entries take far more space on disk.
+        let hold_bytes_max = if own.is_log_large { 0 } else { limits.hold_bytes_max };
+        self.node_mut().set_buffer_limits(BufferLimits { hold_bytes_max, ..limits });
     }
 
     pub(crate) fn on_space_report(
@@ -173,7 +213,7 @@ impl Member {
     ) {
         self.space.low.note(now, from, is_low);
         self.space.full.note(now, from, is_full);
-        self.update_limits(out);
+        self.update_limits(now, out);
     }
 
     /// Sends a space report immediately if this member has become full or is no longer full.
@@ -194,7 +234,7 @@ impl Member {
         // Expire old reports of other members. `quota` tracks whether this member is full.
         self.space.full.note(now, own, false);
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
-        self.update_limits(out);
+        self.update_limits(now, out);
         let mut send_report = |to, is_full| {
             out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::DiskSpace { is_low, is_full } });
         };
@@ -210,9 +250,10 @@ impl Member {
 
     /// Updates the limits on writes that add data. Low disk space blocks such writes if it affects the leader or too many voters. An
     /// exhausted quota on any member blocks them too, because that member's state would otherwise grow without bound.
-    fn update_limits(&mut self, out: &mut Vec<MemberEffect>) {
+    fn update_limits(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+        self.space.successor = self.hand_over_if_full(now, out);
         let (own, is_leader) = (self.node().id(), self.node().is_leader());
-        let is_disk_short = is_leader && self.space.low.must_refuse_growth(own, &self.config);
+        let is_disk_short = is_leader && self.space.successor.is_none() && self.would_refuse_growth(now, own);
         let are_others_full = is_leader && self.space.full.is_any_low(&self.config);
         let leader = self.node().leader().filter(|_| !is_leader);
         let limits = GrowthLimits {
@@ -224,6 +265,37 @@ impl Member {
             self.space.limits = limits;
             out.push(MemberEffect::Limits(limits));
         }
+    }
+
+    fn would_refuse_growth(&self, now: Time, leader: MemberId) -> bool {
+        self.space.low.is_any_low(&self.config) && {
+            let peers = self.node().status().progress;
+            // A new leader has not heard from every peer yet.
+            let has_waited = now.since(self.serving_since) >= DISK_SPACE_REPORT_VALID_US;
+            let inactive: Vec<_> =
+                peers.iter().filter(|peer| has_waited && !peer.is_active).map(|peer| peer.id).collect();
+            self.space.low.must_refuse_growth(leader, &self.config, &inactive)
+        }
+    }
+
+    /// Transfers leadership if this member's volume is full and another leader would accept writes. Returns the target of a transfer
+    /// that is in progress.
+    fn hand_over_if_full(&mut self, now: Time, out: &mut Vec<MemberEffect>) -> Option<MemberId> {
+        if !self.space.own.is_disk_low || !self.node().is_leader() {
+            return None;
+        }
+        let (status, low) = (self.node().status(), &self.space.low);
+        let successors = status.progress.iter().filter(|peer| {
+            let is_able = self.config.voters.contains(&peer.id) && peer.is_active && !peer.is_snapshotting;
+            is_able && low.has_space(peer.id) && !self.would_refuse_growth(now, peer.id)
+        });
+        let to = successors.max_by_key(|peer| peer.matched)?.id;
+        let is_due = self.space.handover_at.is_none_or(|at| now.since(at) >= HANDOVER_EVERY_US);
+        if is_due && status.transferring.is_none() {
+            self.space.handover_at = Some(now);
+            self.step_core(now, core::Input::Yield { to }, out);
+        }
+        self.node().status().transferring
     }
 }
 
@@ -249,16 +321,27 @@ mod tests {
     fn writes_that_add_data_are_rejected_if_the_leader_or_a_majority_lacks_space() {
         let ids = |numbers: &[u64]| numbers.iter().map(|id| MemberId(*id)).collect();
         let config = Membership { voters: ids(&[1, 2, 3]), ..Membership::default() };
-        assert!(!reported(&[]).must_refuse_growth(MemberId(1), &config));
-        assert!(!reported(&[3]).must_refuse_growth(MemberId(1), &config), "a majority still has space");
-        assert!(reported(&[2, 3]).must_refuse_growth(MemberId(1), &config));
-        assert!(reported(&[1]).must_refuse_growth(MemberId(1), &config));
+        assert!(!reported(&[]).must_refuse_growth(MemberId(1), &config, &[]));
+        assert!(!reported(&[3]).must_refuse_growth(MemberId(1), &config, &[]), "a majority still has space");
+        assert!(reported(&[2, 3]).must_refuse_growth(MemberId(1), &config, &[]));
+        assert!(reported(&[1]).must_refuse_growth(MemberId(1), &config, &[]));
         let joint = Membership { voters_outgoing: ids(&[4, 5, 6]), ..config };
         assert!(
-            reported(&[4, 5]).must_refuse_growth(MemberId(1), &joint),
+            reported(&[4, 5]).must_refuse_growth(MemberId(1), &joint, &[]),
             "a joint configuration needs space in both voter sets"
         );
-        assert!(!reported(&[3, 4]).must_refuse_growth(MemberId(1), &joint));
+        assert!(!reported(&[3, 4]).must_refuse_growth(MemberId(1), &joint, &[]));
+    }
+
+    #[test]
+    fn a_voter_that_is_down_does_not_make_up_for_one_that_is_full() {
+        let config = Membership { voters: (1..=3).map(MemberId).collect(), ..Membership::default() };
+        let refuses = |is_low, inactive: &[MemberId]| {
+            let mut reports = DiskSpaceReports::default();
+            reports.note(Time(0), MemberId(2), is_low);
+            reports.must_refuse_growth(MemberId(1), &config, inactive)
+        };
+        assert!(refuses(true, &[MemberId(3)]) && !refuses(true, &[]) && !refuses(false, &[MemberId(3)]));
     }
 
     #[test]
@@ -266,8 +349,8 @@ mod tests {
         let config = Membership { voters: (1..=3).map(MemberId).collect(), ..Membership::default() };
         let mut reports = reported(&[2, 3]);
         reports.note(Time(DISK_SPACE_REPORT_VALID_US - 1), MemberId(1), false);
-        assert!(reports.must_refuse_growth(MemberId(1), &config));
+        assert!(reports.must_refuse_growth(MemberId(1), &config, &[]));
         reports.note(Time(DISK_SPACE_REPORT_VALID_US), MemberId(1), false);
-        assert!(!reports.must_refuse_growth(MemberId(1), &config));
+        assert!(!reports.must_refuse_growth(MemberId(1), &config, &[]));
     }
 }

@@ -53,6 +53,7 @@
 //! - `batches` groups writes, so that they share a flush, a message and a wake-up. [`ReadBatches`] does the same for reads.
 //! - [`disk_space`] and `quota` refuse growth. They decide before a command gets an index, so a refused write never
 //!   takes effect.
+//! - [`sizing`] divides the memory and the volume, and [`checkpointing`] keeps the log and the checkpoints within their shares.
 //! - [`cluster_version`] finds the version that all members support, which gates new kinds of entries.
 //! - [`Lessor`] decides when leases expire.
 //! - [`replication`] delays the acknowledgement of writes that need more than a majority.
@@ -70,6 +71,7 @@
 mod batches;
 mod carried;
 mod changes;
+pub mod checkpointing;
 pub mod cluster_version;
 mod consistency;
 pub mod disk_space;
@@ -90,6 +92,7 @@ mod resting;
 pub mod restore_agreement;
 pub mod salvage;
 mod sealed;
+pub mod sizing;
 pub mod slowness;
 mod stopping;
 #[cfg(feature = "test-support")]

@@ -150,8 +150,8 @@ impl Member {
             settings.first_token >= OWN_TOKENS,
             "a member's internal tokens must not overlap the tokens of client requests"
         );
-        let status = node.status();
-        Member {
+        let (status, configured_buffers) = (node.status(), node.settings().buffer_limits());
+        let mut member = Member {
             config: status.newest_config.config,
             committed_config: status.committed_config.config,
             node,
@@ -164,7 +164,7 @@ impl Member {
             retry: Retry::default(),
             reads: Reads::default(),
             batches: Batches::new(settings.batches),
-            space: Space::new(settings.space),
+            space: Space::new(settings.space, configured_buffers),
             slowness: Slowness::default(),
             resting: Resting::default(),
             stopping: Stopping::default(),
@@ -177,7 +177,9 @@ impl Member {
             tokens: settings.first_token,
             expire_due: Time(0),
             settings,
-        }
+        };
+        member.size_buffers();
+        member
     }
 
     /// Handles one input and appends its effects to `out`.

@@ -21,7 +21,8 @@ pub fn encode_proposal(origin: MemberId, token: Token, command: &Command) -> Byt
     payload.put_u64_le(origin.0);
     payload.put_u64_le(token.0);
     command.encode(&mut payload);
-    payload.freeze()
+    // The buffer can have twice the size of its contents, and the log counts only the contents.
+    Vec::from(payload).into_boxed_slice().into()
 }
 
 /// Decodes the payload of a log entry. Returns `None` if the payload is malformed. A correct member never produces such a payload.

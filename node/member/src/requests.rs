@@ -349,6 +349,10 @@ impl Member {
                 self.refuse_write(token, ForwardRefusal::TooLarge { limit_bytes }, error, out);
                 continue;
             }
+            if let Some(to) = self.space.successor {
+                self.on_outcome(now, token, RequestOutcome::Refused(Refusal::Transferring { to }), out);
+                continue;
+            }
             if !self.has_capacity_for(token, &payload) {
                 self.refuse_write(token, ForwardRefusal::NoSpace, CallError::NoSpace, out);
                 continue;

@@ -78,7 +78,43 @@ pub struct Settings {
     pub leases: Option<LeaseSettings>,
 }
 
+/// The fields of [`Settings`] that limit memory and disk use. They may change while a member runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BufferLimits {
+    pub inflight_bytes_max: usize,
+    pub uncommitted_bytes_max: usize,
+    pub unapplied_bytes_max: usize,
+    pub held_bytes_max: usize,
+    pub keep_entries: u64,
+    pub keep_bytes: usize,
+    pub hold_bytes_max: usize,
+}
+
 impl Settings {
+    pub fn buffer_limits(&self) -> BufferLimits {
+        BufferLimits {
+            inflight_bytes_max: self.inflight_bytes_max,
+            uncommitted_bytes_max: self.uncommitted_bytes_max,
+            unapplied_bytes_max: self.unapplied_bytes_max,
+            held_bytes_max: self.held_bytes_max,
+            keep_entries: self.keep_entries,
+            keep_bytes: self.keep_bytes,
+            hold_bytes_max: self.hold_bytes_max,
+        }
+    }
+
+    pub(crate) fn set_buffer_limits(&mut self, limits: BufferLimits) {
+        BufferLimits {
+            inflight_bytes_max: self.inflight_bytes_max,
+            uncommitted_bytes_max: self.uncommitted_bytes_max,
+            unapplied_bytes_max: self.unapplied_bytes_max,
+            held_bytes_max: self.held_bytes_max,
+            keep_entries: self.keep_entries,
+            keep_bytes: self.keep_bytes,
+            hold_bytes_max: self.hold_bytes_max,
+        } = limits;
+    }
+
     /// Defaults for members in one region: election timeout 150 to 300 ms, heartbeat 50 ms.
     pub fn lan(id: MemberId) -> Settings {
         Settings {

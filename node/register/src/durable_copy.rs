@@ -37,6 +37,11 @@ impl<D: Disk> DurableCopy<D> {
         Ok(DurableCopy { copy, file, bytes_max, has_failed: false })
     }
 
+    /// Changes the quota for later writes.
+    pub fn set_bytes_max(&mut self, bytes_max: u64) {
+        self.bytes_max = bytes_max;
+    }
+
     pub fn state(&self) -> &RegisterCopy {
         &self.copy
     }

@@ -59,8 +59,7 @@ impl PasswordPool {
         let pool = PasswordPool { queue: Arc::default(), wake, names: RandomState::new(), cost };
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
             .map_err(|_| anyhow!("cannot generate a key for password checks"))?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        for _ in 0..(cores / 4).clamp(1, THREADS_MAX) {
+        for _ in 0..(threads::half_of_cores() / 2).clamp(1, THREADS_MAX) {
             let checker = PasswordChecker { cost, key: key.clone(), matched: HashMap::new() };
             let (queue, woken) = (pool.queue.clone(), woken.clone());
             threads::spawn("passwords", move || checker.serve(&queue, &woken))?;

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Staged, beside};
 use quorate_datadir::versions;
+use quorate_member::checkpointing::ENTRY_OVERHEAD_BYTES;
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
 use quorate_proto::quorate::v1::LogMark;
 use quorate_raft::RoleName;
@@ -34,9 +35,14 @@ use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
 use crate::system::clock;
 
-/// The memory that an entry occupies in addition to its command.
-const ENTRY_OVERHEAD_BYTES: u64 = 256;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// The interval at which the current checkpoint is examined for obsolete data, and the shortest pause after a failed one.
+const REVIEW_EVERY_US: u64 = 1_000_000;
+/// The pause after a failed checkpoint, as a multiple of the time that the attempt took.
+const RETRY_FACTOR: u64 = 4;
+/// A leader whose writes outrun a checkpoint pauses in steps of this length, up to `PAUSES_MAX` times in a row.
+const PAUSE: Duration = Duration::from_millis(2);
+const PAUSES_MAX: usize = 500;
 
 /// A read that waits for an applied index. The order is reversed, so that the heap yields the lowest index first.
 struct ReadAt {
@@ -83,6 +89,13 @@ pub(crate) struct Applier {
     is_idle_checkpoint: bool,
     /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
+    checkpoint_began: Time,
+    /// When to repeat the last checkpoint, if it has failed.
+    retry_at: Option<Time>,
+    /// Whether the state may have become much smaller than the current checkpoint since the last review.
+    may_shrink: bool,
+    reviewed: Time,
+    reviewed_index: Index,
     /// Whether the keys were replaced since the last checkpoint, by a restore or by a replica cluster's initial copy of its source. A
     /// full checkpoint is then due.
     was_restored: bool,
@@ -126,6 +139,11 @@ impl Applier {
             pace: CheckpointPace::default(),
             is_idle_checkpoint: false,
             has_compacted: false,
+            checkpoint_began: Time(0),
+            retry_at: None,
+            may_shrink: true,
+            reviewed: clock::now(),
+            reviewed_index: 0,
             was_restored: false,
             is_too_old: false,
             dir,
@@ -136,7 +154,7 @@ impl Applier {
     pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
         loop {
             // A wait with a timeout costs more than a plain wait. Use it only if a checkpoint would become due when the member is idle.
-            let next = if self.applied_bytes >= self.checkpoint_bytes(true) {
+            let next = if self.awaits_review() || self.applied_bytes >= self.checkpoint_bytes(true) {
                 inputs.recv_timeout(IDLE_AFTER)
             } else {
                 inputs.recv().map_err(RecvTimeoutError::from)
@@ -179,7 +197,7 @@ impl Applier {
         if now_compacted.0 {
             self.shared.compacting.notify_one();
         } else if compacted != now_compacted {
-            self.has_compacted = true;
+            (self.has_compacted, self.may_shrink) = (true, true);
         }
     }
 
@@ -190,7 +208,11 @@ impl Applier {
         match input {
             ApplyInput::Entries(entries) => self.apply_batch(entries, turn, pending_replies),
             ApplyInput::ReadAt { index, sender } => self.reads.push(ReadAt { index, sender }),
-            ApplyInput::CheckpointDone => self.is_checkpointing = false,
+            ApplyInput::CheckpointDone { has_failed } => {
+                let now = clock::now();
+                let pause_us = (RETRY_FACTOR * now.since(self.checkpoint_began)).max(REVIEW_EVERY_US);
+                (self.is_checkpointing, self.retry_at) = (false, has_failed.then(|| now.after(pause_us)));
+            }
             ApplyInput::Install(_) => unreachable!("a snapshot install is never part of a batch of inputs"),
         }
     }
@@ -201,7 +223,7 @@ impl Applier {
         if turn.machine().catalog().site().followed().is_some_and(|followed| followed.fence.is_some()) {
             // The source cluster has been demoted, so this replica cluster may soon be promoted. Retain the entries, because the former
             // primary will then need this cluster's log from the promotion onward.
-            let bytes_max = usize::try_from(self.shared.memory.bounds().checkpoint_bytes()).unwrap_or(usize::MAX);
+            let bytes_max = usize::try_from(self.shared.memory.sizing().checkpoint_after.memory).unwrap_or(usize::MAX);
             self.shared.journal.lock().retain_entries(clock::now(), bytes_max);
         }
         self.shared.journal.lock().begin(clock::now(), before, complete_us, &entries);
@@ -333,6 +355,7 @@ impl Applier {
             // Not fatal: the version is also in the log.
             tracing::warn!(%error, "cannot write the cluster version file");
         }
+        self.shared.memory.note_cluster_version(agreed);
         if let Some(why) = versions::why_too_old(agreed) {
             self.stop(why);
         }
@@ -374,6 +397,8 @@ impl Applier {
         self.config = Arc::new(meta.config.clone());
         self.config_at = meta.config_at;
         self.checkpointed = meta.index;
+        self.retry_at = None;
+        self.shared.checkpoints.note_durable(index);
         self.changes = Vec::new();
         self.applied_bytes = 0;
         // Stop throttling any checkpoint that is in progress, because it keeps the replaced state in memory until it finishes.
@@ -386,7 +411,7 @@ impl Applier {
     }
 
     fn checkpoint_bytes(&self, is_idle: bool) -> u64 {
-        let bytes_max = self.shared.memory.bounds().checkpoint_bytes();
+        let bytes_max = self.shared.memory.sizing().checkpoint_after.memory;
         let bytes = if self.has_compacted {
             bytes_max / 16
         } else if is_idle {
@@ -401,14 +426,41 @@ impl Applier {
     /// applied.
     fn balance_checkpoint(&self, state: &StateWriter, turn_bytes: u64) {
         let (backlog, state_bytes) = (self.applied_bytes, state.reader().overview().size_bytes());
-        if checkpoint_policy::may_share_disk(backlog, state_bytes, self.shared.memory.bounds().checkpoint_bytes()) {
+        let sizing = self.shared.memory.sizing();
+        // Only the leader pauses, because a pause on a follower would not slow down the clients.
+        let is_leader = || self.shared.status.load().raft.role == RoleName::Leader;
+        if checkpoint_policy::may_share_disk(backlog, state_bytes, sizing.checkpoint_after.memory) {
             self.pace.share_disk();
         } else if let Some(delay) = checkpoint_policy::write_delay(backlog, state_bytes, turn_bytes)
-            // Only the leader pauses, because a pause on a follower would not slow down the clients.
-            && self.shared.status.load().raft.role == RoleName::Leader
+            && is_leader()
         {
             std::thread::sleep(delay);
         }
+        for _ in (0..PAUSES_MAX).take_while(|_| self.shared.checkpoints.is_outrun(&sizing) && is_leader()) {
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    fn awaits_review(&self) -> bool {
+        self.retry_at.is_some() || self.may_shrink
+    }
+
+    /// Whether a checkpoint is due because of the volume: the log has used its share, or a full checkpoint would free much space.
+    fn is_due_for_space(&mut self, state: &StateWriter, index: Index) -> bool {
+        let (disk, sizing, now) = (&self.shared.disk, self.shared.memory.sizing(), clock::now());
+        let log_bytes_max = if disk.is_low() { disk.volume().segment_bytes } else { sizing.checkpoint_after.disk };
+        if index > self.checkpointed && self.shared.checkpoints.backlog().up_to(index).disk >= log_bytes_max {
+            return true;
+        }
+        self.may_shrink |= disk.shortfall_bytes() > 0 && index > self.reviewed_index;
+        if !self.may_shrink || now.since(self.reviewed) < REVIEW_EVERY_US {
+            return false;
+        }
+        (self.reviewed, self.reviewed_index, self.may_shrink) = (now, index, false);
+        let view = state.reader().view();
+        let costs = self.shared.snapshots.rewrite_costs(view.size_bytes(), view.full_run_bytes());
+        let is_shrunk = index > self.checkpointed && !view.compaction_pending();
+        is_shrunk && costs.should_shrink(&disk.volume(), &sizing)
     }
 
     /// Starts a checkpoint once the entries applied since the last checkpoint reach a count or byte threshold. This keeps the in-memory
@@ -419,10 +471,17 @@ impl Applier {
         let overview = state.reader().overview();
         let index = overview.applied_index();
         self.applied_bytes_min = checkpoint_policy::backlog_bytes_min(overview.size_bytes());
+        // A compaction ends the pause after a failure, because a smaller state may fit.
+        if self.retry_at.is_some_and(|at| clock::now() < at) && !self.has_compacted {
+            return;
+        }
+        let is_due_for_space =
+            self.retry_at.is_some() || (!self.is_checkpointing && self.is_due_for_space(state, index));
         let is_due = |is_idle| {
             (index >= self.checkpointed + self.checkpoint_every && self.applied_bytes >= self.applied_bytes_min)
                 || self.applied_bytes >= self.checkpoint_bytes(is_idle)
                 || self.was_restored
+                || is_due_for_space
         };
         if self.is_checkpointing {
             // If the running checkpoint was started only because the member was idle, throttle it now that writes have resumed. Do not
@@ -442,7 +501,7 @@ impl Applier {
         }
         self.is_idle_checkpoint = !is_due(false);
         self.pace = pace.clone();
-        self.is_checkpointing = true;
+        (self.is_checkpointing, self.checkpoint_began, self.retry_at) = (true, clock::now(), None);
         self.has_compacted = false;
         self.applied_bytes = 0;
         let since = (!self.was_restored).then_some(self.checkpointed);

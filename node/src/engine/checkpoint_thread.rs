@@ -1,13 +1,30 @@
 //! The checkpoint thread. It makes the state durable so that the log can be truncated.
 
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
+use std::time::Duration;
 
+use anyhow::Result;
 use quorate_datadir::checkpoints::{Checkpoint, Snapshots};
 use quorate_member::MemberInput;
+use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan, VolumeUse};
+use quorate_process::size;
+use quorate_raft::types::Index;
+use quorate_state::KeyValue;
 
+use crate::engine::checkpoint_progress::RunningCheckpoint;
 use crate::engine::shared::Shared;
 use crate::mailbox::channels::{ApplyInput, DriverInput};
 use crate::mailbox::inbox::Inbox;
+
+const POLL: Duration = Duration::from_millis(20);
+
+/// The changes of a checkpoint that did not fit. The next checkpoint includes them, so that it can still be incremental.
+struct UnwrittenChanges {
+    since: Option<Index>,
+    index: Index,
+    changes: Vec<KeyValue>,
+}
 
 /// Writes checkpoints in the background. Each checkpoint waits until the local log is durable up to the checkpoint's index, because a
 /// leader can commit entries before its own flush, and a checkpoint must not be ahead of the log.
@@ -18,28 +35,77 @@ pub(crate) fn run(
     apply: &Sender<ApplyInput>,
     shared: &Shared,
 ) {
-    while let Ok(checkpoint) = inputs.recv() {
-        while shared.status.load().raft.durable < checkpoint.meta.index {
-            std::thread::sleep(std::time::Duration::from_millis(20));
-            if shared.is_ending() {
-                return;
-            }
-        }
+    let (progress, mut unwritten) = (&shared.checkpoints, None::<UnwrittenChanges>);
+    while let Ok(mut checkpoint) = inputs.recv() {
         let meta = checkpoint.meta.clone();
-        match snapshots.write(checkpoint) {
-            Ok(true) => inbox.post(MemberInput::Persisted { meta }),
-            Ok(false) => {}
-            // Not fatal: the log is kept longer, and the next checkpoint is attempted when due.
-            Err(error) if is_shortage(&error) => tracing::error!(
-                index = meta.index,
-                "no space for a checkpoint, so the log keeps growing: free disk space, enlarge the volume or raise the exhausted OS limit: {error:#}"
-            ),
+        if let Some(mut earlier) = unwritten.take().filter(|earlier| Some(earlier.index) == checkpoint.since) {
+            earlier.changes.append(&mut checkpoint.changes);
+            (checkpoint.since, checkpoint.changes) = (earlier.since, earlier.changes);
+        }
+        if let Err(error) = snapshots.discard_abandoned(meta.index) {
+            tracing::warn!("cannot remove an abandoned snapshot transfer: {error:#}");
+        }
+        let kept = UnwrittenChanges { since: checkpoint.since, index: meta.index, changes: checkpoint.changes.clone() };
+        let written = match await_log_and_space(snapshots, &mut checkpoint, shared) {
+            Ok(true) => snapshots.write(checkpoint),
+            Ok(false) => return,
+            Err(error) => Err(error),
+        };
+        progress.set_running(None);
+        progress.wanted_bytes.store(0, Ordering::Relaxed);
+        let has_failed = written.is_err();
+        unwritten = has_failed.then_some(kept);
+        match written {
+            Ok(true) => {
+                progress.note_durable(meta.index);
+                inbox.post(MemberInput::Persisted { meta });
+            }
+            // An installed snapshot covers it.
+            Ok(false) => progress.note_durable(meta.index),
+            // Not fatal: the log is kept longer, and the checkpoint is attempted again.
+            Err(error) if is_shortage(&error) => progress.note_failure(format!("{error:#}")),
             Err(error) => inbox.post(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
         }
-        let _ = apply.send(ApplyInput::CheckpointDone);
+        let _ = apply.send(ApplyInput::CheckpointDone { has_failed });
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("it needs {} more than is free", size(self.0))]
+struct MissingSpace(u64);
+
+/// Decides whether the checkpoint is full or incremental, and waits until it can be written. Returns false if the process is exiting.
+fn await_log_and_space(snapshots: &Snapshots, checkpoint: &mut Checkpoint, shared: &Shared) -> Result<bool> {
+    let (progress, index, pace) = (&shared.checkpoints, checkpoint.meta.index, checkpoint.pace.clone());
+    let costs = snapshots.costs(checkpoint);
+    let expect =
+        |expected_bytes| progress.set_running(Some(RunningCheckpoint { index, expected_bytes, pace: pace.clone() }));
+    loop {
+        let costs = CheckpointCosts { log_bytes: progress.backlog().up_to(index).disk, ..costs };
+        let (retiring_bytes, free_bytes) = (snapshots.retiring_bytes(), shared.memory.volume_free_bytes());
+        let volume = VolumeUse { free_bytes, retiring_bytes, ..shared.disk.volume() };
+        match costs.plan(&volume, &shared.memory.sizing()) {
+            CheckpointPlan::NoSpace(bytes) => return Err(MissingSpace(bytes).into()),
+            _ if shared.is_ending() => return Ok(false),
+            _ if shared.status.load().raft.durable < index => progress.awaited_index.store(index, Ordering::Relaxed),
+            CheckpointPlan::AwaitSpace(bytes) => {
+                expect(bytes);
+                progress.wanted_bytes.store(bytes.saturating_sub(retiring_bytes), Ordering::Relaxed);
+            }
+            CheckpointPlan::Incremental => break expect(costs.incremental_bytes.unwrap_or_default()),
+            CheckpointPlan::Full => {
+                checkpoint.since = None;
+                break expect(costs.full_bytes);
+            }
+        }
+        std::thread::sleep(POLL);
+    }
+    // The log need not provide more space, but must not take back what it has provided.
+    progress.wanted_bytes.fetch_min(1, Ordering::Relaxed);
+    Ok(true)
+}
+
 fn is_shortage(error: &anyhow::Error) -> bool {
-    error.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>()).any(quorate_log::is_shortage)
+    error.is::<MissingSpace>()
+        || error.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>()).any(quorate_log::is_shortage)
 }

@@ -3,12 +3,16 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_log::VolumeSpace;
+use quorate_member::checkpointing::VolumeUse;
 
 /// Disk status, written by the log thread and the scrubber.
 #[derive(Debug, Default)]
 pub struct DiskHealth {
     free_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
+    segment_bytes: AtomicU64,
+    log_bytes: AtomicU64,
+    shortfall_bytes: AtomicU64,
     is_low: AtomicBool,
     /// This member is the leader and rejects writes that add data.
     is_growth_refused: AtomicBool,
@@ -24,18 +28,47 @@ impl DiskHealth {
     pub(crate) fn note(&self, space: VolumeSpace) {
         self.free_bytes.store(space.free_bytes, Ordering::Relaxed);
         self.reserved_bytes.store(space.reserved_bytes, Ordering::Relaxed);
+        self.segment_bytes.store(space.segment_bytes, Ordering::Relaxed);
+        self.log_bytes.store(space.log_bytes, Ordering::Relaxed);
         let was_low = self.is_low.swap(space.is_low, Ordering::Relaxed);
         if space.is_low && !was_low {
             tracing::warn!(
                 free_bytes = space.free_bytes,
                 reserved_bytes = space.reserved_bytes,
-                "the volume is nearly full: as leader, this member rejects puts; deletes, compaction, reads and votes continue"
+                "the volume is nearly full: as leader, this member hands over or rejects puts; deletes, compaction, reads and votes continue"
             );
         } else if was_low && !space.is_low {
             tracing::info!(free_bytes = space.free_bytes, "the volume has free space again: puts are accepted");
         }
     }
 
+    pub(super) fn note_shortfall(&self, missing_bytes: u64) {
+        if self.shortfall_bytes.swap(missing_bytes, Ordering::Relaxed) == 0 && missing_bytes > 0 {
+            tracing::warn!(
+                missing_bytes,
+                "the volume has too little space for the next full checkpoint: expand it, or remove other files"
+            );
+        }
+    }
+
+    /// The last measurement of the volume, without the checkpoints that are being removed.
+    pub(super) fn volume(&self) -> VolumeUse {
+        let segment_bytes = self.segment_bytes.load(Ordering::Relaxed);
+        VolumeUse {
+            free_bytes: self.free_bytes(),
+            reserved_bytes: self.reserved_bytes(),
+            retiring_bytes: 0,
+            segment_bytes,
+        }
+    }
+    /// The size of the log on disk.
+    pub fn log_bytes(&self) -> u64 {
+        self.log_bytes.load(Ordering::Relaxed)
+    }
+    /// The space that is missing for the next full checkpoint and the log.
+    pub fn shortfall_bytes(&self) -> u64 {
+        self.shortfall_bytes.load(Ordering::Relaxed)
+    }
     /// Free bytes on the log's volume.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)

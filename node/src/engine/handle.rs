@@ -119,6 +119,10 @@ impl Handle {
         &self.shared.memory
     }
 
+    pub(crate) fn checkpoints(&self) -> &super::checkpoint_progress::CheckpointProgress {
+        &self.shared.checkpoints
+    }
+
     /// The out-of-space status, which says whether writes that add data are refused.
     pub fn fullness(&self) -> &Fullness {
         &self.shared.fullness

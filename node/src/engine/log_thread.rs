@@ -1,11 +1,15 @@
 //! The thread that writes and flushes the log. During each flush, the driver fills the next batch.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use quorate_log::{Disk, ErrorVerdict, Log, LogError};
+use quorate_log::{Disk, ErrorVerdict, Log, LogError, VolumeSpace};
 use quorate_member::MemberInput;
+use quorate_member::checkpointing::VolumeUse;
+use quorate_member::sizing::LogBytes;
+use quorate_raft::RoleName;
 use quorate_raft::types::{Record, Time, WriteSeq};
 
 use crate::engine::shared::Shared;
@@ -23,15 +27,54 @@ const QUIET_MAX: Duration = Duration::from_secs(5);
 const MEASURE_EVERY_US: u64 = 500_000;
 /// Retry interval for a batch that ran out of space.
 const NO_SPACE_PAUSE: Duration = Duration::from_millis(200);
+/// How often a batch that waits for a checkpoint looks at the checkpoint's progress.
+const CHECKPOINT_PAUSE: Duration = Duration::from_millis(5);
 
-/// Appends batches until the driver exits. A failure is reported once, and no later write is acknowledged.
+type Batch = Vec<(WriteSeq, Record)>;
+
+/// How many of the records to write together. A batch that is larger than a segment could not use the preallocated files.
+fn fitting_count(records: &Batch, segment_bytes: u64) -> usize {
+    let mut bytes = 0;
+    let fitting = records.iter().take_while(|(_, record)| {
+        bytes += LogBytes::of_batch([record], 0).memory;
+        bytes <= segment_bytes / 4 * 3
+    });
+    fitting.count().max(1)
+}
+
+/// Measures the volume, and publishes the result.
+fn measure<D: Disk>(log: &mut Log<D>, shared: &Shared) -> Result<(), LogError> {
+    // The space of unfinished and replaced checkpoints will be free for the next one.
+    let transient_bytes = || shared.snapshots.retiring_bytes() + shared.checkpoints.written_bytes();
+    let before = transient_bytes();
+    let space = log.space()?;
+    let is_low = space.is_low || shared.checkpoints.is_blocked(&shared.memory.sizing());
+    shared.disk.note(VolumeSpace { is_low, ..space });
+    if !shared.snapshots.is_receiving() {
+        let volume = VolumeUse { retiring_bytes: transient_bytes().max(before), ..shared.disk.volume() };
+        shared.disk.note_shortfall(volume.shortfall(shared.memory.full_checkpoint_bytes()));
+    }
+    Ok(())
+}
+
+/// Appends batches until the driver exits. A failure is reported once, and no later write is acknowledged. With `sizes_segments`, the
+/// size of new segments follows the member's limits.
 pub(crate) fn run<D: Disk>(
     log: Log<D>,
-    batches: &Receiver<Vec<(WriteSeq, Record)>>,
+    batches: &Receiver<Batch>,
     inbox: &Inbox,
     shared: &Arc<Shared>,
+    sizes_segments: bool,
 ) {
-    let mut thread = LogThread { log, shared, is_sealed: true, quiet: QUIET, measured: Time(0) };
+    let mut thread = LogThread {
+        log,
+        shared,
+        sizes_segments,
+        is_sealed: true,
+        quiet: QUIET,
+        measured: Time(0),
+        measured_segments: 0,
+    };
     if let Err(error) = thread.serve(batches, inbox) {
         // If the files are gone, report that cause instead of the operation that failed because of it.
         let error = thread.log.check_files().err().unwrap_or(error);
@@ -43,27 +86,39 @@ pub(crate) fn run<D: Disk>(
 struct LogThread<'a, D> {
     log: Log<D>,
     shared: &'a Arc<Shared>,
+    sizes_segments: bool,
     is_sealed: bool,
     /// How long the thread waits for a batch before it does idle work.
     quiet: Duration,
     measured: Time,
+    measured_segments: usize,
 }
 
 impl<D: Disk> LogThread<'_, D> {
-    fn serve(&mut self, batches: &Receiver<Vec<(WriteSeq, Record)>>, inbox: &Inbox) -> Result<(), LogError> {
+    fn serve(&mut self, batches: &Receiver<Batch>, inbox: &Inbox) -> Result<(), LogError> {
         self.measure()?;
+        let (mut has_more_work, mut pending) = (true, Batch::new());
         loop {
-            let mut batch = match batches.recv_timeout(self.quiet) {
-                Ok(batch) => batch,
-                Err(RecvTimeoutError::Timeout) => {
-                    self.rest()?;
-                    continue;
+            if pending.is_empty() {
+                let is_urgent = has_more_work && self.log.has_urgent_work();
+                match batches.recv_timeout(if is_urgent { Duration::ZERO } else { self.quiet }) {
+                    Ok(batch) => pending = batch,
+                    Err(RecvTimeoutError::Timeout) => {
+                        has_more_work = self.rest()?;
+                        continue;
+                    }
+                    Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 }
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            };
-            while let Ok(more) = batches.try_recv() {
-                batch.extend(more);
             }
+            has_more_work = false;
+            pending.extend(batches.try_iter().flatten());
+            if self.must_await_checkpoint(&pending) {
+                std::thread::sleep(CHECKPOINT_PAUSE);
+                self.measure_if_due()?;
+                continue;
+            }
+            let later = pending.split_off(fitting_count(&pending, self.shared.disk.volume().segment_bytes));
+            let batch = std::mem::replace(&mut pending, later);
             let upto = batch.last().expect("the driver never submits an empty batch").0;
             if !self.append(&batch)? {
                 return Ok(());
@@ -71,34 +126,55 @@ impl<D: Disk> LogThread<'_, D> {
             inbox.post(MemberInput::Written { upto });
             // Do this work after acknowledging the batch, so that it can delay only the next batch.
             self.log.prepare_next_segment()?;
-            if clock::now().since(self.measured) >= MEASURE_EVERY_US {
-                self.measure()?;
-            }
+            self.measure_if_due()?;
         }
     }
 
-    /// Idle work: seals the tail, removes or preallocates segments, and measures free space.
-    fn rest(&mut self) -> Result<(), LogError> {
+    /// Whether a follower must delay these entries, so that its log stays within its shares. The leader then stops sending entries. A
+    /// leader slows down its clients instead. Votes never wait, and neither does a record that frees space.
+    fn must_await_checkpoint(&self, batch: &Batch) -> bool {
+        let (shared, sizing) = (self.shared, self.shared.memory.sizing());
+        // A leader that refuses puts sends only small entries, among them the deletions that free space.
+        let is_blocked = || shared.checkpoints.is_blocked(&sizing) && !shared.fullness.is_at_leader();
+        (shared.checkpoints.is_outrun(&sizing) || is_blocked())
+            && batch.iter().all(|(_, record)| matches!(record, Record::Append(_)))
+            && self.log.last_index() >= shared.checkpoints.awaited_index.load(Ordering::Relaxed)
+            && shared.status.load().raft.role != RoleName::Leader
+            && !shared.is_ending()
+    }
+
+    /// Idle work: seals the tail, removes or preallocates segments, and measures free space. Returns whether more work remains.
+    fn rest(&mut self) -> Result<bool, LogError> {
         if !self.is_sealed {
             self.log.seal_tail()?;
             self.is_sealed = true;
         }
-        self.log.do_background_work()?;
-        self.measure()
+        let has_more_work = self.log.do_background_work()?;
+        self.measure().map(|()| has_more_work)
+    }
+
+    fn measure_if_due(&mut self) -> Result<(), LogError> {
+        // A small volume can fill within the interval, so each new segment counts too.
+        let is_due =
+            clock::now().since(self.measured) >= MEASURE_EVERY_US || self.log.segment_count() != self.measured_segments;
+        if is_due { self.measure() } else { Ok(()) }
     }
 
     fn measure(&mut self) -> Result<(), LogError> {
-        self.measured = clock::now();
+        (self.measured, self.measured_segments) = (clock::now(), self.log.segment_count());
         self.log.check_files()?;
-        self.shared.disk.note(self.log.space()?);
-        Ok(())
+        self.log.lend_space(self.shared.checkpoints.wanted_bytes.load(Ordering::Relaxed))?;
+        if self.sizes_segments {
+            self.log.grow_segments(self.shared.memory.sizing().segment_bytes)?;
+        }
+        measure(&mut self.log, self.shared)
     }
 
     /// Appends a batch, and retries while the volume is full. Retrying is safe because a rejected batch has no effect. During the
     /// retries, the member sees a stalled disk, and a leader hands over if the others have space. Heartbeats and reads continue. Returns false if
     /// the process is exiting.
     fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<bool, LogError> {
-        let start = clock::now();
+        let (start, consumed_bytes) = (clock::now(), self.log.consumed_bytes());
         let mut is_logged = false;
         loop {
             match self.log.append(batch) {
@@ -111,6 +187,14 @@ impl<D: Disk> LogThread<'_, D> {
                     self.measure()?;
                     // Removing an obsolete segment may free enough space.
                     self.log.do_background_work()?;
+                    // A single record can need a segment that is larger than either preallocated file.
+                    let volume = self.shared.disk.volume();
+                    if let LogError::NoSpace { wanted_bytes, .. } = error
+                        && (volume.segment_bytes + 1..=volume.free_bytes.saturating_add(volume.reserved_bytes))
+                            .contains(&wanted_bytes)
+                    {
+                        self.log.lend_space(wanted_bytes)?;
+                    }
                     std::thread::sleep(NO_SPACE_PAUSE);
                     if self.shared.is_ending() {
                         return Ok(false);
@@ -123,6 +207,9 @@ impl<D: Disk> LogThread<'_, D> {
             tracing::info!("the log write that was waiting for disk space has completed");
         }
         let took_us = clock::now().since(start);
+        let bytes =
+            LogBytes::of_batch(batch.iter().map(|(_, record)| record), self.log.consumed_bytes() - consumed_bytes);
+        self.shared.checkpoints.backlog().append(self.log.last_index(), bytes);
         self.shared.flushes.record(took_us);
         let last = batch.iter().rev().find_map(|(_, record)| match record {
             Record::Append(entries) => entries.last(),

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 mod apply_time;
 mod checkpoint_policy;
+pub(crate) mod checkpoint_progress;
 pub(crate) mod checkpoint_thread;
 pub(crate) mod disk;
 pub(crate) mod driver;

@@ -11,6 +11,7 @@ use quorate_member::{CallError, ReplicationReport, RequestTimeouts};
 use quorate_state::{Applied, StateReader};
 use tokio::sync::broadcast;
 
+use super::checkpoint_progress::CheckpointProgress;
 use super::findings::CheckFindings;
 use super::journal::SharedJournal;
 use super::leader_watch::LeaderWatch;
@@ -52,6 +53,7 @@ pub(crate) struct SharedParts {
     pub flushes: Durations,
     pub traffic: Arc<Traffic>,
     pub disk: DiskHealth,
+    pub checkpoints: CheckpointProgress,
     pub memory: Memory,
     pub fullness: Fullness,
     /// Notified after each apply batch while a compaction is unfinished.
@@ -134,6 +136,7 @@ impl Shared {
             flushes: Durations::default(),
             traffic: Arc::default(),
             disk: DiskHealth::default(),
+            checkpoints: CheckpointProgress::default(),
             memory: Memory::open(volume, 0),
             fullness: Fullness::default(),
             compacting: tokio::sync::Notify::new(),

@@ -31,7 +31,7 @@ fn applier_and_burst(dir: &Path) -> (Applier, Vec<Entry>, Receiver<Checkpoint>) 
 
     let put = Command::Put(Put { key: "key".into(), value: vec![0_u8; 64 << 10].into(), ..Put::default() });
     let data = encode_proposal(LEADER, Token(1), &put);
-    let last = shared.memory.bounds().checkpoint_bytes() / 2 / data.len() as u64;
+    let last = shared.memory.sizing().checkpoint_after.memory / 2 / data.len() as u64;
     let burst = (1..=last).map(|index| Entry { term: 1, index, payload: Payload::Data(data.clone()) }).collect();
 
     let (sender, checkpoints) = mpsc::channel();

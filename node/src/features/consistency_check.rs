@@ -105,7 +105,11 @@ pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
         sleep(every).await;
         let status = handle.status();
         let is_serving = status.raft.role == RoleName::Leader && status.raft.is_ready;
-        if is_serving && handle.overview().require(Feature::ConsistencyCheck).is_ok() {
+        // On full volumes, probe writes would use up the space that is reserved for deletions.
+        if is_serving
+            && !handle.disk().is_growth_refused()
+            && handle.overview().require(Feature::ConsistencyCheck).is_ok()
+        {
             round += 1;
             let members: Vec<MemberId> = status.raft.committed_config.config.members.keys().copied().collect();
             run_round(&handle, &local, &members, round).await;

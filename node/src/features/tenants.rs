@@ -5,7 +5,7 @@
 //! decisions. It also counts the resources that a call or a stream holds until it ends.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quorate_state::quota::{Quota, QuotaRefusal, Resource};
@@ -15,6 +15,7 @@ use quorate_state::request::rate::BreachAction;
 use quorate_state::{Caller, Overview};
 use tokio::sync::Semaphore;
 
+use crate::system::growing_semaphore::GrowingSemaphore;
 use crate::system::memory::budget::UserBudget;
 use crate::system::threads;
 
@@ -32,7 +33,7 @@ pub(crate) struct UserAccount {
     pub writes: Arc<Semaphore>,
     /// One permit for the usage report in progress.
     pub reports: Arc<Semaphore>,
-    register_calls: OnceLock<Semaphore>,
+    register_calls: GrowingSemaphore,
 }
 
 impl UserAccount {
@@ -43,14 +44,14 @@ impl UserAccount {
             scans: Arc::new(Semaphore::new(threads::half_of_cores())),
             writes: Arc::new(Semaphore::new(WEIGHT_IN_PROGRESS_MAX as usize)),
             reports: Arc::new(Semaphore::new(1)),
-            register_calls: OnceLock::new(),
+            register_calls: GrowingSemaphore::default(),
         }
     }
 
     /// The permits for this user's concurrent register calls. A user gets three quarters of `calls_max`, the limit for the whole
     /// member.
     pub fn register_calls(&self, calls_max: usize) -> &Semaphore {
-        self.register_calls.get_or_init(|| Semaphore::new(calls_max / 4 * 3))
+        self.register_calls.of_at_least(calls_max / 4 * 3)
     }
 }
 

@@ -68,7 +68,9 @@ pub enum DriverInput {
     Halt {
         why: String,
     },
-    /// This process cannot continue, but its data is intact: it needs a newer release, or a restart to load a snapshot.
+    /// A received snapshot does not fit in memory beside the current state, so the process must start again.
+    NoMemoryToLoad,
+    /// This process cannot continue, but its data is intact: it needs a newer release.
     TooOld {
         why: String,
     },
@@ -147,6 +149,7 @@ impl DriverInput {
             | DriverInput::Called { .. }
             | DriverInput::WriteFailed { .. }
             | DriverInput::Halt { .. }
+            | DriverInput::NoMemoryToLoad
             | DriverInput::TooOld { .. } => false,
         }
     }
@@ -161,7 +164,9 @@ pub(crate) enum ApplyInput {
     },
     Install(Box<Staged>),
     /// The last checkpoint is durable, or could not be written.
-    CheckpointDone,
+    CheckpointDone {
+        has_failed: bool,
+    },
 }
 
 /// The events of one revision, in order.

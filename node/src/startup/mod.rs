@@ -26,11 +26,11 @@ use arc_swap::ArcSwap;
 use quorate_datadir::checkpoints::Snapshots;
 use quorate_datadir::etcd::EtcdutlOutput;
 use quorate_datadir::vote_promise::VotePromise;
-use quorate_datadir::{layout, starts};
+use quorate_datadir::{layout, starts, versions};
 use quorate_member::objection::StartingPoint;
 use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, RequestTimeouts};
 use quorate_raft::settings::LeaseSettings;
-use quorate_raft::types::MemberId;
+use quorate_raft::types::{MemberId, Recovered};
 use quorate_raft::{Node, Settings};
 use quorate_register::RegisterOwner;
 use quorate_state::{Machine, StateReader, StateWriter};
@@ -38,6 +38,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle as Runtime;
 
 use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
+use crate::engine::checkpoint_progress::CheckpointProgress;
 use crate::engine::disk;
 use crate::engine::findings::CheckFindings;
 use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared, SharedParts};
@@ -84,7 +85,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let Some(found) = interrupts.unless_stopped(directory::load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
     let recovered = directory::recover(&args, &tls, &mut listeners, boot_nonce, &found, &mut interrupts).await?;
-    let Some((opened, at_start)) = recovered else { return Ok(()) };
+    let Some((mut opened, at_start)) = recovered else { return Ok(()) };
     options.authenticator.scan_log(&opened.recovered.entries, at_start.index);
     let snapshots = found.snapshots;
     snapshots.tidy();
@@ -94,12 +95,17 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     options.authenticator.check_flags(state.reader().overview().catalog().auth())?;
 
     let starting_point = StartingPoint::of(MemberId(opened.identity.member_id), &opened.recovered);
+    // Only the Raft core may hold the entries, so that they are freed when it truncates its log.
+    let recovered = Recovered { entries: std::mem::take(&mut opened.recovered.entries), ..opened.recovered.clone() };
+    let volume = opened.log.space()?;
+    let checkpoints = CheckpointProgress::at_start(&recovered.entries, at_start.index, volume.log_bytes);
     let origin = Origin { args: &args, opened: &opened, boot_nonce, starting_point };
-    let memory = Memory::open(&args.data_dir, args.quota_backend_bytes);
-    let node = origin.node(&memory)?;
+    let node = origin.node(recovered)?;
     let (inbox, inputs) = inbox::channel();
     let ending = Arc::new(());
-    let shared = Arc::new(origin.shared(&node, state.reader(), memory, &snapshots, &ending)?);
+    let shared = Arc::new(origin.shared(&node, state.reader(), checkpoints, &snapshots, &ending)?);
+    // A member that restarts on a full volume must refuse its first put.
+    shared.disk.note(volume);
     let is_activated = shared.status.load().is_activated;
     let local = Arc::new(origin.local(&node, &inbox, &shared, &tls)?);
     let member = Member::new(node, state.reader(), origin.settings(&shared));
@@ -109,8 +115,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let handle = Handle { shared: shared.clone(), inbox: inbox.clone() };
     let leases = LeaseService::new(handle.clone(), local.clone());
     let owner = RegisterOwner { cluster_id: opened.identity.cluster_id, member_id: origin.id().0, salt: random()? };
-    let worker =
-        RegisterWorker::start(RegisterPaths::of(&args.data_dir), owner, handle.memory().bounds().memory_bytes)?;
+    let worker = RegisterWorker::start(RegisterPaths::of(&args.data_dir), owner, handle.memory().shared_sizing())?;
     let registers = Registers::new(handle.clone(), local.clone(), worker);
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
     let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
@@ -220,7 +225,7 @@ impl Origin<'_> {
 
     /// Builds the Raft core. Before a restart, this member may have promised a leader not to vote during the leader's lease. The core
     /// therefore refuses to vote until any such lease has expired.
-    fn node(&self, memory: &Memory) -> Result<Node> {
+    fn node(&self, recovered: Recovered) -> Result<Node> {
         let args = self.args;
         let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
         let refusal_us = promise.refusal_us();
@@ -232,8 +237,7 @@ impl Origin<'_> {
         });
         let mut settings = settings_of_core(args, self.id(), refusal_us);
         settings.objection_wait_us = self.objection_wait_us()?;
-        memory.bounds().lower(&mut settings, write_bytes_max(args));
-        Ok(Node::restart(settings, self.opened.recovered.clone(), clock::now(), random()?))
+        Ok(Node::restart(settings, recovered, clock::now(), random()?))
     }
 
     /// Builds the state that the threads and services of this process share.
@@ -241,11 +245,16 @@ impl Origin<'_> {
         &self,
         node: &Node,
         state: StateReader,
-        memory: Memory,
+        checkpoints: CheckpointProgress,
         snapshots: &Arc<Snapshots>,
         ending: &Arc<()>,
     ) -> Result<Shared> {
         let (activated, is_activated) = (self.activated_file(), self.is_activated()?);
+        let memory = Memory::open(&self.args.data_dir, self.args.quota_backend_bytes);
+        memory.note_data(&state.view());
+        // The entry that raised the cluster version may be in the log only.
+        memory.note_cluster_version(versions::kept(&self.args.data_dir)?.unwrap_or_default());
+        memory.log_sizing();
         Ok(Shared::new(SharedParts {
             identity: Identity {
                 cluster_id: self.opened.identity.cluster_id,
@@ -271,6 +280,7 @@ impl Origin<'_> {
             flushes: Durations::default(),
             traffic: Arc::default(),
             disk: disk::DiskHealth::default(),
+            checkpoints,
             memory,
             fullness: disk::Fullness::default(),
             compacting: tokio::sync::Notify::new(),

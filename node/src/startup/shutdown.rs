@@ -1,5 +1,6 @@
 //! Handles signals, and ends the process.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -16,6 +17,13 @@ const LAST_RESPONSES_WITHIN: Duration = Duration::from_secs(1);
 const LAST_MESSAGES: Duration = Duration::from_millis(50);
 /// A shutdown that takes longer than an election timeout plus this is considered hung.
 const STOPS_WITHIN: Duration = Duration::from_secs(3);
+
+static WAS_SIGNALED: AtomicBool = AtomicBool::new(false);
+
+/// Whether a stop signal has arrived.
+pub(super) fn was_signaled() -> bool {
+    WAS_SIGNALED.load(Ordering::Relaxed)
+}
 
 pub(super) fn handle_signals(args: &Args) -> Result<Interrupts> {
     // Handle SIGXFSZ, so that exceeding a file size limit fails the write instead of killing the process.
@@ -59,6 +67,7 @@ pub(super) async fn until_the_end(
 /// Ends the process some time after a stop signal, even if a disk, a name server or a bug blocks the shutdown.
 async fn exit_after_deadline(mut interrupts: Interrupts, within: Duration) {
     interrupts.next().await;
+    WAS_SIGNALED.store(true, Ordering::Relaxed);
     tokio::time::sleep(within).await;
     let ms = within.as_millis();
     tracing::error!(

@@ -45,11 +45,14 @@ impl Threads<'_> {
         let (checkpoint_sender, checkpoints) = mpsc::channel();
         {
             let shared = self.shared.clone();
-            spawn("memory", move || memory::watch(&shared.memory, || shared.is_ending(), || *shared.resting.borrow()))?;
+            spawn("memory", move || {
+                memory::watch(&shared.memory, &shared.state, || shared.is_ending(), || *shared.resting.borrow())
+            })?;
         }
         {
             let (inbox, shared) = (self.inbox.clone(), self.shared.clone());
-            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &shared))?;
+            let sizes_segments = self.args.log_segment_bytes.is_none();
+            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &shared, sizes_segments))?;
         }
         {
             let (inbox, shared, apply) = (self.inbox.clone(), self.shared.clone(), apply_sender.clone());

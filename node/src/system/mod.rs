@@ -5,6 +5,7 @@ pub(crate) mod clock;
 pub(crate) mod connection_shares;
 pub(crate) mod connections;
 pub(crate) mod durations;
+pub(crate) mod growing_semaphore;
 pub(crate) mod ids;
 pub(crate) mod log_file;
 pub mod memory;

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use anyhow::{Context, Result};
+use quorate_member::sizing::worker_threads;
 
 /// Spawns a named thread. A panic in it aborts the process, because a partly working member is worse than a stopped member.
 pub(crate) fn spawn<T: Send + 'static>(
@@ -30,10 +31,10 @@ pub(crate) fn spawn_low_priority(name: &str, work: impl FnOnce() + Send + 'stati
     spawned.map(drop)
 }
 
-/// Half of the cores that the process may use, but at least one.
+/// See [`worker_threads`]. The operator restarts a member if a new CPU limit changes this number.
 pub(crate) fn half_of_cores() -> usize {
     static HALF: LazyLock<usize> =
-        LazyLock::new(|| (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1));
+        LazyLock::new(|| worker_threads(std::thread::available_parallelism().map_or(1, usize::from)));
     *HALF
 }
 

@@ -233,13 +233,12 @@ pub(super) async fn receive(
     let chunks = incoming.have();
     let loaded = keeping_alive(stream, chunks, KEEP_ALIVE_INTERVAL, load(incoming)).await;
     let staged = loaded.inspect_err(|error| {
-        // If this member cannot decode the snapshot or lacks the memory to load it, the member exits and keeps its data.
+        // If this member cannot decode the snapshot or lacks the memory to load it, the member stops and keeps its data.
         if is_undecodable(error) {
             let what = format!("the snapshot from member {from} ({})", error.root_cause());
             inbox.post(DriverInput::TooOld { why: why_undecodable(&what) });
         } else if error.is::<NoMemoryToLoad>() {
-            let why = format!("{error}: restart this member so that it loads only the snapshot; no data is lost");
-            inbox.post(DriverInput::TooOld { why });
+            inbox.post(DriverInput::NoMemoryToLoad);
         }
     })?;
     inbox.send(DriverInput::SnapshotReady { from, term, staged: Box::new(staged) })?;

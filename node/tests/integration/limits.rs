@@ -28,7 +28,7 @@ const MB: usize = 1_000_000;
 
 async fn small_member() -> Cluster {
     let mut cluster = Cluster::unstarted(1, &[]);
-    cluster.run_under(0, "new", "ulimit -c 0; ulimit -d 524288", Stdio::null());
+    cluster.run_under(0, "new", "ulimit -c 0; ulimit -d 1048576", Stdio::null());
     until("the member serves", || async { cluster.members[0].get("a").await.ok() }).await;
     cluster
 }

@@ -29,6 +29,7 @@ mod replicas;
 mod replication;
 mod restarts;
 mod salvage;
+mod small_volumes;
 mod spans;
 mod tls;
 mod tooling;

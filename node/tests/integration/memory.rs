@@ -1,6 +1,6 @@
 //! Quota enforcement and memory release. No assertion depends on speed.
 
-use crate::common::{Cluster, Member, until};
+use crate::common::{Cluster, Member, http, until};
 use futures::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
@@ -20,15 +20,13 @@ async fn compact(member: &Member, revision: i64) {
     member.kv().compact(request).await.expect("compacts");
 }
 
-/// Returns a member's resident memory, from its metrics.
+fn metric(member: &Member, series: &str) -> Option<i64> {
+    let (_, page) = http(member.admin_address(), "/metrics")?;
+    page.lines().find_map(|line| line.strip_prefix(series))?.trim().parse().ok()
+}
+
 fn resident(member: &Member) -> Option<i64> {
-    use std::io::{Read, Write};
-    let mut stream = std::net::TcpStream::connect(member.admin_address()).ok()?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page).ok()?;
-    let bytes = page.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "))?;
-    bytes.trim().parse().ok()
+    metric(member, "process_resident_memory_bytes ")
 }
 
 #[tokio::test]
@@ -109,4 +107,33 @@ async fn automatic_compaction_removes_history_after_the_retention_period() {
         until("the first version is compacted", || old(at)).await;
         assert_eq!(cluster.members[at].get("a").await.expect("reads").as_deref(), Some("second"));
     }
+}
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn a_restart_neither_reads_whole_log_files_nor_keeps_the_replayed_entries() {
+    let mut cluster = Cluster::start(1, &["--log-segment-bytes=160MiB", "--snapshot-catchup-entries=1"]);
+    for _ in 0..14 {
+        cluster.members[0].put_surely("large", &"x".repeat(1_000_000)).await;
+    }
+    cluster.run(0, "new");
+    let member = &cluster.members[0];
+    member.put_surely("large", "").await;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid().expect("it runs"))).expect("readable");
+    let peak_kib =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<i64>().ok());
+    assert!(peak_kib.is_some_and(|kib| kib << 10 < 160 * MIB), "{peak_kib:?} KiB");
+    compact(member, member.put("large", "").await.expect("writes")).await;
+    let allocated =
+        || async { metric(member, "quorate_allocator_bytes{kind=\"allocated\"} ").filter(|bytes| *bytes < 14 * MIB) };
+    until("the entries are freed", allocated).await;
+}
+
+#[tokio::test]
+async fn an_idle_member_leaves_half_of_a_limited_address_space_for_data() {
+    let mut cluster = Cluster::unstarted(1, &[]);
+    cluster.run_under(0, "new", "ulimit -v 1048576", std::process::Stdio::null());
+    cluster.members[0].put_surely("k", "v").await;
+    let mapped = metric(&cluster.members[0], "process_virtual_memory_bytes ").expect("the metric is exported");
+    assert!(mapped < 512 * MIB, "an idle member maps {mapped} bytes");
 }

@@ -40,6 +40,11 @@ impl FlushingFile {
     }
 }
 
+pub(super) fn size_of_chains(dirs: &[PathBuf]) -> u64 {
+    let entries = dirs.iter().flat_map(fs::read_dir).flatten().flatten();
+    entries.filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
+}
+
 /// Removes the directories of obsolete checkpoint chains immediately, and then frees the space of their files gradually. Blocks while a
 /// snapshot transfer reads the files.
 pub(super) fn remove_chains(dirs: &[PathBuf]) {

@@ -7,15 +7,15 @@
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_raft::types::SnapshotMeta;
+use quorate_raft::types::{Index, SnapshotMeta};
 use quorate_state::snapshot::{self, ChunkDamage, RunPosition};
 use quorate_state::{ClusterVersion, Machine};
 
 use super::files::FlushingFile;
-use super::load::{NoMemoryToLoad, ResidentState};
+use super::load::{Claimed, NoMemoryToLoad, ResidentState};
 use super::received::LOADING;
 use super::{RUNS_MAX, RunFile, RunKind, Snapshots, beside, crash_point, decode_meta, load, remove_dir, sync_dir};
 
@@ -31,6 +31,14 @@ pub(super) struct Slot {
     is_staged: bool,
     /// How much of the incoming snapshot is known to be on disk. `None` after a restart.
     kept: Option<RunProgress>,
+    /// Alive while the current stream is open.
+    stream: Weak<()>,
+}
+
+impl Slot {
+    fn is_in_use(&self) -> bool {
+        self.is_staged || self.stream.strong_count() > 0
+    }
 }
 
 /// The run files that were received completely, and the progress of the next run file.
@@ -95,6 +103,7 @@ pub struct IncomingSnapshot {
     runs: Vec<RunFile>,
     progress: RunProgress,
     file: Option<FlushingFile>,
+    _stream: Arc<()>,
 }
 
 impl IncomingSnapshot {
@@ -113,9 +122,10 @@ impl IncomingSnapshot {
         remove_all_but(&dir, &progress)?;
         slot.ticket += 1;
         slot.kept = Some(progress.clone());
-        let (snapshots, ticket) = (snapshots.clone(), slot.ticket);
+        let (snapshots, ticket, stream) = (snapshots.clone(), slot.ticket, Arc::new(()));
+        slot.stream = Arc::downgrade(&stream);
         drop(slot);
-        let mut incoming = IncomingSnapshot { snapshots, ticket, meta, runs, progress, file: None };
+        let mut incoming = IncomingSnapshot { snapshots, ticket, meta, runs, progress, file: None, _stream: stream };
         incoming.open_next()?;
         Ok(incoming)
     }
@@ -202,7 +212,7 @@ impl IncomingSnapshot {
     /// Loads the snapshot from disk to verify it. If that fails, the snapshot is removed and the old state stays in use.
     ///
     /// `is_memory_short` is called with the size of the old state. If it returns true, loading fails with [`NoMemoryToLoad`] and the
-    /// snapshot stays on disk. The member must then exit. At its next start, it loads the snapshot instead of the old state.
+    /// snapshot stays on disk. The member must then start again. At its next start, it loads the snapshot instead of the old state.
     pub fn finish(self, is_memory_short: &(dyn Fn(u64) -> bool + Sync)) -> Result<Staged> {
         ensure!(self.is_complete(), "the snapshot is not complete");
         {
@@ -271,6 +281,26 @@ fn remove_all_but(dir: &Path, progress: &RunProgress) -> Result<()> {
 impl Snapshots {
     pub(super) fn slot(&self) -> MutexGuard<'_, Slot> {
         self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a snapshot is being received or installed. Its files then take space only temporarily.
+    pub fn is_receiving(&self) -> bool {
+        // The lock is held during writes, for which the caller must not wait.
+        self.incoming.try_lock().map_or(true, |slot| slot.is_in_use())
+    }
+
+    /// Removes an unfinished transfer that the member no longer needs, because it has reached `applied` from the log.
+    pub fn discard_abandoned(&self, applied: Index) -> Result<()> {
+        let dir = self.incoming_dir();
+        if self.is_receiving() || !dir.exists() {
+            return Ok(());
+        }
+        let mut slot = self.slot();
+        if !slot.is_in_use() && Claimed::list(&dir)?.and_then(|chain| chain.end()).is_none_or(|end| end <= applied) {
+            slot.kept = None;
+            remove_dir(&dir)?;
+        }
+        Ok(())
     }
 
     fn free_slot(&self) {

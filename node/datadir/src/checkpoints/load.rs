@@ -17,8 +17,10 @@ use crate::versions::why_undecodable;
 
 /// Maximum number of decoder threads. More threads give little benefit, because memory bandwidth becomes the limit.
 const DECODERS_MAX: usize = 8;
-/// The number of chunks that are read ahead of the decoders, which amounts to a few megabytes.
-const READ_AHEAD: usize = 16;
+/// The most chunks that wait before and after the decoders.
+const READ_AHEAD_MAX: usize = 16;
+/// Loading uses one decoder and one waiting chunk for this much data, so that a small member needs little memory beside its state.
+const BYTES_PER_SLOT: u64 = 32 << 20;
 
 /// Reads the chunks of a run file sequentially. It checks their lengths but not their checksums.
 #[derive(Debug)]
@@ -299,10 +301,12 @@ fn load(
     changes: &[Named],
     resident: Option<ResidentState<'_>>,
 ) -> Result<(RestoredMachine, Vec<RunFile>)> {
-    let decoders = std::thread::available_parallelism().map_or(1, usize::from).min(DECODERS_MAX);
-    let (chunks, to_decode) = sync_channel(READ_AHEAD);
+    let bytes: u64 = changes.iter().chain([whole]).filter_map(|(_, path)| Some(path.metadata().ok()?.len())).sum();
+    let slots = usize::try_from(bytes / BYTES_PER_SLOT).unwrap_or(usize::MAX).clamp(1, READ_AHEAD_MAX);
+    let decoders = std::thread::available_parallelism().map_or(1, usize::from).min(DECODERS_MAX).min(slots);
+    let (chunks, to_decode) = sync_channel(slots);
     let to_decode = Mutex::new(to_decode);
-    let (decoded, done) = sync_channel(READ_AHEAD);
+    let (decoded, done) = sync_channel(slots);
     std::thread::scope(|scope| {
         let reader = scope.spawn(move || read(whole, changes, &chunks));
         let to_decode = &to_decode;

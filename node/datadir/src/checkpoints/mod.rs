@@ -3,7 +3,7 @@
 //! A checkpoint is stored as a chain of run files in a directory named `<index>`. The chain begins with one full run file,
 //! `<index>-<checksum>.whole`, which holds the whole state. Incremental run files, `<index>-<checksum>.changes`, hold the later changes
 //! (see [`quorate_state::snapshot`]). A new checkpoint normally adds one incremental run file. If the chain has too many files or too
-//! much obsolete data, the checkpoint starts a new chain instead. Files and directories get their final names only when they are
+//! much obsolete data (see [`quorate_member::checkpointing`]), the checkpoint starts a new chain instead. Files and directories get their final names only when they are
 //! durable, through one rename and a directory flush. The directory `incoming` holds a partially received chain from another member.
 //!
 //! The checkpoint thread writes from an immutable view of the state, so it does not block reads or the application of log entries.
@@ -27,10 +27,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::{Bytes, BytesMut};
+use quorate_member::checkpointing::CheckpointCosts;
 use quorate_raft::codec::{decode_snapshot_meta, encode_snapshot_meta};
 use quorate_raft::types::{Index, SnapshotMeta};
 use quorate_state::snapshot::{CHUNK_BYTES, RunPosition};
-use quorate_state::version::VERSION_OVERHEAD_BYTES;
 use quorate_state::{KeyValue, Machine, RunEnd, SnapshotChunks, StateReader, View};
 
 use crate::durable_file;
@@ -43,11 +43,6 @@ pub use pace::CheckpointPace;
 
 /// Maximum number of run files in a checkpoint chain. Each file is opened at startup and whenever a snapshot is sent.
 pub const RUNS_MAX: usize = 64;
-/// A checkpoint chain may always hold this much obsolete data, however small the state is.
-const OBSOLETE_BYTES_MIN: u64 = 64 << 20;
-/// Limits the obsolete data in a checkpoint chain to a quarter of the state's size, or to `OBSOLETE_BYTES_MIN` if that is larger. At a
-/// quarter, startup reads at most 25% more data, and write amplification is about five.
-const STATE_PER_OBSOLETE: u64 = 4;
 const INCOMING: &str = "incoming";
 /// Extension of files and directories that are incomplete or being removed.
 const UNFINISHED: &str = "tmp";
@@ -59,8 +54,8 @@ const TIME_ALLOWED: ReadRetries = ReadRetries { tries: 5, pause: Duration::from_
 pub struct Checkpoint {
     pub meta: SnapshotMeta,
     pub view: View,
-    /// The log index of the previous checkpoint or snapshot, to which `changes` are relative. `None` if a restore has replaced the keys
-    /// since that checkpoint.
+    /// The log index of the previous checkpoint or snapshot, to which `changes` are relative. `None` forces a full checkpoint, as
+    /// after a restore.
     pub since: Option<Index>,
     /// All changes after `since`.
     pub changes: Vec<KeyValue>,
@@ -150,11 +145,8 @@ impl Chain {
         self.runs.last().expect("a checkpoint chain always contains a full checkpoint file").end
     }
 
-    /// Whether an incremental run file of size `bytes` may be added to the chain. `state_bytes` is the size of the state after the
-    /// changes in that file.
-    fn has_capacity(&self, bytes: u64, state_bytes: u64) -> bool {
-        let obsolete_bytes = (self.stored_bytes + bytes).saturating_sub(state_bytes);
-        self.runs.len() < RUNS_MAX && obsolete_bytes <= OBSOLETE_BYTES_MIN.max(state_bytes / STATE_PER_OBSOLETE)
+    fn file_bytes(&self) -> u64 {
+        self.runs.iter().map(|run| run.bytes).sum()
     }
 }
 
@@ -172,6 +164,8 @@ pub struct Snapshots {
     /// Number of snapshot chunks received since startup. This counter shows progress during a long snapshot transfer, when no log
     /// entries arrive.
     taken: AtomicU64,
+    /// The size of the replaced chains that are being removed.
+    retiring_bytes: Arc<AtomicU64>,
     /// The member's current state. A received snapshot shares the memory of unchanged key versions with this state.
     live: OnceLock<StateReader>,
 }
@@ -215,6 +209,7 @@ impl Snapshots {
             swap: Mutex::default(),
             incoming: Mutex::default(),
             taken: AtomicU64::default(),
+            retiring_bytes: Arc::default(),
             live: OnceLock::new(),
         })
     }
@@ -240,6 +235,11 @@ impl Snapshots {
 
     pub fn chunks_taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
+    }
+
+    /// The space that replaced checkpoints will free once they are removed. A snapshot transfer delays the removal until it ends.
+    pub fn retiring_bytes(&self) -> u64 {
+        self.retiring_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the newest checkpoint on disk.
@@ -277,30 +277,50 @@ impl Snapshots {
             }
         }
         if !aside.is_empty() {
-            beside(move || files::remove_chains(&aside));
+            let (bytes, retiring_bytes) = (files::size_of_chains(&aside), self.retiring_bytes.clone());
+            retiring_bytes.fetch_add(bytes, Ordering::Relaxed);
+            beside(move || {
+                files::remove_chains(&aside);
+                retiring_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            });
         }
     }
 
-    /// Makes a checkpoint durable. Returns false if a snapshot at the same or a later index was installed meanwhile.
+    /// Returns the current chain if changes relative to `since` can be added to it.
+    fn extendable(&self, since: Option<Index>) -> Option<Chain> {
+        // If a run file was unreadable at startup, start a new checkpoint chain, which replaces all other chains.
+        let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
+        self.newest().filter(|chain| may_extend && Some(chain.meta.index) == since && chain.runs.len() < RUNS_MAX)
+    }
+
+    /// Returns what rewriting the current chain would free, for a state of `state_bytes` whose full run takes `full_bytes`.
+    pub fn rewrite_costs(&self, state_bytes: u64, full_bytes: u64) -> CheckpointCosts {
+        let (stored_bytes, current_bytes) =
+            self.current().as_ref().map_or((0, 0), |chain| (chain.stored_bytes, chain.file_bytes()));
+        let obsolete_bytes = stored_bytes.saturating_sub(state_bytes);
+        CheckpointCosts { full_bytes, obsolete_bytes, current_bytes, ..CheckpointCosts::default() }
+    }
+
+    /// Returns the costs of both kinds of checkpoint, without the space that they free in the log.
+    pub fn costs(&self, checkpoint: &Checkpoint) -> CheckpointCosts {
+        let Checkpoint { view, since, changes, .. } = checkpoint;
+        let costs = self.rewrite_costs(view.size_bytes(), view.full_run_bytes());
+        let Some(chain) = self.extendable(*since) else { return costs };
+        let bytes = view.incremental_run_bytes(changes);
+        let obsolete_bytes = (chain.stored_bytes + bytes).saturating_sub(view.size_bytes());
+        CheckpointCosts { incremental_bytes: Some(bytes), obsolete_bytes, ..costs }
+    }
+
+    /// Makes a checkpoint durable, as an increment if that is possible. Returns false if a snapshot at the same or a later index was
+    /// installed meanwhile.
     pub fn write(&self, checkpoint: Checkpoint) -> Result<bool> {
         let index = checkpoint.meta.index;
         let is_late = || self.current().as_ref().is_some_and(|chain| chain.meta.index >= index);
         if is_late() {
             return Ok(false);
         }
-        let bytes: u64 =
-            checkpoint.changes.iter().map(|change| (change.key().len() + change.value().len()) as u64).sum();
-        let bytes = bytes + checkpoint.changes.len() as u64 * VERSION_OVERHEAD_BYTES;
-        // If a run file was unreadable at startup, start a new checkpoint chain, which replaces all other chains.
-        let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
-        let is_fit = |chain: &Chain| {
-            may_extend
-                && Some(chain.meta.index) == checkpoint.since
-                && chain.has_capacity(bytes, checkpoint.view.size_bytes())
-        };
-        let before = self.newest().filter(is_fit);
-        let written = match before {
-            Some(chain) => self.extend(&chain, checkpoint, bytes),
+        let written = match self.extendable(checkpoint.since) {
+            Some(chain) => self.extend(&chain, checkpoint),
             None => self.begin(checkpoint),
         };
         // Ignore a write error if a newer snapshot was installed meanwhile, because that installation may have removed the target
@@ -308,8 +328,9 @@ impl Snapshots {
         if is_late() && written.is_err() { Ok(false) } else { written }
     }
 
-    fn extend(&self, chain: &Chain, checkpoint: Checkpoint, change_bytes: u64) -> Result<bool> {
+    fn extend(&self, chain: &Chain, checkpoint: Checkpoint) -> Result<bool> {
         let Checkpoint { meta, view, changes, pace, .. } = checkpoint;
+        let change_bytes = view.incremental_run_bytes(&changes);
         let temporary = chain.dir.join("checkpoint.tmp");
         let chunks = view.change_chunks(changes, chain.end(), &encode_meta(&meta));
         // Drop the view early. While it exists, writes must copy the parts of the key index that they change.
@@ -386,6 +407,7 @@ impl Snapshots {
             crash_point()?;
             file.append(&chunk, pace.take_flush_bytes())?;
             bytes += chunk.len() as u64;
+            pace.note_written(bytes);
             if let Some(pause) = pace.take_pause() {
                 std::thread::sleep(pause);
             }

@@ -1,7 +1,7 @@
 //! Throttles a checkpoint so that it competes less with writes for the disk and CPU.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The pause after each chunk of a throttled checkpoint. With 1 MiB chunks, a fully throttled checkpoint writes at most 20 MiB per
@@ -23,9 +23,19 @@ struct PaceRequests {
     pause: AtomicBool,
     /// The number of further chunks to write with small flushes.
     shared_chunks: AtomicU32,
+    written_bytes: AtomicU64,
 }
 
 impl CheckpointPace {
+    /// How much of the checkpoint has been written.
+    pub fn written_bytes(&self) -> u64 {
+        self.0.written_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_written(&self, bytes: u64) {
+        self.0.written_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Requests one pause in writing the checkpoint. Writing returns to full speed when the requests stop.
     pub fn give_way(&self) {
         self.0.pause.store(true, Ordering::Relaxed);

@@ -84,17 +84,16 @@ impl Member {
         SnapshotMeta { index: self.machine.applied_index(), term: 1, ..SnapshotMeta::default() }
     }
 
-    pub fn checkpoint(&mut self) -> Result<bool> {
+    pub fn next_checkpoint(&mut self) -> Checkpoint {
         let meta = self.meta();
-        let since = std::mem::replace(&mut self.since, meta.index);
+        let since = Some(std::mem::replace(&mut self.since, meta.index));
         let changes = std::mem::take(&mut self.changes);
-        self.snapshots.write(Checkpoint {
-            meta,
-            view: self.machine.view(),
-            since: Some(since),
-            changes,
-            pace: CheckpointPace::default(),
-        })
+        Checkpoint { meta, view: self.machine.view(), since, changes, pace: CheckpointPace::default() }
+    }
+
+    pub fn checkpoint(&mut self) -> Result<bool> {
+        let checkpoint = self.next_checkpoint();
+        self.snapshots.write(checkpoint)
     }
 
     /// Forces the next checkpoint to be a full one.

@@ -449,12 +449,38 @@ fn an_unsupported_format_version_is_distinguished_from_corruption() {
 }
 
 #[test]
-fn a_checkpoint_chain_is_rewritten_for_obsolete_data_but_not_for_growth_of_the_state() {
-    const GIB: u64 = 1 << 30;
-    let chain = Chain { stored_bytes: 8 * GIB, ..small_member(1).snapshots.newest().expect("a checkpoint") };
-    assert!(chain.has_capacity(4 * GIB, 12 * GIB), "all changes are new keys");
-    assert!(chain.has_capacity(2 * GIB, 8 * GIB) && !chain.has_capacity(2 * GIB + 1, 8 * GIB), "keys were overwritten");
-    assert!(!chain.has_capacity(0, 4 * GIB), "half of the keys were deleted and compacted");
+fn the_costs_of_a_checkpoint_are_never_below_its_size_on_disk() {
+    let mut member = small_member(500);
+    for (round, is_full) in [false, true, false].into_iter().enumerate() {
+        (0..500).for_each(|n| member.put(&format!("key/{n:03}"), &"v".repeat(round * 300)));
+        if is_full {
+            member.forget_changes();
+        }
+        let checkpoint = member.next_checkpoint();
+        let costs = member.snapshots.costs(&checkpoint);
+        assert_eq!(costs.incremental_bytes.is_none(), is_full);
+        assert!(member.snapshots.write(checkpoint).expect("writes"));
+        let written = member.snapshots.newest().and_then(|chain| chain.runs.last().cloned()).expect("a run").bytes;
+        let estimate = costs.incremental_bytes.unwrap_or(costs.full_bytes);
+        assert!((written..written + (160 << 10)).contains(&estimate), "{estimate} for {written}");
+    }
+}
+
+#[test]
+fn an_abandoned_transfer_is_removed_once_the_member_has_passed_it() {
+    let (sender, member) = (small_member(20), small_member(0));
+    let Chain { meta, runs, .. } = sender.snapshots.newest().expect("a checkpoint");
+    let (end, dir) = (runs[0].end.index, member.snapshots.incoming_dir());
+    let mut incoming = IncomingSnapshot::begin(&member.snapshots, meta, runs).expect("begins");
+    incoming.push(&sender.chunks()[0]).expect("is stored");
+    let remains_at = |applied| {
+        member.snapshots.discard_abandoned(applied).expect("no error");
+        dir.exists()
+    };
+    assert!(remains_at(u64::MAX), "the stream is open");
+    drop(incoming);
+    assert!(remains_at(end - 1), "the transfer may resume");
+    assert!(!remains_at(u64::MAX));
 }
 
 #[test]

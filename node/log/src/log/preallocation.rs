@@ -14,6 +14,10 @@ const IDLE_CHUNK_BYTES: u64 = 1 << 20;
 const PACE_CHUNK_BYTES: u64 = 256 << 10;
 /// The number of background work calls to skip after preallocation ran out of space. This is about 30 seconds on an idle log.
 const SPARE_PAUSE_CALLS: u32 = 64;
+/// On a volume with fewer than this many segments free, the reserve file is filled without delay.
+const AMPLE_SEGMENTS: u64 = 128;
+/// Segments grow only if this many of the new size are free.
+const GROWTH_SEGMENTS: u64 = 8;
 
 /// A segment that is being filled with zeros ahead of its use.
 #[derive(Debug)]
@@ -33,6 +37,10 @@ pub struct VolumeSpace {
     /// Whether space is so low that writes that add data must be rejected. The remaining space is for votes and for operations that
     /// free space.
     pub is_low: bool,
+    /// The size of a new segment.
+    pub segment_bytes: u64,
+    /// The approximate size of the segments that are still needed.
+    pub log_bytes: u64,
 }
 
 impl<D: Disk> Log<D> {
@@ -41,6 +49,35 @@ impl<D: Disk> Log<D> {
     /// has nothing to append.
     pub fn do_background_work(&mut self) -> Result<bool, LogError> {
         self.do_some_background_work(IDLE_CHUNK_BYTES)
+    }
+
+    /// Whether background work should continue without a pause, because it frees space or protects against a full volume.
+    pub fn has_urgent_work(&mut self) -> bool {
+        let ample_bytes = AMPLE_SEGMENTS * self.options.segment_bytes;
+        !self.removals.is_empty() || (!self.has_reserve && self.disk.free_bytes().is_ok_and(|free| free < ample_bytes))
+    }
+
+    /// Removes preallocated files until `wanted_bytes` are free or none is left. Nothing is preallocated again until this is called
+    /// with 0.
+    pub fn lend_space(&mut self, wanted_bytes: u64) -> Result<(), LogError> {
+        if std::mem::replace(&mut self.is_space_lent, wanted_bytes > 0) {
+            self.spare_pause = 0;
+        }
+        while self.is_space_lent
+            && self.disk.free_bytes().map_err(failed("measuring the free space", "."))? < wanted_bytes
+            && self.release_reserve().map_err(failed("removing", RESERVE_NAME))?
+        {}
+        Ok(())
+    }
+
+    /// Uses segments of `segment_bytes` from now on, if they are larger than the current ones and the volume has ample space. Segments
+    /// never shrink while the log is open, because replacing the reserve file on a full volume could lose it.
+    pub fn grow_segments(&mut self, segment_bytes: u64) -> Result<(), LogError> {
+        if segment_bytes > self.options.segment_bytes && self.space()?.free_bytes >= GROWTH_SEGMENTS * segment_bytes {
+            while self.release_reserve().map_err(failed("removing", RESERVE_NAME))? {}
+            (self.options.segment_bytes, self.spare_pause) = (segment_bytes, 0);
+        }
+        Ok(())
     }
 
     /// Preallocates part of the next segment. Under load it is called after each append, so that the segment is ready in time.
@@ -113,6 +150,9 @@ impl<D: Disk> Log<D> {
     }
 
     fn begin_spare(&mut self) -> Result<bool, LogError> {
+        if self.is_space_lent {
+            return Ok(false);
+        }
         if self.spare_pause > 0 {
             self.spare_pause -= 1;
             return Ok(false);
@@ -166,6 +206,8 @@ impl<D: Disk> Log<D> {
         let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
         let reserved_bytes = spare_bytes + if self.has_reserve { self.options.segment_bytes } else { 0 };
         let is_low = free_bytes.saturating_add(reserved_bytes) < 2 * self.options.segment_bytes;
-        Ok(VolumeSpace { free_bytes, reserved_bytes, is_low })
+        let segment_bytes = self.options.segment_bytes;
+        let log_bytes = (self.segments.count() as u64 - 1) * segment_bytes + self.tail.offset_bytes;
+        Ok(VolumeSpace { free_bytes, reserved_bytes, is_low, segment_bytes, log_bytes })
     }
 }

@@ -234,3 +234,30 @@ fn a_preallocation_flush_error_other_than_lack_of_space_stops_the_log() {
     let append = log.append(&[(WriteSeq(1), hard(1, 1))]);
     assert!(matches!(append, Err(LogError::Stopped)), "{append:?}");
 }
+
+#[test]
+fn preallocated_files_are_lent_on_request_and_restored_afterwards() {
+    let disk = FaultyDisk::new(1);
+    let mut log = with_reserve(&disk);
+    disk.set_capacity(Some(disk.used_bytes()));
+    let tend = |log: &mut Log<FaultyDisk>, wanted_bytes| {
+        log.lend_space(wanted_bytes).expect("lends");
+        while log.do_background_work().expect("tends") {}
+        log.space().map(|space| (space.free_bytes, space.reserved_bytes)).expect("measures")
+    };
+    assert_eq!(tend(&mut log, 1), (40 << 10, 0));
+    assert_eq!(tend(&mut log, 0), (0, 40 << 10));
+}
+
+#[test]
+fn segments_grow_only_while_the_volume_has_ample_space() {
+    let disk = FaultyDisk::new(1);
+    let mut log = with_reserve(&disk);
+    for (free_bytes, expected) in [(200 << 10, 40 << 10), (2 << 20, 80 << 10)] {
+        disk.set_capacity(Some(disk.used_bytes() + free_bytes));
+        log.grow_segments(80 << 10).expect("no error");
+        while log.do_background_work().expect("tends") {}
+        let space = log.space().expect("measures");
+        assert_eq!((space.segment_bytes, space.reserved_bytes), (expected, 2 * expected));
+    }
+}

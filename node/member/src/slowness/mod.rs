@@ -356,7 +356,8 @@ impl Member {
             None => return,
         };
         let candidates = status.progress.iter().filter(|peer| peer.is_active && !peer.is_snapshotting);
-        let Some(best) = candidates.filter(|peer| fit.contains(&peer.id)).max_by_key(|peer| peer.matched) else {
+        let is_fit = |id: MemberId| fit.contains(&id) && !self.space.lacks_space(id);
+        let Some(best) = candidates.filter(|peer| is_fit(peer.id)).max_by_key(|peer| peer.matched) else {
             return;
         };
         self.slowness.yielding = Some(cause);

@@ -4,3 +4,4 @@ mod bench;
 mod replication;
 mod requests;
 mod resting;
+mod sizing_table;

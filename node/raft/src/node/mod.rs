@@ -246,6 +246,11 @@ impl Node {
         self.settings.retain_bytes_max = bytes;
     }
 
+    /// Applies new limits to later proposals, appends and compactions of the log.
+    pub fn set_buffer_limits(&mut self, limits: crate::settings::BufferLimits) {
+        self.settings.set_buffer_limits(limits);
+    }
+
     /// Lengthens the time for which this member waits for its leader or its followers, because the whole cluster responds slowly. The
     /// time for which it refuses votes is unchanged, so read leases are not affected.
     pub fn set_timeout_margin(&mut self, timeout_margin_us: u64) {

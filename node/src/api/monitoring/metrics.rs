@@ -147,9 +147,14 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         api.handle().memory().quota_bytes(),
     );
     page.gauge(
+        &["quorate_data_limit_bytes"],
+        "Size of the stored data at which puts are refused: the quota, or less if the quota does not fit.",
+        api.handle().memory().data_limit(),
+    );
+    page.gauge(
         &["quorate_memory_limit_bytes"],
         "Memory available to this process: the lowest limit that applies to it.",
-        api.handle().memory().bounds().memory_bytes,
+        api.handle().memory().limit_bytes(),
     );
     page.gauge(
         &["quorate_out_of_space"],
@@ -223,6 +228,11 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         clients.refused(),
     );
     disk(&mut page, api.handle().disk());
+    page.counter(
+        &["quorate_checkpoint_failures_total"],
+        "Attempts to write a checkpoint that failed for lack of space.",
+        api.handle().checkpoints().failure_count(),
+    );
     registers(&mut page, &api.registers);
     let calls = &api.calls;
     calls.collect(&mut page);
@@ -404,6 +414,12 @@ fn disk(page: &mut Page, disk: &DiskHealth) {
         "Disk space reserved for elections and for writes that free space.",
         disk.reserved_bytes(),
     );
+    page.gauge(&["quorate_disk_log_bytes"], "Size of the Raft log on disk, without its spare files.", disk.log_bytes());
+    page.gauge(
+        &["quorate_disk_shortfall_bytes"],
+        "Space that the volume lacks for the next full checkpoint and the log.",
+        disk.shortfall_bytes(),
+    );
     page.gauge(&["quorate_disk_low"], "Whether the volume is nearly full.", u8::from(disk.is_low()));
     page.gauge(
         &["quorate_puts_blocked_by_space", "quorate_growth_refused"],
@@ -470,6 +486,10 @@ fn process(page: &mut Page) {
         "Log messages that were dropped because a log output was blocked or full.",
         quorate_process::lost_lines(),
     );
+    let family = page.gauges("quorate_allocator_bytes", "Memory that the allocator manages, by its use.");
+    for (kind, bytes) in crate::system::memory::allocator::statistics() {
+        family.add(&[("kind", kind)], bytes);
+    }
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return };
     let field = |name: &str| -> Option<u64> {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;

@@ -18,7 +18,7 @@ use crate::api::etcd::alarms;
 use crate::api::etcd::cluster::await_config;
 use crate::api::monitoring::health::Readiness;
 use crate::api::monitoring::replication::policy_status;
-use crate::api::quorate::findings::OwnFacts;
+use crate::api::quorate::findings::{OwnFacts, SpaceFacts};
 use crate::api::quorate::register::register_status;
 use crate::api::quorate::replica::replica_status;
 use crate::api::request::{Call, WritePath, status};
@@ -172,8 +172,18 @@ impl Call<AdminApi> {
         let delays = handle.status().delays;
         OwnFacts {
             status,
-            quota_bytes: handle.memory().quota_bytes(),
-            is_full: !alarms::active(handle, AlarmType::Nospace).is_empty(),
+            space: SpaceFacts {
+                data_bytes: status.db_size_bytes,
+                data_limit: handle.memory().data_limit(),
+                free_bytes: status.disk_free_bytes,
+                shortfall_bytes: handle.disk().shortfall_bytes(),
+                is_full: !alarms::active(handle, AlarmType::Nospace).is_empty(),
+                is_disk_low: status.disk_low,
+                is_refused_for_disk: handle.disk().is_growth_refused(),
+                is_memory_low: handle.memory().is_low(),
+                checkpoint_failure: handle.checkpoints().failure(),
+                oversized_quota: handle.memory().why_quota_is_too_large(),
+            },
             is_corrupt: alarms::is_corrupt(handle),
             flush_us: delays.of(SlowCause::Disk).typical_us,
             lateness_us: delays.of(SlowCause::Cpu).typical_us,

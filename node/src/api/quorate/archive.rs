@@ -131,7 +131,7 @@ impl Call<ArchiveApi> {
         let (handle, complete_us) = (self.handle(), unix_us());
         let overview = handle.linearizable_overview().await.map_err(status::of_call)?;
         status::require(&overview, "reading the log", Feature::Restore).map_err(status::as_unimplemented)?;
-        let bytes_max = usize::try_from(handle.memory().bounds().checkpoint_bytes()).unwrap_or(usize::MAX);
+        let bytes_max = usize::try_from(handle.memory().sizing().checkpoint_after.memory).unwrap_or(usize::MAX);
         handle.shared.journal.lock().retain_entries(clock::now(), bytes_max);
         if overview.catalog().dataset_id().is_none() {
             let dataset_id = crate::random().map_err(|error| Status::internal(error.to_string()))?;

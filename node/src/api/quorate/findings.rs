@@ -1,9 +1,10 @@
 //! Decides what is wrong with a member and with the cluster, and what to do about it. No I/O.
 
+mod space;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quorate_process::size;
 use quorate_proto::admin::v1::StatusResponse;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{self, Critical, Notice, Warning};
 use quorate_proto::quorate::v1::diagnosis::Verdict;
@@ -13,6 +14,8 @@ use quorate_proto::quorate::v1::{ClusterFinding, Load, MemberState, TopResponse}
 
 use crate::features::load::OLDER_RELEASE;
 
+pub(super) use space::SpaceFacts;
+
 /// A delay that is worth a notice even if all members have it.
 const DELAY_US_MAX: u64 = 100_000;
 const FOLLOWER_SILENT_MS_MAX: u64 = 2_000;
@@ -20,7 +23,6 @@ const FOLLOWER_BEHIND_MS_MAX: u64 = 5_000;
 /// Every transaction is in doubt briefly, between its vote and its decision.
 const IN_DOUBT_MS_MAX: u64 = 10_000;
 const REPLICA_LAG_MS_MAX: u64 = 30_000;
-const FILL_PERCENT_MAX: u64 = 90;
 /// A certificate is about to expire in the last fifth of its lifetime, but not earlier than this.
 const EXPIRY_SECONDS_MAX: i64 = 30 * 86_400;
 /// A user floods the cluster if it causes this share of the load, and the load per second reaches one of the two rates.
@@ -30,9 +32,6 @@ const FLOOD_KEYS: u64 = 50_000;
 
 const REPLACE: &str = "replace the member: run `quoratectl member remove` and then `quoratectl member add`, or \
                        `kubectl quorate replace` if the operator manages the cluster";
-const FREE_SPACE: &str = "raise the quota and the memory limit if the data is near the quota; or find the largest prefixes with \
-                          `quoratectl du`, delete keys, and run `quoratectl compact REVISION`. Compaction ends undo for earlier \
-                          changes, unless the log archive already has them";
 
 fn finding(severity: Severity, reason: &str, member: &str, message: String, remedy: &str) -> ClusterFinding {
     let (reason, member, remedy) = (reason.to_owned(), member.to_owned(), remedy.to_owned());
@@ -47,8 +46,7 @@ fn member_down(name: &str, evidence: &str) -> ClusterFinding {
 /// What one member knows.
 pub(super) struct OwnFacts<'a> {
     pub status: &'a StatusResponse,
-    pub quota_bytes: u64,
-    pub is_full: bool,
+    pub space: SpaceFacts,
     pub is_corrupt: bool,
     pub flush_us: u64,
     pub lateness_us: u64,
@@ -58,7 +56,7 @@ pub(super) struct OwnFacts<'a> {
 impl OwnFacts<'_> {
     pub fn findings(&self) -> Vec<ClusterFinding> {
         let mut all = self.faults();
-        all.extend(self.slowness().into_iter().chain(self.space()).chain(self.expiry()));
+        all.extend(self.slowness().into_iter().chain(self.space.findings(&self.status.name)).chain(self.expiry()));
         // A member without a leader may have an outdated state.
         if self.status.role == "Leader" {
             all.extend(self.followers().into_iter().chain(self.in_doubt()).chain(self.replica()));
@@ -91,13 +89,6 @@ impl OwnFacts<'_> {
                 "take a backup, and replace the member; do not restart the only member",
             ),
             (
-                status.disk_low,
-                Warning,
-                "DiskFull",
-                format!("its volume has {} free", size(status.disk_free_bytes)),
-                "expand the volume",
-            ),
-            (
                 !status.ready && status.role != "Learner",
                 Warning,
                 "MemberNotReady",
@@ -128,21 +119,6 @@ impl OwnFacts<'_> {
         let message = format!("{name} waits for the processor for {} ms", self.lateness_us / 1_000);
         let remedy = "raise its CPU limit, or remove other load from its machine";
         (self.lateness_us >= DELAY_US_MAX).then(|| finding(Notice, "CpuStarved", name, message, remedy))
-    }
-
-    fn space(&self) -> Option<ClusterFinding> {
-        let usage = format!("the data uses {} of {}", size(self.status.db_size_bytes), size(self.quota_bytes));
-        if self.is_full {
-            return Some(finding(
-                Critical,
-                "StoreFull",
-                "",
-                format!("puts are refused (NOSPACE): {usage}"),
-                FREE_SPACE,
-            ));
-        }
-        let is_nearly_full = self.status.db_size_bytes >= self.quota_bytes / 100 * FILL_PERCENT_MAX;
-        is_nearly_full.then(|| finding(Warning, "StoreNearlyFull", "", usage, FREE_SPACE))
     }
 
     fn expiry(&self) -> Option<ClusterFinding> {
@@ -274,6 +250,7 @@ pub(super) fn of_cluster(members: &mut [MemberState], top: &TopResponse) -> Vec<
         all.push(ClusterFinding { since_ms, ..finding(Critical, "NoQuorum", "", message, remedy) });
     }
     all.extend(flood(top));
+    space::prefer_cause(&mut all);
     all.sort_by_key(|found| (Reverse(found.severity), found.since_ms == 0, found.since_ms));
     let mut seen = BTreeSet::new();
     all.retain(|found| seen.insert((found.reason.clone(), found.member.clone())));
@@ -297,12 +274,15 @@ mod tests {
 
     const NOW_MS: u64 = 1_000_000_000_000;
 
+    fn facts_of(status: &StatusResponse) -> OwnFacts<'_> {
+        let space = SpaceFacts { data_limit: 1 << 30, ..SpaceFacts::default() };
+        OwnFacts { status, space, is_corrupt: false, flush_us: 0, lateness_us: 0, now_ms: NOW_MS }
+    }
+
     fn reasons(change: impl FnOnce(&mut StatusResponse)) -> Vec<String> {
         let mut status = StatusResponse { role: "Leader".to_owned(), ready: true, ..StatusResponse::default() };
         change(&mut status);
-        let (quota_bytes, flush_us, lateness_us, now_ms) = (1 << 30, 0, 0, NOW_MS);
-        let facts =
-            OwnFacts { status: &status, quota_bytes, is_full: false, is_corrupt: false, flush_us, lateness_us, now_ms };
+        let facts = facts_of(&status);
         facts.findings().into_iter().map(|found| found.reason).collect()
     }
 
@@ -335,15 +315,7 @@ mod tests {
         let (role, position) = (Role::Replica.into(), Some(ReplicaPosition::default()));
         let replica = Some(ReplicaStatus { role, source, position, revision: 7, ..ReplicaStatus::default() });
         let status = &StatusResponse { replica, ..StatusResponse::default() };
-        let facts = OwnFacts {
-            status,
-            quota_bytes: 0,
-            is_full: false,
-            is_corrupt: false,
-            flush_us: 0,
-            lateness_us: 0,
-            now_ms: 0,
-        };
+        let facts = facts_of(status);
         let ClusterFinding { message, remedy, .. } = facts.replica().expect("no follower runs");
         assert!(message.contains("up to revision 7") && remedy.contains("--source-kind etcd"), "{message}: {remedy}");
     }

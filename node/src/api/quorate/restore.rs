@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_member::sizing::Sizing;
 use quorate_proto::mvccpb;
 use quorate_proto::quorate::v1::restore_server::Restore;
 use quorate_proto::quorate::v1::{
@@ -127,8 +128,9 @@ fn key_value(saved: mvccpb::KeyValue) -> KeyValue {
 
 /// Fails if installing the backup would exceed the member's memory. During the installation, both the uploaded parts and the new keys
 /// are in memory. A member that ran out of memory while applying the entry would run out again after every restart.
-fn check_install_memory(state_bytes: u64, growth_bytes: u64, memory_bytes: u64) -> Result<(), Status> {
-    let needed_bytes = state_bytes.saturating_mul(2).saturating_add(growth_bytes);
+fn check_install_memory(state_bytes: u64, growth_bytes: u64, sizing: &Sizing) -> Result<(), Status> {
+    let needed_bytes = sizing.install_bytes(0, state_bytes, state_bytes.saturating_add(growth_bytes));
+    let memory_bytes = sizing.limits.memory_bytes;
     if needed_bytes <= memory_bytes {
         return Ok(());
     }
@@ -254,7 +256,7 @@ impl Restore for Call<RestoreApi> {
         if overview.size_bytes().saturating_add(growth_bytes) > self.handle().memory().quota_bytes() {
             return Err(status::no_space());
         }
-        check_install_memory(overview.size_bytes(), growth_bytes, self.handle().memory().bounds().memory_bytes)?;
+        check_install_memory(overview.size_bytes(), growth_bytes, &self.handle().memory().sizing())?;
         if dry_run {
             return self.rehearse(command).await.map(Response::new);
         }
@@ -279,12 +281,15 @@ impl Restore for Call<RestoreApi> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_member::sizing::MemberLimits;
+
     use super::*;
 
     #[test]
     fn installing_a_restore_needs_memory_for_both_the_upload_and_the_restored_keys() {
-        assert!(check_install_memory(100, 20, 220).is_ok());
-        let refused = check_install_memory(100, 20, 180).expect_err("memory of 1.5 times the data size is not enough");
+        let sizing = Sizing::of(MemberLimits { memory_bytes: 128 << 20, ..MemberLimits::default() }, 0);
+        assert!(check_install_memory(sizing.quota_bytes, 0, &sizing).is_ok());
+        let refused = check_install_memory(60 << 20, 0, &sizing).expect_err("twice the data size is not enough");
         assert!(refused.message().contains("--restore-from"), "{refused}");
     }
 }

@@ -71,7 +71,7 @@ pub(super) const FLAGS: &[Flag] = &[
     same("listen-client-http-urls", "health and metrics are on --listen-client-urls as well"),
     no_effect("max-snapshots", "0|5", "obsolete files are deleted automatically"),
     no_effect("max-wals", "0|5", "obsolete files are deleted automatically"),
-    same("quota-backend-bytes", "defaults to a third of the memory or the volume, whichever is smaller"),
+    same("quota-backend-bytes", "the default follows the memory and the volume"),
     no_effect("backend-bbolt-freelist-type", "map", NO_BBOLT),
     no_effect("backend-batch-interval", "0|0s|100ms", NO_BBOLT),
     no_effect("backend-batch-limit", "0|10000", NO_BBOLT),

@@ -22,7 +22,8 @@ use crate::config::auth::AuthArgs;
 use crate::config::compaction::CompactionArgs;
 use crate::config::logging::LoggingArgs;
 use crate::config::urls::{host_and_port, is_loopback, parse_cluster, socket_path};
-pub use crate::tls::TlsArgs;
+pub use crate::system::memory::Memory;
+use crate::tls::TlsArgs;
 use crate::tls::{ListenUrls, Tls};
 use given::FlagEnvironment;
 
@@ -153,8 +154,8 @@ pub struct Args {
     /// Number of log entries kept after a checkpoint, so that slow followers can catch up without a snapshot
     #[arg(long, default_value_t = CATCHUP_ENTRIES_DEFAULT)]
     pub snapshot_catchup_entries: u64,
-    /// Largest size of the data, in bytes or with a unit, such as 8GiB. When it is reached, writes that add data fail. 0 means a third of the available memory (of the
-    /// container's limit, if there is one) or of the volume. A negative value means that only memory limits the size
+    /// Largest size of the data, in bytes or with a unit, such as 8GiB. When it is reached, writes that add data fail. 0 derives it from the volume and the
+    /// memory: a third of each, or 60% of a container's memory limit of 2 GiB or more. A negative value means that only the memory and the volume limit the size
     #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_parser = units::size::<i64>)]
     pub quota_backend_bytes: i64,
     #[command(flatten)]
@@ -172,9 +173,10 @@ pub struct Args {
     /// client is writing
     #[arg(long, default_value = "10ms", value_parser = units::duration)]
     pub max_batch_delay: Duration,
-    /// Size of each log file in bytes. Files are allocated in full, and up to three spare files are kept
-    #[arg(long, default_value_t = quorate_log::SEGMENT_BYTES_DEFAULT, value_parser = units::size::<u64>)]
-    pub log_segment_bytes: u64,
+    /// Size of each log file in bytes. Files are allocated in full, and two spare files are kept. By default, the size follows the volume
+    /// and the memory, up to 64 MiB
+    #[arg(long, value_parser = units::size::<u64>)]
+    pub log_segment_bytes: Option<u64>,
     /// Seconds between two checks of the log files for damage on disk; 0 turns the checks off
     #[arg(long, default_value_t = 3600, value_parser = units::seconds)]
     pub scrub_interval: u64,
@@ -368,7 +370,14 @@ impl Args {
     }
 
     pub(crate) fn log_options(&self, boot_nonce: u64) -> quorate_log::Options {
-        quorate_log::Options { segment_bytes: self.log_segment_bytes, ..quorate_log::Options::new(boot_nonce) }
+        let derived = || {
+            // Keep the size of an existing reserve file, because a full volume has no space for a larger one. The log raises it later.
+            let reserve = self.data_dir.join(quorate_datadir::layout::LOG).join(quorate_log::RESERVE_NAME);
+            let reserve_bytes = reserve.metadata().map_or(u64::MAX, |file| file.len().max(LOG_SEGMENT_BYTES_MIN));
+            Memory::open(&self.data_dir, self.quota_backend_bytes).sizing().segment_bytes.min(reserve_bytes)
+        };
+        let segment_bytes = self.log_segment_bytes.unwrap_or_else(derived);
+        quorate_log::Options { segment_bytes, ..quorate_log::Options::new(boot_nonce) }
     }
 }
 
@@ -394,10 +403,11 @@ impl Args {
         if self.election_timeout > 50_000 {
             bail!("--election-timeout of {} ms is above 50000 ms: lower it", self.election_timeout);
         }
-        if !(LOG_SEGMENT_BYTES_MIN..=LOG_SEGMENT_BYTES_MAX).contains(&self.log_segment_bytes) {
+        if let Some(bytes) = self.log_segment_bytes
+            && !(LOG_SEGMENT_BYTES_MIN..=LOG_SEGMENT_BYTES_MAX).contains(&bytes)
+        {
             bail!(
-                "--log-segment-bytes of {} is out of range: use {LOG_SEGMENT_BYTES_MIN} to {LOG_SEGMENT_BYTES_MAX}",
-                self.log_segment_bytes
+                "--log-segment-bytes of {bytes} is out of range: use {LOG_SEGMENT_BYTES_MIN} to {LOG_SEGMENT_BYTES_MAX}"
             );
         }
         if self.watch_progress_notify_interval < PROGRESS_NOTIFY_MIN {

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use quorate_datadir::checkpoints::Staged;
+use quorate_datadir::checkpoints::{NoMemoryToLoad, Staged};
 use quorate_datadir::halted::HaltRecord;
 use quorate_log::MissingEntries;
 use quorate_member::objection::{PeerCall, StartingPoint};
@@ -88,10 +88,13 @@ pub(crate) struct Driver {
 
 /// The current disk, memory and quota status.
 pub(crate) fn own_space(shared: &Shared) -> OwnSpace {
+    let sizing = shared.memory.sizing();
     OwnSpace {
         is_disk_low: shared.disk.is_low(),
         is_memory_low: shared.memory.is_low(),
-        quota_bytes: shared.memory.quota_bytes(),
+        quota_bytes: shared.memory.growth_limit(),
+        is_log_large: shared.disk.log_bytes() > sizing.log_bytes_max,
+        sizing: Some(sizing),
     }
 }
 
@@ -271,6 +274,7 @@ impl Driver {
             ),
             DriverInput::Called { call, caller_urls } => self.on_call(&call, caller_urls),
             DriverInput::Halt { why } => Err(self.halt(HaltRecord::new(why))),
+            DriverInput::NoMemoryToLoad => self.step(now, MemberInput::WriteFailed).and(Err(NoMemoryToLoad.into())),
             DriverInput::TooOld { why } => self.stop_with_error(now, &why),
         }
     }

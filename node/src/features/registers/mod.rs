@@ -18,10 +18,10 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_raft::types::MemberId;
 use quorate_register::{Ask, Asked, Done, Epoch, Operation, Reply, Task, Unreached, register_bytes};
-use tokio::sync::Semaphore;
 
 use crate::engine::handle::Handle;
 use crate::system::clock;
+use crate::system::growing_semaphore::GrowingSemaphore;
 use crate::transport::{Local, RegisterLinks};
 
 pub(crate) use epochs::{change_members, surplus_quorums};
@@ -72,8 +72,7 @@ struct RegistersInner {
     handle: Handle,
     worker: RegisterWorker,
     links: RegisterLinks,
-    calls: Semaphore,
-    calls_max: usize,
+    calls: GrowingSemaphore,
     /// The client writes that have passed the quota checks but may not be stored yet.
     admitted: Mutex<Vec<Weak<AdmittedWrite>>>,
     counts: RegisterCounts,
@@ -82,11 +81,9 @@ struct RegistersInner {
 impl Registers {
     pub(crate) fn new(handle: Handle, local: Arc<Local>, worker: RegisterWorker) -> Registers {
         local.handlers.registers.set(worker.clone(), |worker, asked| async move { worker.ask(asked).await });
-        let calls = (handle.memory().bounds().memory_bytes / CALLS_PART / CALL_BYTES).clamp(CALLS_MIN, CALLS_MAX);
-        let calls_max = usize::try_from(calls).expect("the limit is at most CALLS_MAX");
-        let (calls, admitted, counts) = (Semaphore::new(calls_max), Mutex::default(), RegisterCounts::default());
+        let (calls, admitted, counts) = (GrowingSemaphore::default(), Mutex::default(), RegisterCounts::default());
         let links = RegisterLinks::new(local);
-        Registers(Arc::new(RegistersInner { handle, worker, links, calls, calls_max, admitted, counts }))
+        Registers(Arc::new(RegistersInner { handle, worker, links, calls, admitted, counts }))
     }
 
     pub(crate) fn worker(&self) -> &RegisterWorker {
@@ -99,7 +96,8 @@ impl Registers {
 
     /// The number of calls that may be in progress at a time.
     pub(crate) fn calls_max(&self) -> usize {
-        self.0.calls_max
+        let calls = (self.0.handle.memory().limit_bytes() / CALLS_PART / CALL_BYTES).clamp(CALLS_MIN, CALLS_MAX);
+        usize::try_from(calls).expect("the limit is at most CALLS_MAX")
     }
 
     /// Records a write as in progress until the returned `Arc` is dropped. Also returns the other writes in progress.
@@ -126,7 +124,7 @@ impl Registers {
             Task::Read { .. } | Task::Survey { .. } | Task::Carry { .. } => &self.counts().reads_failed,
         };
         let called = async {
-            let permit = tokio::time::timeout(CALL_TIMEOUT, self.0.calls.acquire()).await;
+            let permit = tokio::time::timeout(CALL_TIMEOUT, self.0.calls.of_at_least(self.calls_max()).acquire()).await;
             let _permit = permit.map_err(|_| RegisterCallError::Overloaded)?;
             self.check_capacity(&task, &epoch).await?;
             self.carry_out(task, epoch).await

@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{HAS_REGISTERS, REGISTERS};
 use quorate_log::RealDisk;
+use quorate_member::sizing::Sizing;
 use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, Reply};
 use quorate_state::KeyRange;
 use tokio::sync::oneshot;
@@ -20,9 +21,6 @@ use super::sizes::RangeSizes;
 /// Limits on the number and total size of the requests that share a flush.
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Registers may use 1/`MEMORY_PART` of the memory, and briefly twice that while their file is rewritten.
-const MEMORY_PART: u64 = 16;
-const BYTES_MAX: u64 = 256 << 20;
 /// Client writes are refused once the registers use this fraction of the quota. The remaining space is reserved for replicating writes
 /// that other members have accepted.
 const CLIENTS_PART: (u64, u64) = (3, 4);
@@ -81,21 +79,25 @@ struct WorkerStatus {
     epoch: ArcSwap<Epoch>,
     count: AtomicUsize,
     bytes: AtomicU64,
-    bytes_max: u64,
+    sizing: Arc<ArcSwap<Sizing>>,
     /// The error that made this member stop serving registers.
     stop_reason: OnceLock<String>,
 }
 
 impl RegisterWorker {
     /// Starts the worker thread, which loads the registers and then serves requests.
-    pub(crate) fn start(files: RegisterPaths, owner: RegisterOwner, memory_bytes: u64) -> Result<RegisterWorker> {
-        let bytes_max = (memory_bytes / MEMORY_PART).min(BYTES_MAX);
+    pub(crate) fn start(
+        files: RegisterPaths,
+        owner: RegisterOwner,
+        sizing: Arc<ArcSwap<Sizing>>,
+    ) -> Result<RegisterWorker> {
+        let bytes_max = sizing.load().registers_bytes;
         let (questions, waiting) = channel();
         let status = Arc::new(WorkerStatus {
             epoch: ArcSwap::default(),
             count: AtomicUsize::new(0),
             bytes: AtomicU64::new(0),
-            bytes_max,
+            sizing,
             stop_reason: OnceLock::new(),
         });
         let worker = RegisterWorker { questions, status: status.clone() };
@@ -139,7 +141,7 @@ impl RegisterWorker {
     }
 
     pub(crate) fn bytes_max(&self) -> u64 {
-        self.status.bytes_max
+        self.status.sizing.load().registers_bytes
     }
 
     pub(crate) fn stop_reason(&self) -> Option<&str> {
@@ -180,6 +182,7 @@ impl WorkerStatus {
         while let Ok(first) = waiting.recv() {
             let Batch { asked, senders, measurements } = batch(first, waiting);
             let before = sizes.sizes_before(durable_copy.state(), &asked);
+            durable_copy.set_bytes_max(self.sizing.load().registers_bytes);
             match durable_copy.answer(&asked) {
                 Ok(replies) => {
                     // Ignore send errors, because a caller may have stopped waiting.
@@ -232,8 +235,11 @@ mod tests {
     async fn a_new_register_key_needs_space_even_if_its_value_is_empty() {
         let dir = tempfile::tempdir().expect("a directory");
         let owner = RegisterOwner { cluster_id: 1, member_id: 1, salt: 1 };
-        let worker = RegisterWorker::start(RegisterPaths::of(dir.path()), owner, 4_000 * MEMORY_PART)
-            .expect("the worker starts");
+        let sizing =
+            Sizing { registers_bytes: 4_000, ..Sizing::of(quorate_member::sizing::MemberLimits::default(), 0) };
+        let worker =
+            RegisterWorker::start(RegisterPaths::of(dir.path()), owner, Arc::new(ArcSwap::from_pointee(sizing)))
+                .expect("the worker starts");
         assert!(worker.check_capacity(3_000).is_ok());
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: vec![0_u8; 2_900].into() };
         let question = RegisterQuestion::Store { key: "k".into(), stamped };

@@ -61,7 +61,7 @@ impl DiagnosticsApi {
             applied_index: status.applied_index,
             is_ready: status.ready,
             size_bytes: status.db_size_bytes,
-            quota_bytes: facts.quota_bytes,
+            quota_bytes: self.admin.handle().memory().quota_bytes(),
             disk_free_bytes: status.disk_free_bytes,
             flush_us: facts.flush_us,
             findings: facts.findings(),

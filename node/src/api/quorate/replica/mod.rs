@@ -135,7 +135,10 @@ impl Replica for Call<ReplicaApi> {
             }
             // The uploaded copy of the source's data replaces this cluster's existing data, so only the upload has to fit in the quota.
             let staged = overview.catalog().site().followed().filter(|followed| followed.upload.id == upload);
-            self.check_replica_space(staged.map_or(0, |followed| followed.upload.bytes) + data.len() as u64)?;
+            let upload_bytes = staged.map_or(0, |followed| followed.upload.bytes) + data.len() as u64;
+            self.check_replica_space(upload_bytes)?;
+            let earlier_bytes = overview.catalog().site().followed().map_or(0, |followed| followed.upload.bytes);
+            self.check_seed_memory(overview.size_bytes().saturating_sub(earlier_bytes), upload_bytes)?;
             ReplicaCommand::Stage { source, upload, number, reseed, part: data }
         };
         drop(overview);

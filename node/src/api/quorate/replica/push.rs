@@ -85,6 +85,21 @@ impl Call<ReplicaApi> {
         Ok(is_whole && (is_complete || has_passed))
     }
 
+    /// Fails if this member could not install a seed beside its `kept_bytes` of data. A member that ran out of memory while applying the
+    /// entry would run out again after every restart.
+    pub(super) fn check_seed_memory(&self, kept_bytes: u64, seed_bytes: u64) -> Result<(), Status> {
+        let sizing = self.handle().memory().sizing();
+        if sizing.install_bytes(kept_bytes, seed_bytes, seed_bytes) <= sizing.limits.memory_bytes {
+            return Ok(());
+        }
+        let why = format!(
+            "replica: the first copy of the source is too large to install in {} of memory: until the copy is installed, give the \
+             replica's members a limit of 2.5 times the source's data, plus any data that the copy replaces",
+            quorate_process::size(sizing.limits.memory_bytes)
+        );
+        Err(Status::resource_exhausted(why).not_applied("NO_SPACE"))
+    }
+
     /// Fails if the replica cluster is out of space. A replica may exceed its storage quota by an eighth, so that it can keep following
     /// a source that has filled a quota of the same size.
     pub(super) fn check_replica_space(&self, size_bytes: u64) -> Result<(), Status> {

@@ -59,6 +59,7 @@ pub struct Cluster {
 
 fn shape() -> Shape {
     Shape {
+        volume_bytes: None,
         voters: 1,
         clients: 3,
         think_us: 40_000,

@@ -1,0 +1,124 @@
+//! The findings about a member's quota, memory and volume.
+
+use quorate_process::size;
+use quorate_proto::quorate::v1::ClusterFinding;
+use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
+
+use super::finding;
+
+const FILL_PERCENT_MAX: u64 = 90;
+const REFUSED: &str = "puts are refused (NOSPACE)";
+const FREE_SPACE: &str = "raise the quota, the memory limit or the volume size, whichever is the bound; or find the largest prefixes with \
+                          `quoratectl du`, delete keys, and run `quoratectl compact REVISION`. Compaction ends undo for earlier \
+                          changes, unless the log archive already has them";
+const FREE_VOLUME: &str =
+    "expand the volume, or remove other programs' files from it. Do not remove files from the data directory";
+
+#[derive(Clone, Default, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "independent observations")]
+pub(in crate::api::quorate) struct SpaceFacts {
+    pub data_bytes: u64,
+    /// The quota, or less if the quota does not fit.
+    pub data_limit: u64,
+    pub free_bytes: u64,
+    pub shortfall_bytes: u64,
+    /// Whether puts are refused, by this member or by the leader.
+    pub is_full: bool,
+    pub is_disk_low: bool,
+    /// Whether this member is the leader, and refuses puts because volumes are full.
+    pub is_refused_for_disk: bool,
+    pub is_memory_low: bool,
+    pub checkpoint_failure: Option<String>,
+    pub oversized_quota: Option<String>,
+}
+
+impl SpaceFacts {
+    pub(super) fn findings(&self, name: &str) -> Vec<ClusterFinding> {
+        let failed = self.checkpoint_failure.as_ref().map(|why| {
+            let message = format!("{name} cannot write a checkpoint, so its log grows until it is out of space: {why}");
+            finding(Warning, "CheckpointFailed", name, message, FREE_VOLUME)
+        });
+        let oversized = self.oversized_quota.as_ref().map(|why| {
+            finding(Notice, "QuotaTooLarge", name, format!("{name}: {why}"), "lower the quota, or raise that limit")
+        });
+        [self.of_data(name), self.of_volume(name), failed, oversized].into_iter().flatten().collect()
+    }
+
+    fn of_data(&self, name: &str) -> Option<ClusterFinding> {
+        let usage = format!("the data uses {} of {}", size(self.data_bytes), size(self.data_limit));
+        let is_nearly_full = self.data_bytes >= self.data_limit / 100 * FILL_PERCENT_MAX;
+        if self.is_memory_low && !is_nearly_full {
+            let message = format!("{REFUSED} by {name}, whose memory is almost exhausted; {usage}");
+            let remedy = "raise its memory limit, or move other programs out of its machine or cgroup";
+            Some(finding(Critical, "StoreFull", name, message, remedy))
+        } else if self.is_full && !self.is_refused_for_disk {
+            Some(finding(Critical, "StoreFull", "", format!("{REFUSED}: {usage}"), FREE_SPACE))
+        } else {
+            is_nearly_full.then(|| finding(Warning, "StoreNearlyFull", "", usage, FREE_SPACE))
+        }
+    }
+
+    fn of_volume(&self, name: &str) -> Option<ClusterFinding> {
+        let free = format!("the volume of {name} has {} free", size(self.free_bytes));
+        let (severity, reason, message) = match (self.is_refused_for_disk, self.is_disk_low) {
+            (true, true) => (Critical, "DiskFull", format!("{REFUSED}: {free}")),
+            (true, false) => {
+                let message = format!("{REFUSED}: too many voters are out of disk space or memory");
+                return Some(finding(Critical, "DiskFull", "", message, "follow the findings of those members"));
+            }
+            (false, true) => (Warning, "DiskFull", free),
+            (false, false) if self.shortfall_bytes > 0 => {
+                let missing = size(self.shortfall_bytes);
+                (
+                    Warning,
+                    "DiskNearlyFull",
+                    format!("{free}, which is {missing} too little for a full checkpoint and the log"),
+                )
+            }
+            (false, false) => return None,
+        };
+        Some(finding(severity, reason, name, message, FREE_VOLUME))
+    }
+}
+
+/// Followers know that puts are refused, but not why, and advise deleting keys. This drops their finding if another names the cause.
+pub(super) fn prefer_cause(all: &mut Vec<ClusterFinding>) {
+    let is_general = |found: &ClusterFinding| found.reason == "StoreFull" && found.member.is_empty();
+    if all.iter().any(|found| found.message.starts_with(REFUSED) && !is_general(found)) {
+        all.retain(|found| !is_general(found));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reasons(members: &[SpaceFacts]) -> Vec<String> {
+        let mut all = members.iter().flat_map(|facts| facts.findings("m")).collect();
+        prefer_cause(&mut all);
+        all.iter().map(|found| format!("{:?} {}", found.severity(), found.reason)).collect()
+    }
+
+    fn with(change: impl FnOnce(&mut SpaceFacts)) -> SpaceFacts {
+        let mut facts = SpaceFacts { data_bytes: 10, data_limit: 1_000, ..SpaceFacts::default() };
+        change(&mut facts);
+        facts
+    }
+
+    #[test]
+    fn a_warning_precedes_each_refusal() {
+        assert!(reasons(&[with(|_| ())]).is_empty());
+        assert_eq!(reasons(&[with(|facts| facts.data_bytes = 900)]), ["Warning StoreNearlyFull"]);
+        assert_eq!(reasons(&[with(|facts| facts.shortfall_bytes = 1)]), ["Warning DiskNearlyFull"]);
+        let failed = with(|facts| facts.checkpoint_failure = Some(String::new()));
+        assert_eq!(reasons(&[failed]), ["Warning CheckpointFailed"]);
+    }
+
+    #[test]
+    fn nobody_advises_deleting_keys_when_a_volume_is_full() {
+        let follower = with(|facts| facts.is_full = true);
+        assert_eq!(reasons(std::slice::from_ref(&follower)), ["Critical StoreFull"]);
+        let leader = SpaceFacts { is_disk_low: true, is_refused_for_disk: true, ..follower.clone() };
+        assert_eq!(reasons(&[follower, leader]), ["Critical DiskFull"]);
+    }
+}

@@ -1,0 +1,93 @@
+//! How far the log is ahead of the checkpoints. The log, apply and checkpoint threads share it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+use quorate_datadir::checkpoints::CheckpointPace;
+use quorate_member::checkpointing::LogBacklog;
+use quorate_member::sizing::{LogBytes, Sizing};
+use quorate_process::locked;
+use quorate_raft::types::{Entry, Index};
+
+#[derive(Debug)]
+pub(super) struct RunningCheckpoint {
+    pub index: Index,
+    pub expected_bytes: u64,
+    pub pace: CheckpointPace,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct CheckpointProgress {
+    backlog: Mutex<LogBacklog>,
+    /// Set only once the checkpoint no longer depends on the log, so that the log may wait for it.
+    running: Mutex<Option<RunningCheckpoint>>,
+    /// Why the last checkpoint failed, until one succeeds.
+    failure: Mutex<Option<String>>,
+    failures: AtomicU64,
+    /// The free space that the running checkpoint asks the log to provide.
+    pub(super) wanted_bytes: AtomicU64,
+    /// The log must not wait before it has reached this index, because a checkpoint that fits is waiting for it.
+    pub(super) awaited_index: AtomicU64,
+}
+
+impl CheckpointProgress {
+    /// Begins with the recovered entries after the checkpoint at `index`, which are assumed to fill the log's `disk_bytes`.
+    pub(crate) fn at_start(entries: &[Entry], index: Index, disk_bytes: u64) -> CheckpointProgress {
+        let (progress, later) =
+            (CheckpointProgress::default(), &entries[entries.partition_point(|entry| entry.index <= index)..]);
+        if let Some(last) = later.last() {
+            progress.backlog().append(last.index, LogBytes::of_entries(later, disk_bytes));
+        }
+        progress
+    }
+
+    pub(crate) fn backlog(&self) -> MutexGuard<'_, LogBacklog> {
+        locked(&self.backlog)
+    }
+
+    pub(super) fn set_running(&self, running: Option<RunningCheckpoint>) {
+        *locked(&self.running) = running;
+    }
+
+    pub(super) fn written_bytes(&self) -> u64 {
+        locked(&self.running).as_ref().map_or(0, |running| running.pace.written_bytes())
+    }
+
+    /// Records a durable checkpoint or snapshot.
+    pub(super) fn note_durable(&self, index: Index) {
+        self.backlog().cover(index);
+        if locked(&self.failure).take().is_some() {
+            tracing::info!(index, "checkpoints succeed again");
+        }
+    }
+
+    pub(super) fn note_failure(&self, why: String) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        if locked(&self.failure).replace(why.clone()).is_none() {
+            tracing::error!(
+                "no space for a checkpoint, so the log keeps growing: free disk space, enlarge the volume or raise the exhausted OS limit: {why}"
+            );
+        }
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        locked(&self.failure).clone()
+    }
+
+    pub(crate) fn failure_count(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    /// Whether writes must wait for the running checkpoint.
+    pub(super) fn is_outrun(&self, sizing: &Sizing) -> bool {
+        let running = locked(&self.running);
+        let Some(RunningCheckpoint { index, expected_bytes, pace }) = &*running else { return false };
+        self.backlog().outruns(*index, pace.written_bytes() * 100 / expected_bytes.max(&1), sizing)
+    }
+
+    /// Whether the log has used up its shares because checkpoints fail.
+    pub(super) fn is_blocked(&self, sizing: &Sizing) -> bool {
+        let is_failing = locked(&self.failure).is_some();
+        is_failing && self.backlog().is_full(sizing)
+    }
+}

@@ -1,0 +1,95 @@
+//! Members on small volumes. Each volume is a tmpfs in a mount namespace of its member.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::PathBuf;
+
+use quorate_proto::etcdserverpb as pb;
+
+use crate::common::{Cluster, Member, until};
+
+const VALUE_BYTES: usize = 100_000;
+/// Three quarters of the default quota.
+const KEYS: usize = 160;
+
+fn start(count: usize) -> Cluster {
+    let mut cluster = Cluster::unstarted(count, &["--log-segment-bytes=1048576", "--election-timeout=3000"]);
+    for at in 0..count {
+        let dir = cluster.data_dir(at);
+        std::fs::create_dir_all(&dir).expect("a directory");
+        let mount = format!("mount -t tmpfs -o size=64m volume {} && exec \"$0\" \"$@\"", dir.display());
+        let log = File::create(dir.with_extension("log")).expect("a log");
+        cluster.run_under(at, "new", &format!("exec unshare -Urm sh -c '{mount}' \"$0\" \"$@\""), log.into());
+    }
+    cluster
+}
+
+/// Takes all free space of a member's volume.
+fn fill(cluster: &Cluster, at: usize) {
+    let path = format!("/proc/{}/root{}", cluster.members[at].pid().expect("it runs"), cluster.data_dir(at).display());
+    let mut file = File::options().create(true).append(true).open(PathBuf::from(path).join("ballast")).expect("a file");
+    while file.write_all(&[0; 64 << 10]).is_ok() {}
+}
+
+async fn compact(member: &Member) {
+    let status = member.maintenance().status(pb::StatusRequest {}).await.expect("answers").into_inner();
+    let request = pb::CompactionRequest { revision: status.header.expect("a header").revision, physical: true };
+    member.kv().compact(request).await.expect("compacts");
+}
+
+/// Overwrites the keys in turn, and compacts before the history reaches the quota.
+async fn overwrite(member: &Member, count: usize) -> Result<(), tonic::Status> {
+    for n in 0..count {
+        member.put(&format!("k{}", n % KEYS), &"v".repeat(VALUE_BYTES)).await?;
+        if n % 40 == 39 {
+            compact(member).await;
+        }
+    }
+    Ok(())
+}
+
+async fn await_finding(member: &Member, reason: &str) {
+    until(reason, || async { member.status().await?.findings.into_iter().find(|found| found.reason == reason) }).await;
+}
+
+#[tokio::test]
+#[ignore = "needs unshare and user namespaces: `cargo xtask test tools`"]
+async fn data_below_the_quota_fits_and_deleting_it_frees_a_full_volume() {
+    let cluster = start(1);
+    let member = &cluster.members[0];
+    member.put_surely("a", "b").await;
+    overwrite(member, 5 * KEYS).await.expect("the data is below the quota");
+    until("the volume is reported", || async {
+        fill(&cluster, 0);
+        member
+            .status()
+            .await?
+            .findings
+            .into_iter()
+            .find(|found| found.reason.starts_with("Disk") && found.reason.ends_with("Full"))
+    })
+    .await;
+    until("a put is refused", || async {
+        fill(&cluster, 0);
+        overwrite(member, 10).await.err().filter(|refused| refused.message().contains("space exceeded"))
+    })
+    .await;
+    await_finding(member, "DiskFull").await;
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    member.kv().delete_range(all).await.expect("deletes are accepted");
+    compact(member).await;
+    until("puts resume", || async { member.put("a", "c").await.ok() }).await;
+}
+
+#[tokio::test]
+#[ignore = "needs unshare and user namespaces: `cargo xtask test tools`"]
+async fn puts_continue_when_only_the_volume_of_the_leader_is_full() {
+    let cluster = start(3);
+    let leader = cluster.leader().await;
+    let follower = &cluster.members[(leader + 1) % 3];
+    follower.put_surely("a", "b").await;
+    fill(&cluster, leader);
+    overwrite(follower, KEYS).await.expect("a majority has space");
+    assert_ne!(cluster.leader().await, leader);
+    await_finding(&cluster.members[leader], "DiskFull").await;
+}
