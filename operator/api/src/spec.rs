@@ -476,8 +476,8 @@ pub struct Options {
     #[schemars(length(max = 20), transform = rules::retention)]
     pub auto_compaction_retention: Option<String>,
     /// The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is reached, writes that
-    /// add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the memory limit or a third of the
-    /// volume size, whichever is less.
+    /// add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the volume size or a third of the
+    /// memory limit, whichever is less. From a memory limit of 2Gi, its share is 60%.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::storage_quota")]
     pub quota_backend_bytes: Option<String>,

@@ -222,6 +222,8 @@ vocabulary! {
         Healthy [StorageHealthy],
         /// No storage fault is known, but the members' memory limit is too low for the storage quota.
         MemoryBelowQuota [StorageHealthy],
+        /// No storage fault is known, but the volumes are too small for the storage quota.
+        VolumeBelowQuota [StorageHealthy],
         /// A member's disk is nearly full.
         SpaceAlarm [StorageHealthy, Degraded],
         /// A member's disk has completed no write for at least 3 s.

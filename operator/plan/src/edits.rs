@@ -5,10 +5,12 @@
 
 use quorate_member::ReplicationPolicy;
 use quorate_member::replication::FAILURE_DOMAIN;
+use quorate_member::sizing::ClusterVersion;
 
 use crate::model::intent::{HeldEdit, Intent, ValidatedCluster};
 use crate::model::member_report::ConfigMember;
 use crate::model::observation::Observation;
+use crate::parse::parse_cluster_version;
 use crate::topology::domain_of;
 use crate::view::{ClusterView, ConfirmedLeader};
 
@@ -53,16 +55,14 @@ pub(crate) fn accepted<'a>(cluster: &'a ValidatedCluster, view: &ClusterView<'_>
 /// A field of the spec, its value, and how many bytes of data it allows.
 type DataBound = (&'static str, String, u64);
 
-/// Returns the bounds on the data. Without an explicit quota, members allow a third of their memory and of their volume. With one, they
-/// run out of memory at two thirds, and out of space at half, because the volume holds two checkpoints.
-fn data_bounds(cluster: &ValidatedCluster, volume_bytes: u64) -> [DataBound; 3] {
-    let (memory_bytes, is_explicit) = (cluster.memory_limit(), cluster.quota_bytes.is_some());
-    let by_memory = memory_bytes.map_or(u64::MAX, |bytes| bytes / 3 * if is_explicit { 2 } else { 1 });
+/// Returns the bounds on the data, as the members derive them.
+fn data_bounds(cluster: &ValidatedCluster, volume_bytes: u64, version: ClusterVersion) -> [DataBound; 3] {
+    let sizing = cluster.sizing(volume_bytes, version);
     let quota = cluster.options.quota_backend_bytes.clone().unwrap_or_default();
     [
         ("spec.options.quotaBackendBytes", quota, cluster.quota_bytes.unwrap_or(u64::MAX)),
-        ("spec.resources.limits.memory", cluster.limits.memory.clone().unwrap_or_default(), by_memory),
-        ("spec.storage.size", cluster.storage.size.clone(), volume_bytes / if is_explicit { 2 } else { 3 }),
+        ("spec.resources.limits.memory", cluster.limits.memory.clone().unwrap_or_default(), sizing.data_by_memory),
+        ("spec.storage.size", cluster.storage.size.clone(), sizing.data_by_volume),
     ]
 }
 
@@ -73,8 +73,11 @@ fn lowered_bounds(
 ) -> impl Iterator<Item = DataBound> {
     // Use the real capacity, because withdrawing an expansion that has not happened shrinks nothing.
     let capacity = observed.volumes.iter().filter_map(|volume| volume.capacity_bytes).max().unwrap_or(u64::MAX);
-    let old = data_bounds(before, before.storage.size_bytes.min(capacity));
-    let new = data_bounds(edit, edit.storage.size_bytes);
+    // Without a report, assume the version at which a limit allows the most, so that no lowering is overlooked.
+    let reported = observed.reports.iter().filter_map(|report| parse_cluster_version(&report.cluster_version)).max();
+    let version = reported.map_or(ClusterVersion::SUPPORTED, |(major, minor)| ClusterVersion::new(major, minor));
+    let old = data_bounds(before, before.storage.size_bytes.min(capacity), version);
+    let new = data_bounds(edit, edit.storage.size_bytes, version);
     old.into_iter().zip(new).filter_map(|(old, new)| (new.2 < old.2).then_some(new))
 }
 

@@ -98,7 +98,7 @@ pub use model::defaults::Defaults;
 pub use model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, HeldEdit, Intent, LastKnown, ListenerIntent,
     NetworkIntent, ParticipantSettings, RefusedSpec, StorageIntent, TimingIntent, TlsIntent, TransactionsIntent,
-    ValidatedCluster,
+    ValidatedCluster, worker_threads_at,
 };
 pub use model::member::{
     ClusterId, ConfigId, Deletion, MemberId, MemberRecord, Pod, PodPhase, PodReadiness, RecordRef, Resizable,
@@ -115,6 +115,7 @@ pub use model::report::{Blocked, Decision, Operation, Plan, PlannedStep, Report,
 pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepName};
 pub use participants::{FoundParticipant, Standing, cas_by_cluster};
 pub use planner::plan;
+pub use quorate_member::sizing::ClusterVersion;
 pub use status::{StatusInput, shown, status};
 pub use view::budget_floor;
 

@@ -70,13 +70,17 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
 
 /// Returns the step that resizes the member's pod, if that brings it to the current template.
 ///
-/// A lower memory limit needs a restart, because a member sizes its buffers when it starts. So does a pod that has run out of memory,
-/// because its status would not show whether that happened with the new limit.
+/// A lower memory limit needs a restart, because the kernel would kill a member that has not yet shrunk its buffers. So does a CPU limit
+/// that changes the number of threads, and a pod that has run out of memory, because its status would not show whether that happened with the new limit.
 pub(crate) fn resize(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     let pod = record.pod.as_ref().filter(|pod| pod.termination == Termination::No && !pod.is_restart_asked)?;
     let keeps_memory =
         |now: &Resizable| pass.cluster.memory_limit().unwrap_or(u64::MAX) >= now.memory_limit.unwrap_or(u64::MAX);
-    let fits = pod.resizable.as_ref().is_some_and(|now| keeps_memory(now) && now.base_hash == pass.cluster.base_hash());
+    let keeps_threads = |now: &Resizable| now.worker_threads == pass.cluster.worker_threads();
+    let fits = pod
+        .resizable
+        .as_ref()
+        .is_some_and(|now| keeps_memory(now) && keeps_threads(now) && now.base_hash == pass.cluster.base_hash());
     if !fits || was_out_of_memory(record) || pass.view.report(record).is_none() {
         return None;
     }

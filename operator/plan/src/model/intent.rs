@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorate_api::ConditionReason as Reason;
 use quorate_api::user::{ClusterAuthentication, NamespaceGrant};
 use quorate_api::{
     Approval, BackupLocation, ChangePolicy, ClientService, ConsistentCluster, DataOrigin, EndpointServices,
@@ -13,6 +14,7 @@ use quorate_api::{
     PodDisruptionBudget, PodTemplate, PrivateKeyAlgorithm, ReclaimPolicy, Requests, ResourceAmounts, RestoredData,
     StoredIdentity, TlsMode, names, units,
 };
+use quorate_member::sizing::{self, ClusterVersion, MemberLimits, Sizing};
 
 use super::defaults::Defaults;
 use super::inventory::ObjectGroup;
@@ -255,19 +257,53 @@ impl Intent {
     }
 }
 
+/// The number of worker threads of a member that starts with this CPU limit.
+pub fn worker_threads_at(cpu_limit: &str) -> Option<usize> {
+    Some(sizing::worker_threads(usize::try_from(units::cpu_millis(cpu_limit)? / 1_000).ok()?))
+}
+
 impl ValidatedCluster {
-    /// Returns a warning if the memory limit is too low for the storage quota. Such a spec can exist if it was accepted before
-    /// validation included this check.
-    pub(crate) fn memory_shortfall(&self) -> Option<String> {
-        let limit = self.limits.memory.as_deref()?;
-        let (bytes, quota) = (units::size_bytes(limit)?, self.quota_bytes?);
-        (bytes.saturating_mul(2) < quota.saturating_mul(3)).then(|| {
-            format!(
-                "members may use {limit} of memory, but a quota of {}Mi (spec.options.quotaBackendBytes) needs 1.5 times its size, so writes \
-                 will fail before the quota is reached; raise spec.resources.limits.memory, or lower the quota",
-                quota >> 20
-            )
+    /// The sizing of an empty member with a volume of `volume_bytes`, at the given cluster version. Without a memory limit, the member
+    /// depends on its node, which is assumed to have enough memory.
+    pub fn sizing(&self, volume_bytes: u64, cluster_version: ClusterVersion) -> Sizing {
+        let limits = MemberLimits {
+            memory_bytes: self.memory_limit().unwrap_or(u64::MAX / 2),
+            is_memory_dedicated: true,
+            volume_bytes,
+            quota_bytes: self.quota_bytes,
+            cluster_version,
+        };
+        Sizing::of(limits, 0)
+    }
+
+    /// Returns a warning if the storage quota does not fit in the memory limit or the volumes.
+    pub(crate) fn quota_shortfall(&self) -> Option<(Reason, String)> {
+        let sizing =
+            Some(self.sizing(self.storage.size_bytes, ClusterVersion::SUPPORTED)).filter(Sizing::is_quota_too_large)?;
+        let quota = format!("a quota of {}Mi (spec.options.quotaBackendBytes)", sizing.quota_bytes >> 20);
+        Some(match self.limits.memory.as_deref().filter(|_| sizing.quota_bytes > sizing.data_by_memory) {
+            Some(limit) => (
+                Reason::MemoryBelowQuota,
+                format!(
+                    "members may use {limit} of memory, but {quota} needs 1.5 times its size, so writes will fail before the quota is \
+                 reached; raise spec.resources.limits.memory, or lower the quota"
+                ),
+            ),
+            None => (
+                Reason::VolumeBelowQuota,
+                format!(
+                    "volumes of {} hold {}Mi of data, which is less than {quota}, so writes will fail before the quota is reached; raise \
+                 spec.storage.size, or lower the quota",
+                    self.storage.size,
+                    sizing.data_by_volume >> 20
+                ),
+            ),
         })
+    }
+
+    /// The number of worker threads of a member, which changes only when it restarts. `None` if it depends on the node.
+    pub fn worker_threads(&self) -> Option<usize> {
+        self.limits.cpu.as_deref().and_then(worker_threads_at)
     }
 
     pub fn quorum(&self) -> usize {

@@ -218,6 +218,8 @@ pub struct Resizable {
     /// The hash of the pod's template without CPU and memory.
     pub base_hash: String,
     pub memory_limit: Option<u64>,
+    /// The number of worker threads that the CPU limit gives the member.
+    pub worker_threads: Option<usize>,
     /// Whether the kubelet has yet to apply or refuse the last resize.
     pub is_pending: bool,
 }

@@ -28,11 +28,11 @@ pub(super) fn storage_healthy(facts: &StatusFacts<'_>) -> ConditionText {
         return no(Reason::DiskStalled, message);
     }
     let shortfall = match facts.input.intent {
-        Intent::Run(cluster) => cluster.memory_shortfall(),
+        Intent::Run(cluster) => cluster.quota_shortfall(),
         Intent::Delete(_) | Intent::Refused(_) => None,
     };
     match (facts.fresh_reports().next(), shortfall) {
-        (Some(_), Some(shortfall)) => yes(Reason::MemoryBelowQuota, shortfall),
+        (Some(_), Some((reason, shortfall))) => yes(reason, shortfall),
         (Some(_), None) => yes(Reason::Healthy, "every member that answers has free disk space and an undamaged log"),
         (None, _) => unknown(Reason::Unreachable, "no member answers the operator"),
     }

@@ -4,14 +4,12 @@
 //! backup. A pod that stores a backup on its node therefore always sets both the request and the limit of ephemeral storage.
 
 use quorate_api::{Resources, units};
-use quorate_plan::ValidatedCluster;
+use quorate_plan::{ClusterVersion, ValidatedCluster};
 
 /// The upper limit of a backup pod's default ephemeral storage request, if the cluster has no explicit storage quota. The quota is then
 /// estimated from the memory limit, which can be large even if there is little data. A larger request could leave the pod
 /// unschedulable.
 const DEFAULT_REQUEST_BYTES_MAX: u64 = 2 << 30;
-/// The memory limit and the volume size are each divided by this number to estimate the default storage quota.
-const CAPACITY_PER_QUOTA: u64 = 3;
 /// The size of a backup pod's scratch space, as a multiple of the cluster's storage quota. A backup and its verification need three
 /// times the size of the data. The remainder is for format overhead and logs.
 const SCRATCH_PER_QUOTA: u64 = 4;
@@ -28,11 +26,10 @@ fn bytes(size: Option<&str>) -> Option<u64> {
 
 /// The most data that the cluster can hold.
 fn quota_bytes(cluster: &ValidatedCluster) -> u64 {
-    let by_memory = bytes(cluster.limits.memory.as_deref()).map_or(u64::MAX, |limit| limit / CAPACITY_PER_QUOTA);
     // A volume can be larger than its claim.
     let volume = bytes(Some(cluster.storage.new_size.as_str())).unwrap_or(cluster.storage.size_bytes);
-    let by_volume = (volume / CAPACITY_PER_QUOTA).max(DEFAULT_REQUEST_BYTES_MAX);
-    cluster.quota_bytes.unwrap_or(by_memory.min(by_volume))
+    let sizing = cluster.sizing(volume, ClusterVersion::SUPPORTED);
+    cluster.quota_bytes.unwrap_or(sizing.data_by_memory.min(sizing.data_by_volume.max(DEFAULT_REQUEST_BYTES_MAX)))
 }
 
 fn requested_bytes(cluster: &ValidatedCluster) -> u64 {
@@ -108,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_large_default_quota_raises_the_scratch_limit_but_not_the_request() {
-        for (written, quota_gib) in [(json!({"limits": {"memory": "36Gi"}}), 12), (json!({}), 20)] {
+        for (written, quota_gib) in [(json!({"limits": {"memory": "25Gi"}}), 15), (json!({}), 20)] {
             let mut large = cluster(written);
             large.storage.new_size = "60Gi".to_owned();
             assert_eq!(scratch_mib(&for_data(&[&large], None)), [Some(2_048), Some(4 * quota_gib * 1_024)]);

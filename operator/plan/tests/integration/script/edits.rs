@@ -14,7 +14,12 @@ impl Stage {
                 for record in &mut self.observed.records {
                     let pod = record.pod.as_mut()?;
                     (record.template_hash, pod.template_hash) = (cluster.template_hash(), cluster.template_hash());
-                    pod.resizable = Some(Resizable { base_hash: cluster.base_hash(), memory_limit, is_pending: false });
+                    pod.resizable = Some(Resizable {
+                        base_hash: cluster.base_hash(),
+                        memory_limit,
+                        worker_threads: cluster.worker_threads(),
+                        is_pending: false,
+                    });
                 }
                 self.stored.get_or_insert_default().last_valid_spec = Some(cluster.json);
             }
