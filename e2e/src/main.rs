@@ -11,6 +11,7 @@ mod explore;
 mod hosted;
 mod kube_apiserver;
 mod kubernetes;
+mod limits;
 mod lives;
 mod local;
 mod migration;
@@ -19,6 +20,7 @@ mod poll;
 mod probe;
 mod processes;
 mod scenario;
+mod soak;
 mod switchover_load;
 mod transfers;
 mod upgrade;
@@ -59,6 +61,10 @@ enum Command {
     Migration(migration::MigrationArgs),
     /// Explores the life of a member: lost, outdated and misplaced data directories, new addresses, restarts, pauses and partitions
     Lives(lives::LivesArgs),
+    /// Explores members under cgroup memory limits and on small ext4 volumes; needs root
+    Limits(limits::LimitsArgs),
+    /// Runs members, the operator, an archiver and a follower with a constant amount of data, and checks that none of them grows
+    Soak(soak::SoakArgs),
     /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share one pod
     Hosted(hosted::HostedArgs),
     /// Runs members as processes, controlled by JSON lines on standard input (used by `hosted`)
@@ -103,6 +109,8 @@ async fn main() -> anyhow::Result<()> {
         Command::SwitchoverLoad(args) => switchover_load::run(args).await,
         Command::Migration(args) => migration::run(args).await,
         Command::Lives(args) => lives::run(args).await,
+        Command::Limits(args) => limits::run(args).await,
+        Command::Soak(args) => soak::run(args).await,
         Command::Hosted(args) => hosted::run(args).await,
         Command::Host(args) => hosted::host::run(args).await,
         Command::Upgrade(args) => upgrade::rolling::run(args).await,

@@ -39,7 +39,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
+use crate::baseline::{Baseline, LATEST_RELEASE, PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
 use crate::{suite, tools};
@@ -59,6 +59,11 @@ const FIXTURES: [(&Baseline, &[&[&str]]); 5] = [
     (&RELEASE_0_4, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
     (&RELEASE_0_5, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
 ];
+
+/// The member of the latest release.
+pub fn previous_member() -> Result<PathBuf> {
+    Ok(LATEST_RELEASE.programs(&[PREVIOUS_MEMBER])?.node())
+}
 
 pub fn rolling_upgrade(programs: &Programs, from: &Baseline) -> Result<()> {
     let mut names = vec![PREVIOUS_MEMBER];

@@ -159,6 +159,20 @@ pub fn lives_suite(programs: &Programs, runs: u64) -> Result<()> {
     )
 }
 
+/// Runs the explorer of small pods in private namespaces, so that its mounts end with it.
+pub fn limits_suite(programs: &Programs) -> Result<()> {
+    let previous_node = crate::compatibility::previous_member()?;
+    let mut command = crate::chaos::isolated(&programs.e2e())?;
+    cmd::run(command.arg("limits").arg("--previous").arg(previous_node).env("QUORATE_PROGRAMS", &programs.dir))
+}
+
+/// Runs the short form of the soak.
+pub fn soak_suite(programs: &Programs) -> Result<()> {
+    let mut command = Command::new(programs.e2e());
+    command.args(["soak", "--minutes=25", "--manifest"]).arg(cmd::root().join("examples/orders.yaml"));
+    cmd::run(command.env("QUORATE_PROGRAMS", &programs.dir))
+}
+
 pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let mut tools = vec![tools::etcdctl()?];
     if args.all {

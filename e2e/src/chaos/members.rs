@@ -8,6 +8,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_proto::admin::v1 as admin;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
 use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
@@ -120,6 +121,12 @@ impl ChaosMember {
 pub async fn channel(url: &str, limit: Duration) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(url.to_owned())?.connect_timeout(limit).timeout(limit).tcp_nodelay(true);
     Ok(tokio::time::timeout(limit, endpoint.connect()).await??)
+}
+
+/// Asks a member's admin port for its status.
+pub async fn admin_status(url: &str) -> Result<admin::StatusResponse> {
+    let mut client = admin::admin_client::AdminClient::new(channel(url, Duration::from_secs(5)).await?);
+    Ok(client.status(admin::StatusRequest {}).await?.into_inner())
 }
 
 pub async fn status(url: &str) -> Result<StatusResponse> {

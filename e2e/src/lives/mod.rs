@@ -57,7 +57,9 @@ pub async fn run(args: LivesArgs) -> Result<()> {
     };
     let mut report = ScenarioReport::default();
     // The report records the result.
-    let _ = report.scenario("lives", explore::run_seeds(args.seed..args.seed + args.runs, explore)).await;
+    let _ = report
+        .scenario("lives", explore::run_seeds(args.seed..args.seed + args.runs, explore::WAITING_RUNS, explore))
+        .await;
     report.print()
 }
 

@@ -61,7 +61,7 @@ pub async fn run(args: &MigrationArgs) -> Result<String> {
         let result = Box::pin(explorer.explore()).await;
         result.with_context(|| explorer.transcript())
     };
-    explore::run_seeds(args.seed..args.seed + args.runs, explore).await
+    explore::run_seeds(args.seed..args.seed + args.runs, explore::WAITING_RUNS, explore).await
 }
 
 impl ProcessExplorer {

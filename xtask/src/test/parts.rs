@@ -149,6 +149,8 @@ pub static PARTS: &[TestPart] = {
             cmd::run(tests.env("ALL_FAULTS", "1").env("QUORATE_PROGRAMS", run.programs()?.dir))
         }),
         full("lives-long", Code, &[Build], |run| suite::lives_suite(&run.programs()?, 200)),
+        full("limits", Code, &[History, Root, Faults], |_| suite::limits_suite(&optimized()?)),
+        full("soak", Code, &[], |_| suite::soak_suite(&optimized()?)),
         full("replicas", Code, &[Tests], TestRun::ignored_tests),
         full("simulation-long", Package("quorate-sim"), &[], |_| xtask(&["sim", "--seeds", "10000"])),
         full("raft-search", Package("quorate-spec"), &[Tests], TestRun::ignored_tests),

@@ -8,9 +8,8 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER};
 use crate::poll;
 
 pub async fn apply(cluster: &Cluster) -> Result<String> {
-    let manifest = cluster.args.manifest.display().to_string();
     cluster.kubectl(&["create", "namespace", &cluster.args.namespace], None).await?;
-    cluster.mine(&["apply", "-f", &manifest]).await?;
+    cluster.apply(&super::common::main_manifest(cluster)?).await?;
     cluster.ready(3).await
 }
 
@@ -122,8 +121,8 @@ pub async fn recover(cluster: &Cluster) -> Result<()> {
     for beside in clusters.lines().filter(|name| !name.ends_with(&format!("/{NAME}"))) {
         cluster.mine(&["delete", beside, "--timeout=120s"]).await?;
     }
-    let manifest = cluster.args.manifest.display().to_string();
-    cluster.mine(&["replace", "-f", &manifest]).await?;
+    let replace = ["replace", "--namespace", &cluster.args.namespace, "-f", "-"];
+    cluster.kubectl(&replace, Some(&super::common::main_manifest(cluster)?.to_string())).await?;
     cluster.ready(3).await?;
     cluster.nothing_lost().await
 }

@@ -15,6 +15,13 @@ pub(super) fn beside(name: &str, replicas: u64, storage: Value) -> Value {
     })
 }
 
+/// Returns the manifest of the main cluster, with the smallest memory limit that is supported.
+pub(super) fn main_manifest(cluster: &Cluster) -> Result<Value> {
+    let mut manifest: Value = serde_yaml_ng::from_str(&std::fs::read_to_string(&cluster.args.manifest)?)?;
+    manifest["spec"]["resources"]["limits"]["memory"] = MEMORY_LIMIT.into();
+    Ok(manifest)
+}
+
 /// Returns the manifest of a cluster that clients in any namespace can write to without a certificate.
 pub(super) fn open(name: &str, replicas: u64, storage: Value) -> Value {
     let mut made = beside(name, replicas, storage);
@@ -74,6 +81,7 @@ pub(super) async fn all_claims(cluster: &Cluster, name: &str, count: usize, poin
     .await
 }
 
+const MEMORY_LIMIT: &str = "128Mi";
 pub(super) const SIZE: &str = "/spec/resources/requests/storage";
 
 /// Acts as a storage driver's resizer, by setting the capacity of each of the cluster's volumes and claims to `size`.

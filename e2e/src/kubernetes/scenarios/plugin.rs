@@ -45,9 +45,10 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     let json: Value = serde_json::from_str(&cluster.plugin(&["status", NAME, "-o", "json"]).await?)?;
     ensure!(json["leader"]["name"] == leader.as_str(), "status -o json names {}", json["leader"]["name"]);
     // `kubectl quorate plan` must use the state that the running members report, and must not apply the edit.
-    let manifest = std::fs::read_to_string(&cluster.args.manifest)?.replace("replicas: 3", "replicas: 5");
+    let mut manifest = super::common::main_manifest(cluster)?;
+    manifest["spec"]["replicas"] = 5.into();
     let file = std::env::temp_dir().join(format!("quorate-plan-{}.yaml", std::process::id()));
-    std::fs::write(&file, manifest)?;
+    std::fs::write(&file, manifest.to_string())?;
     let plan = cluster.plugin(&["plan", "-f", &file.to_string_lossy()]).await;
     std::fs::remove_file(&file)?;
     let plan = plan?;
