@@ -164,6 +164,23 @@ groups:
           summary: "The volume of {{ $labels.instance }} is nearly full"
           description: "Writes that grow the state fail if the leader or too many voters run out of space. Raise spec.storage.size, or compact."
           runbook_url: docs/alerts.md#quoratedisklow
+      - alert: QuorateDiskNearlyFull
+        expr: quorate_disk_shortfall_bytes > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The volume of {{ $labels.instance }} lacks {{ $value | humanize1024 }}B for the next full checkpoint"
+          description: "The member still accepts writes, but will run out of space. Raise spec.storage.size, or remove other files from the volume."
+          runbook_url: docs/alerts.md#quoratedisknearlyfull
+      - alert: QuorateCheckpointFailed
+        expr: increase(quorate_checkpoint_failures_total[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} had no space for a checkpoint"
+          description: "Its log grows until a checkpoint succeeds. Raise spec.storage.size, or remove other files from the volume."
+          runbook_url: docs/alerts.md#quoratecheckpointfailed
       - alert: QuorateDiskStalled
         expr: quorate_disk_stalled == 1
         for: 1m
@@ -253,7 +270,8 @@ groups:
           description: "For registers it counts as down, so one more member that fails may leave them without a quorum. `kubectl quorate replace CLUSTER MEMBER -n NAMESPACE` makes a new member from the others."
           runbook_url: docs/alerts.md#quorateregisterslost
       - alert: QuorateQuotaNearlyUsed
-        expr: quorate_db_size_bytes > 0.9 * quorate_quota_bytes and quorate_quota_bytes > 0
+        # Members before 0.6 export only the quota.
+        expr: quorate_db_size_bytes > 0.9 * (quorate_data_limit_bytes or quorate_quota_bytes) and quorate_quota_bytes > 0
         for: 10m
         labels:
           severity: warning

@@ -139,6 +139,10 @@ tests:
         values: "0x10 1x60"
       - series: 'quorate_disk_stalled{instance="a:2379"}'
         values: "1x60"
+      - series: 'quorate_disk_shortfall_bytes{instance="a:2379"}'
+        values: "4096x60"
+      - series: 'quorate_checkpoint_failures_total{instance="a:2379"}'
+        values: "0x20 1x40"
       - series: 'quorate_slow{instance="a:2379",cause="cpu"}'
         values: "1x60"
       - series: 'quorate_rot_open{instance="a:2379"}'
@@ -174,6 +178,8 @@ tests:
           - { labels: '{alertname="QuorateConsistencyViolated"}', value: 1 }
           - { labels: '{alertname="QuorateMemberBehind"}', value: 1 }
           - { labels: '{alertname="QuorateDiskLow"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskNearlyFull"}', value: 1 }
+          - { labels: '{alertname="QuorateCheckpointFailed"}', value: 1 }
           - { labels: '{alertname="QuorateDiskStalled"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
           - { labels: '{alertname="QuorateMemberSlow"}', value: 1 }

@@ -1043,8 +1043,8 @@ spec:
                   quotaBackendBytes:
                     description: |-
                       The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is reached, writes that
-                      add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the memory limit or a third of the
-                      volume size, whichever is less.
+                      add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the volume size or a third of the
+                      memory limit, whichever is less. From a memory limit of 2Gi, its share is 60%.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
