@@ -17,11 +17,11 @@ pub fn restrict_name_services() {
     }
 }
 
-/// Makes all threads share one heap of `malloc`. glibc otherwise maps 64 MiB of address space for each thread, which exhausts a
-/// `ulimit -v` of 1 GiB in an idle member.
-pub(crate) fn share_one_heap() {
+/// Limits the heaps of `malloc`. glibc otherwise creates up to eight for each core as threads come and go. Each keeps some freed memory,
+/// so a process grows for hours. Each also maps 64 MiB of address space, which exhausts a `ulimit -v` of 1 GiB in an idle member.
+pub(crate) fn limit_heaps() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    glibc::mallopt(glibc::M_ARENA_MAX, 1);
+    glibc::mallopt(glibc::M_ARENA_MAX, 2);
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

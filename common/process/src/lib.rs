@@ -19,9 +19,7 @@ const MACOS_OPEN_MAX: u64 = 10_240;
 /// [`restrict_name_services`].
 pub fn prepare() {
     restrict_name_services();
-    if getrlimit(Resource::As).current.is_some() {
-        c_library::share_one_heap();
-    }
+    c_library::limit_heaps();
     umask(Mode::RWXG | Mode::RWXO);
     for resource in [Resource::Nofile, Resource::Fsize] {
         let limit = getrlimit(resource);
