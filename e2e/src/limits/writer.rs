@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -16,8 +16,12 @@ use quorate_proto::etcdserverpb::{
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use super::POLL;
+use crate::poll;
+
 /// The time within which a cluster must serve again after a restart, on a busy machine.
 pub const OUTAGE_LIMIT: Duration = Duration::from_secs(90);
+const COMPACTION_LIMIT: Duration = Duration::from_secs(20);
 const CALL_LIMIT: Duration = Duration::from_secs(20);
 /// What the quota counts for a version besides its value: the key and a fixed overhead.
 const VERSION_BYTES: u64 = 9 + 256;
@@ -158,8 +162,11 @@ impl QuotaWriter {
     /// Puts `count` keys in turn, out of the first `keys`. The history reaches the quota before each compaction.
     pub async fn churn(&self, keys: u64, mut count: u64) -> Result<()> {
         while count > 0 {
-            let puts = self.capacity(1).await?.min(count).min(keys);
-            ensure!(puts > 0, "a compaction left no space: {:?}", self.status().await?);
+            // A compaction that a kill has interrupted finishes in the background.
+            let puts = poll::until("a compaction to free space", COMPACTION_LIMIT, POLL, async || {
+                Some(self.capacity(1).await?).filter(|puts| *puts > 0).context("the data is at the quota")
+            });
+            let puts = puts.await?.min(count).min(keys);
             let (first, repeats) = (self.cursor.replace(self.cursor.get() + puts), self.repeats.get());
             match self.put_all((first..first + puts).map(|number| number % keys)).await {
                 // Puts that were applied twice may have reached the quota.
