@@ -26,9 +26,14 @@ use crate::common::{Cluster, Member, http, until};
 
 const MB: usize = 1_000_000;
 
+/// A member whose budgets follow 512 MiB.
 async fn small_member() -> Cluster {
+    member_under("ulimit -c 0; ulimit -d 1048576").await
+}
+
+async fn member_under(limits: &str) -> Cluster {
     let mut cluster = Cluster::unstarted(1, &[]);
-    cluster.run_under(0, "new", "ulimit -c 0; ulimit -d 1048576", Stdio::null());
+    cluster.run_under(0, "new", limits, Stdio::null());
     until("the member serves", || async { cluster.members[0].get("a").await.ok() }).await;
     cluster
 }
@@ -98,7 +103,7 @@ fn assert_exhausted<T>(result: Result<T, Status>, words: &str) {
 
 #[tokio::test]
 async fn the_store_and_the_registers_fit_within_the_memory_limit_of_the_process() {
-    let cluster = small_member().await;
+    let cluster = member_under("ulimit -c 0; ulimit -d 524288").await;
     let (_, page) = http(cluster.members[0].client_address(), "/metrics").unwrap();
     for (name, bytes_max) in [("quorate_quota_bytes ", 86 << 20), ("quorate_registers_size_bytes_max ", 16 << 20)] {
         let bytes: u64 = page.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
