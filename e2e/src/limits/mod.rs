@@ -55,7 +55,7 @@ pub struct LimitsArgs {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Operation {
+enum LimitEpisode {
     Churn,
     SmallWrites,
     KillOne,
@@ -167,7 +167,7 @@ impl<'a> LimitExplorer<'a> {
             self.upgrade().await?;
         }
         for _ in 0..OPERATIONS {
-            use Operation::*;
+            use LimitEpisode::*;
             let all = [
                 Churn,
                 SmallWrites,
@@ -193,28 +193,28 @@ impl<'a> LimitExplorer<'a> {
         self.writer.verify().await
     }
 
-    async fn perform(&self, operation: Operation, keys: u64) -> Result<()> {
+    async fn perform(&self, operation: LimitEpisode, keys: u64) -> Result<()> {
         let quota_keys = self.writer.keys_in(self.writer.quota_bytes().await?);
         let churn = self.writer.churn(keys, quota_keys);
         match operation {
-            Operation::Churn => churn.await,
-            Operation::SmallWrites => {
+            LimitEpisode::Churn => churn.await,
+            LimitEpisode::SmallWrites => {
                 self.writer.compact().await?;
                 self.writer.put_small(2_000).await
             }
-            Operation::KillOne => tokio::try_join!(churn, self.kill_repeatedly(1)).map(drop),
-            Operation::KillAll => tokio::try_join!(churn, self.kill_repeatedly(self.count())).map(drop),
-            Operation::Snapshot | Operation::FillOneVolume if self.count() == 1 => churn.await,
-            Operation::Snapshot => {
+            LimitEpisode::KillOne => tokio::try_join!(churn, self.kill_repeatedly(1)).map(drop),
+            LimitEpisode::KillAll => tokio::try_join!(churn, self.kill_repeatedly(self.count())).map(drop),
+            LimitEpisode::Snapshot | LimitEpisode::FillOneVolume if self.count() == 1 => churn.await,
+            LimitEpisode::Snapshot => {
                 let at = (self.leader().await? + 1) % self.count();
                 self.pods.borrow_mut()[at].member.kill();
                 churn.await?;
                 self.restart(at)?;
                 self.writer.churn(keys, quota_keys / 4).await
             }
-            Operation::BackupAndRestore => self.back_up_and_restore(keys).await,
-            Operation::Overfill => self.overfill(keys, quota_keys).await,
-            Operation::FillOneVolume => {
+            LimitEpisode::BackupAndRestore => self.back_up_and_restore(keys).await,
+            LimitEpisode::Overfill => self.overfill(keys, quota_keys).await,
+            LimitEpisode::FillOneVolume => {
                 let at = if self.draw(4) == 0 { usize::try_from(self.draw(3))? } else { self.leader().await? };
                 self.fill_volume(at).await?;
                 self.writer.slowest.take();
@@ -222,8 +222,8 @@ impl<'a> LimitExplorer<'a> {
                 self.note(format!("slowest put {} ms", self.writer.slowest.take().as_millis()));
                 self.pods.borrow()[at].free_volume()
             }
-            Operation::FillAllVolumes => self.fill_all_volumes(keys, quota_keys).await,
-            Operation::RaiseMemory => {
+            LimitEpisode::FillAllVolumes => self.fill_all_volumes(keys, quota_keys).await,
+            LimitEpisode::RaiseMemory => {
                 let raised = self.size.memory_mib * 3 / 2;
                 self.pods.borrow().iter().try_for_each(|pod| pod.limit_memory(raised))?;
                 // An idle member reads its limits every four seconds.
