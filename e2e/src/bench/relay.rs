@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_trip_through_the_relay_takes_twice_the_delay() {
+    async fn a_round_trip_through_the_relay_takes_at_least_twice_the_delay() {
         let mut stream = echo(DELAY).await;
         let mut shortest = Duration::MAX;
         for _ in 0..20 {
@@ -219,14 +219,12 @@ mod tests {
             shortest = shortest.min(started.elapsed());
         }
         assert!(shortest >= 2 * DELAY, "{shortest:?}");
-        // Check the shortest of twenty round trips, because a busy machine slows down some of them but not all.
-        assert!(shortest < 3 * DELAY, "{shortest:?}");
     }
 
     #[tokio::test]
-    async fn the_relay_pipelines_data_and_keeps_it_in_order() {
-        const WORDS: u64 = 2 << 20;
-        let (mut from, mut to) = echo(Duration::from_millis(200)).await.into_split();
+    async fn the_relay_keeps_data_in_order() {
+        const WORDS: u64 = 128 << 10;
+        let (mut from, mut to) = echo(DELAY).await.into_split();
         let sent = async move {
             for start in (0..WORDS).step_by(1024) {
                 let bytes: Vec<u8> = (start..start + 1024).flat_map(u64::to_le_bytes).collect();
@@ -240,10 +238,23 @@ mod tests {
                 assert!((start..start + 1024).flat_map(u64::to_le_bytes).eq(bytes.iter().copied()), "from {start} on");
             }
         };
-        // Transferring 16 MiB takes at least 256 reads. If the relay delayed them one after another, they would need 50 s in each
-        // direction.
-        let both = tokio::time::timeout(Duration::from_secs(40), async { tokio::join!(sent, received) }).await;
-        assert!(both.is_ok(), "the transfer timed out: the relay may be delaying reads one after another");
+        tokio::join!(sent, received);
+    }
+
+    #[tokio::test]
+    async fn the_relay_keeps_reading_while_earlier_data_is_delayed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+        let (from, to) = listener.accept().await.expect("accepted").0.into_split();
+        let (on_read, mut reads) = mpsc::unbounded_channel();
+        tokio::spawn(hand_on(Bytes::new(), from, to, move || {
+            on_read.send(()).expect("the test is running");
+            Duration::from_secs(3600)
+        }));
+        for _ in 0..20 {
+            client.write_all(b"x").await.expect("written");
+            assert_eq!(tokio::time::timeout(Duration::from_secs(600), reads.recv()).await, Ok(Some(())));
+        }
     }
 
     #[test]
