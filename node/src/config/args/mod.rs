@@ -22,8 +22,8 @@ use crate::config::auth::AuthArgs;
 use crate::config::compaction::CompactionArgs;
 use crate::config::logging::LoggingArgs;
 use crate::config::urls::{host_and_port, is_loopback, parse_cluster, socket_path};
-pub use crate::system::memory::Memory;
-use crate::tls::TlsArgs;
+use crate::system::memory::Memory;
+pub use crate::tls::TlsArgs;
 use crate::tls::{ListenUrls, Tls};
 use given::FlagEnvironment;
 
