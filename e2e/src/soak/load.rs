@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use futures::StreamExt;
 use quorate_client::{Client, ClientConfig, Keys};
 use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest, PutRequest,
@@ -29,11 +30,12 @@ pub async fn enable_authentication(config: ClientConfig) -> Result<ClientConfig>
     Ok(ClientConfig { username: Some(root()), password: Some(root()), ..config })
 }
 
-/// Sends one put at a time, so that each is a batch of its own.
+/// Overwrites one small key `count` times.
 pub async fn put_small(config: &ClientConfig, count: u64) -> Result<()> {
     let client = Client::connect(config.clone()).await?;
-    for _ in 0..count {
-        client.put("started", "yes").await?;
+    let mut puts = futures::stream::iter(0..count).map(|_| client.put("started", "yes")).buffer_unordered(16);
+    while let Some(put) = puts.next().await {
+        put?;
     }
     Ok(())
 }

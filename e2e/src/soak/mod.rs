@@ -23,7 +23,7 @@ use crate::processes;
 use crate::scenario::ScenarioReport;
 
 const GROWTH_MIB_PER_HOUR_MAX: f64 = 0.2;
-/// The largest bounded table of a member has a row for each of the last 65,536 batches of entries.
+/// Enough to fill the buffer of entries that a member keeps for the archiver and the follower.
 const WARM_UP_PUTS: u64 = 80_000;
 /// The archive reaches its retention within this time.
 const WARM_UP: Duration = Duration::from_secs(8 * 60);
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 #[derive(Args, Debug)]
 pub struct SoakArgs {
     /// How long the soak runs, including its warm-up
-    #[arg(long, default_value = "120")]
+    #[arg(long, default_value = "130")]
     minutes: u64,
     /// The manifest that the operator runs
     #[arg(long)]
@@ -78,6 +78,10 @@ impl SoakProcess {
         };
         self.memory_mib.push((hours, kib / 1024.0));
         Ok(())
+    }
+
+    fn last_sample(&self) -> Option<String> {
+        Some(format!(" {:.2}/{}/{}", self.memory_mib.last()?.1, self.descriptors.last()?, self.files.last()?))
     }
 
     fn judge(&self) -> Result<String> {
@@ -218,8 +222,8 @@ impl SoakRig {
                 tokio::time::sleep(PAUSE).await;
                 let hours = started.elapsed().as_secs_f64() / 3600.0;
                 self.subjects.iter_mut().try_for_each(|one| one.sample(hours).with_context(|| one.name.clone()))?;
-                let latest = self.subjects.iter().filter_map(|one| Some(format!(" {:.2}", one.memory_mib.last()?.1)));
-                eprintln!("    {hours:.3} h, MiB:{}", latest.collect::<String>());
+                let latest = self.subjects.iter().filter_map(SoakProcess::last_sample);
+                eprintln!("    {hours:.3} h, MiB/descriptors/files:{}", latest.collect::<String>());
             }
         }
         let (primary, replica) =

@@ -6,6 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::{TokenClaims, TokenRefusal};
 
 const TOKENS_MAX: usize = 16_384;
+/// Expired tokens are removed whenever the size of the cache is a multiple of this.
+const SWEEP_EVERY: usize = 256;
 
 pub(super) struct TokenCache {
     tokens: Mutex<HashMap<Box<[u8]>, TokenClaims>>,
@@ -33,6 +35,8 @@ impl TokenCache {
             let mut expiries: Vec<u64> = tokens.values().map(|claims| claims.expires_ms).collect();
             let cutoff_ms = now_ms.max(*expiries.select_nth_unstable(TOKENS_MAX / 4).1);
             tokens.retain(|_, claims| claims.expires_ms > cutoff_ms);
+        } else if tokens.len().is_multiple_of(SWEEP_EVERY) {
+            tokens.retain(|_, claims| claims.expires_ms > now_ms);
         }
         tokens.insert(token.into(), claims.clone());
         Ok(claims)
@@ -65,6 +69,13 @@ mod tests {
             let cache = TokenCache::new(renewal_ms);
             assert_eq!([99, 198, 298, 299].map(|now_ms| accepts(&cache, b"t", 100, now_ms)), expected);
         }
+    }
+
+    #[test]
+    fn expired_tokens_do_not_accumulate() {
+        let cache = TokenCache::new(0);
+        assert!((0..5_000_u64).all(|now_ms| accepts(&cache, &now_ms.to_le_bytes(), now_ms + 10, now_ms)));
+        assert!(cache.lock().len() <= SWEEP_EVERY);
     }
 
     #[test]

@@ -79,6 +79,8 @@ impl ApplyJournal {
     }
 
     pub(super) fn finish(&mut self, mark: LogMark) {
+        // Allocate the whole table at once, as the timeline does.
+        self.marks.reserve_exact(MARKS_MAX - self.marks.len());
         if self.marks.len() == MARKS_MAX {
             self.marks.pop_front();
         }

@@ -21,12 +21,24 @@ struct AuthorRun {
     author: ChangeAuthor,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RevisionTimeline {
     /// The revision timestamps that are older than those in `recent`, reduced to one per second.
     older: VecDeque<TimeMark>,
     recent: VecDeque<TimeMark>,
     authors: VecDeque<AuthorRun>,
+}
+
+impl Default for RevisionTimeline {
+    /// Allocates the tables once. They take up to 18 hours to fill, and their growth would look like a leak in the
+    /// allocator's metrics. A page becomes resident only when it is used.
+    fn default() -> RevisionTimeline {
+        RevisionTimeline {
+            older: VecDeque::with_capacity(OLDER_MAX),
+            recent: VecDeque::with_capacity(RECENT_MAX),
+            authors: VecDeque::with_capacity(AUTHOR_RUNS_MAX),
+        }
+    }
 }
 
 impl RevisionTimeline {
@@ -64,8 +76,10 @@ impl RevisionTimeline {
         if self.authors.len() == AUTHOR_RUNS_MAX {
             self.authors.pop_front();
         }
-        // Copy the user name, because a slice would keep its whole log entry in memory.
-        let author = ChangeAuthor { cause: author.cause, user: Bytes::copy_from_slice(&author.user) };
+        // Share or copy the user name, because a slice would keep its whole log entry in memory.
+        let recent = self.authors.iter().rev().take(8).find(|run| run.author.user == author.user);
+        let user = recent.map_or_else(|| Bytes::copy_from_slice(&author.user), |run| run.author.user.clone());
+        let author = ChangeAuthor { cause: author.cause, user };
         self.authors.push_back(AuthorRun { first_revision: revision, last_revision: revision, author });
     }
 
