@@ -22,11 +22,12 @@ updateStrategy: {}
 watchNamespace: ""
 
 # Certificates are kept in Secrets. The operator gets, creates and updates them by their names; it never lists, watches or deletes any.
+# It also holds the permission to delete them, which some API servers require for changing an owner.
 tlsSecrets:
   # If false, the operator may not access Secrets, and clusters must set the client and peer modes in spec.tls to Disabled.
   enabled: true
   # Restricts the access to the Secrets of these existing namespaces, with one Role in each. If empty, the operator may access the
-  # Secrets of every namespace that it watches.
+  # Secrets of every namespace that it watches. This does not confine a compromised operator, which can create pods that mount Secrets.
   namespaces: []
 
 # Allows the operator to request certificates from cert-manager. Required for certManager in spec.tls.
@@ -97,7 +98,8 @@ monitoring:
   # A PodMonitor for the operator's own metrics.
   operator:
     enabled: false
-  # A PodMonitor for the members of every cluster, with or without TLS.
+  # A PodMonitor for the members of every cluster, with or without TLS. Unless Prometheus runs in the namespace of the cluster or of
+  # the operator, name it in the cluster's spec.network.monitoringFrom.
   members:
     enabled: false
   # A PrometheusRule with the alert rules.

@@ -6,7 +6,9 @@ mod replica;
 
 use std::collections::BTreeMap;
 
-use quorate_api::{Condition, ConditionStatus, ConsistentClusterStatus, DataOrigin, EventReason, LeaderStatus};
+use quorate_api::{
+    Condition, ConditionStatus, ConsistentClusterStatus, DataOrigin, EventReason, LeaderStatus, printable,
+};
 use quorate_plan::recovery::RecoveryStep;
 use quorate_plan::{
     Blocked, Decision, HeldEdit, MemberStep, ObjectStep, Operation, Report, RetireReason, Step, Waiting,
@@ -30,7 +32,7 @@ pub enum Severity {
 impl EventDraft {
     pub fn new(reason: EventReason, text: impl Into<String>) -> EventDraft {
         let severity = if reason.tags() == ["Warning"] { Severity::Warning } else { Severity::Normal };
-        EventDraft { severity, reason, text: text.into() }
+        EventDraft { severity, reason, text: printable(&text.into()) }
     }
 }
 
@@ -399,7 +401,7 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &PassResult) -> Option<E
     }
     let blocked =
         if let Decision::Blocked(blocked) = &pass.plan.next { blocked } else { pass.plan.report.held.as_ref()? };
-    let text = blocked.to_string();
+    let text = printable(&blocked.to_string());
     // Sizes and counts in a message change while its cause stays the same.
     let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
     let is_known = |c: &Condition| {

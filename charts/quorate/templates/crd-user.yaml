@@ -118,7 +118,7 @@ spec:
                   historyBytes:
                     description: |-
                       Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
-                      until the next compaction.
+                      until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at least 1Mi.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -215,7 +215,9 @@ spec:
                 description: When credentials are replaced. To rotate them now, give the annotation quorate.dev/rotate a new value.
                 properties:
                   gracePeriod:
-                    description: How long replaced credentials stay valid. 0s revokes them immediately. Defaults to 10m.
+                    description: |-
+                      How long replaced credentials stay valid. 0s revokes them immediately. Defaults to 10m. Only the four most
+                      recently replaced credentials stay valid.
                     maxLength: 20
                     nullable: true
                     type: string

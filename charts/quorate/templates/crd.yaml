@@ -147,7 +147,7 @@ spec:
                             historyBytes:
                               description: |-
                                 Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
-                                until the next compaction.
+                                until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at least 1Mi.
                               maxLength: 20
                               nullable: true
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -823,8 +823,8 @@ spec:
                     type: string
                   monitoringFrom:
                     description: |-
-                      The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in any
-                      namespace.
+                      The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in the
+                      namespaces of the cluster and of the operator, or in any namespace for clusters created before release 0.6.
                     items:
                       description: Either pods, named by selectors, or a range of IP addresses.
                       properties:

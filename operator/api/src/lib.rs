@@ -18,6 +18,7 @@ mod rules;
 pub mod scheduling;
 pub mod spec;
 pub mod status;
+mod text;
 pub mod transactions;
 pub mod units;
 pub mod user;
@@ -46,6 +47,7 @@ pub use status::{
     LeaderStatus, MemberStatus, MembershipStatus, OperationStatus, OperatorStatus, ParticipantStatus,
     PlannedStepStatus, QuorumStatus, RaftStatus, SurvivesStatus, status_differs,
 };
+pub use text::{printable, printable_copy};
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 pub use vocabulary::{ConditionReason, ConditionType, EventReason};
 

@@ -22,8 +22,8 @@ pub struct Network {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub allow_from: Vec<NetworkPeer>,
-    /// The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in any
-    /// namespace.
+    /// The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in the
+    /// namespaces of the cluster and of the operator, or in any namespace for clusters created before release 0.6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub monitoring_from: Vec<NetworkPeer>,

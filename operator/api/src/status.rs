@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::RestoreStatus;
 use crate::replica::ClusterReplicaStatus;
+use crate::text::printable;
 use crate::units;
 
 /// The maximum number of members in a status.
@@ -364,7 +365,7 @@ impl Condition {
             observed_generation: generation,
             last_transition_time: since,
             reason: reason.to_owned(),
-            message,
+            message: printable(&message),
         }
     }
 

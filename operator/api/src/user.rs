@@ -14,6 +14,9 @@ use crate::status::Condition;
 
 /// Annotation on a ConsistentUser. Each new value rotates the credentials once.
 pub const ANNOTATION_ROTATE: &str = "quorate.dev/rotate";
+/// On the ConsistentCluster, written by the operator: the most recent logins that were revoked because their user or
+/// grant was removed, separated by commas. The operator deletes them again if a restore brings them back.
+pub const ANNOTATION_REVOKED: &str = "quorate.dev/revoked-logins";
 /// Label on a user's Secret: the name of the ConsistentUser.
 pub const LABEL_USER: &str = "quorate.dev/user";
 
@@ -231,7 +234,7 @@ pub struct UserQuota {
     #[schemars(schema_with = "quantity::size")]
     pub bytes: Option<String>,
     /// Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
-    /// until the next compaction.
+    /// until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at least 1Mi.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub history_bytes: Option<String>,
@@ -311,7 +314,8 @@ pub struct CredentialRotation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::duration)]
     pub interval: Option<String>,
-    /// How long replaced credentials stay valid. 0s revokes them immediately. Defaults to 10m.
+    /// How long replaced credentials stay valid. 0s revokes them immediately. Defaults to 10m. Only the four most
+    /// recently replaced credentials stay valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::duration)]
     pub grace_period: Option<String>,

@@ -2,8 +2,8 @@
 
 use std::cmp::Reverse;
 
-use quorate_api::FindingStatus;
 use quorate_api::status::MEMBERS_MAX;
+use quorate_api::{FindingStatus, printable_copy};
 use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity;
 
@@ -14,7 +14,7 @@ pub(super) fn for_status(mut findings: Vec<ClusterFinding>) -> Vec<FindingStatus
     findings.dedup_by(|one, other| (&one.reason, &one.member) == (&other.reason, &other.member));
     let status =
         |ClusterFinding { reason, member, message, remedy, .. }| FindingStatus { reason, member, message, remedy };
-    findings.into_iter().take(MEMBERS_MAX).map(status).collect()
+    findings.into_iter().take(MEMBERS_MAX).map(|found| printable_copy(&status(found))).collect()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
-    quorate.dev/defaults: '5'
+    quorate.dev/defaults: '6'
     quorate.dev/objects-hash: h
   labels:
     app.kubernetes.io/instance: orders
@@ -46,7 +46,12 @@ spec:
     - port: 2381
       protocol: TCP
   - from:
-    - namespaceSelector: {}
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/name: prometheus
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: quorate-system
       podSelector:
         matchLabels:
           app.kubernetes.io/name: prometheus

@@ -13,7 +13,7 @@ use quorate_api::{
 };
 use quorate_operator::kubernetes::render::objects::{self, RecordFacts};
 use quorate_operator::kubernetes::render::{network, pod as member_pod};
-use quorate_plan::{Intent, Observation, ValidatedCluster};
+use quorate_plan::{Defaults, Intent, Observation, ValidatedCluster};
 
 const HOME: &str = "quorate-system";
 
@@ -117,7 +117,9 @@ fn the_default_network_policy_admits_the_same_namespace_the_peers_and_the_operat
         ("the operator", pod(HOME, OPERATOR), [false, false, true, false]),
         ("another pod in the operator's namespace", pod(HOME, SHOP), [false, false, false, false]),
         ("a pod with the operator's label in another namespace", pod("other", OPERATOR), [false, false, false, false]),
-        ("a Prometheus", pod("monitoring", PROMETHEUS), [false, false, false, true]),
+        ("a Prometheus in the namespace", pod("shop", PROMETHEUS), [true, false, false, true]),
+        ("a Prometheus beside the operator", pod(HOME, PROMETHEUS), [false, false, false, true]),
+        ("a pod with the label of Prometheus in another namespace", pod("other", PROMETHEUS), [false; 4]),
         ("somebody outside", From { namespace: "", labels: &[], ip: "192.0.2.9" }, [false, false, false, false]),
     ];
     check(&cluster(|_| {}), &rows);
@@ -128,9 +130,20 @@ fn policy_admits_monitoring_to_the_port_that_serves_metrics() {
     let plain = cluster(|spec| {
         (spec.tls.client.mode, spec.tls.peer.mode) = (Some(TlsMode::Disabled), Some(TlsMode::Disabled));
     });
-    check(&plain, &[("a Prometheus", pod("monitoring", PROMETHEUS), [true, false, false, false])]);
+    check(&plain, &[("a Prometheus", pod(HOME, PROMETHEUS), [true, false, false, false])]);
     let between = cluster(|spec| spec.tls.client.mode = Some(TlsMode::Preferred));
-    check(&between, &[("a Prometheus", pod("monitoring", PROMETHEUS), [true, false, false, true])]);
+    check(&between, &[("a Prometheus", pod(HOME, PROMETHEUS), [true, false, false, true])]);
+    for cluster in [plain, between] {
+        check(&cluster, &[("a pod of an unlisted namespace", pod("other", PROMETHEUS), [false; 4])]);
+    }
+}
+
+#[test]
+fn a_cluster_of_an_earlier_release_still_admits_prometheus_from_any_namespace() {
+    let mut older = cluster(|_| {});
+    older.defaults = Defaults::parse(Some("5"));
+    check(&older, &[("a Prometheus", pod("monitoring", PROMETHEUS), [false, false, false, true])]);
+    assert_ne!(older.policy_hash(HOME), cluster(|_| {}).policy_hash(HOME));
 }
 
 #[test]
@@ -156,7 +169,7 @@ fn allow_from_replaces_the_default_namespace_rule() {
         ("a listed network", From { namespace: "", labels: &[], ip: "192.0.2.9" }, [true, false, false, false]),
         ("an adjacent network", From { namespace: "", labels: &[], ip: "192.0.3.9" }, [false, false, false, false]),
         ("a listed metrics collector", pod("any", &[("app", "vm")]), [false, false, false, true]),
-        ("the default one", pod("monitoring", PROMETHEUS), [false, false, false, false]),
+        ("the default one", pod(HOME, PROMETHEUS), [false, false, false, false]),
         ("the operator still", pod(HOME, OPERATOR), [false, false, true, false]),
     ];
     check(&listed, &rows);

@@ -19,6 +19,9 @@ pub enum Defaults {
     V4,
     /// Like `V4`, but with endpoint Services.
     V5,
+    /// Like `V5`, but the NetworkPolicy admits no pod of an unlisted namespace, and a quota that limits `bytes` also
+    /// limits the history.
+    V6,
 }
 
 /// The default CPU request, which is the same as Kubernetes requests for its own etcd. It guarantees this much CPU time on a busy node,
@@ -33,7 +36,7 @@ const RETENTION: &str = "30m";
 
 impl Defaults {
     /// The defaults of new clusters.
-    pub const NEWEST: Defaults = Defaults::V5;
+    pub const NEWEST: Defaults = Defaults::V6;
 
     /// Returns this version's number as it is written in the annotation. Returns `None` for the first version, which had no annotation.
     pub fn number(self) -> Option<&'static str> {
@@ -43,6 +46,7 @@ impl Defaults {
             Defaults::V3 => Some("3"),
             Defaults::V4 => Some("4"),
             Defaults::V5 => Some("5"),
+            Defaults::V6 => Some("6"),
         }
     }
 
@@ -53,14 +57,15 @@ impl Defaults {
             Some("2") => Defaults::V2,
             Some("3") => Defaults::V3,
             Some("4") => Defaults::V4,
-            Some(_) => Defaults::V5,
+            Some("5") => Defaults::V5,
+            Some(_) => Defaults::V6,
         }
     }
 
     pub(crate) fn mode(self) -> TlsMode {
         match self {
             Defaults::V1 => TlsMode::Disabled,
-            Defaults::V2 | Defaults::V3 | Defaults::V4 | Defaults::V5 => TlsMode::Required,
+            Defaults::V2 | Defaults::V3 | Defaults::V4 | Defaults::V5 | Defaults::V6 => TlsMode::Required,
         }
     }
 

@@ -184,6 +184,8 @@ pub struct ValidatedCluster {
     pub replica: Option<ReplicaIntent>,
     /// The value of `names::ANNOTATION_ADOPT`.
     pub adopt: Option<String>,
+    /// Whether the operator has revoked a login of this cluster.
+    pub has_revoked_logins: bool,
     pub last_known: LastKnown,
     /// This spec as JSON, for `status.lastValidSpec`.
     pub json: String,

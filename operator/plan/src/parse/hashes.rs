@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 use quorate_api::{FailureDomainKey, PodAntiAffinity, PodTemplate, TlsMode, names};
 use serde_json::{Value, json};
 
+use crate::model::defaults::Defaults;
 use crate::model::intent::ValidatedCluster;
 
 impl ValidatedCluster {
@@ -97,6 +98,9 @@ impl ValidatedCluster {
             if selectors.any(|selector| !selector.match_expressions.is_empty()) {
                 text.field(name, &json!(peers));
             }
+        }
+        if self.defaults >= Defaults::V6 {
+            text.part("monitoring/2");
         }
         text.field("network.isOpen", &json!(self.network.is_open()));
         let (clusters, namespaces) = self.transactions.callers();
@@ -280,7 +284,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::defaults::Defaults;
     use crate::model::intent::Intent;
     use crate::model::observation::Observation;
     use crate::model::observation::SharedObjects;

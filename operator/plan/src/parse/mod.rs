@@ -4,6 +4,7 @@
 pub(crate) mod authentication;
 mod defaults;
 mod hashes;
+pub(crate) mod isolation;
 mod network;
 pub(crate) mod pods;
 pub(crate) mod quota;
@@ -15,7 +16,7 @@ mod transactions;
 mod warnings;
 
 use quorate_api::spec::{DEFAULT_IMAGE, NAME_BYTES_MAX, REPLICAS_MAX, REPLICAS_MIN};
-use quorate_api::user::NamespaceGrant;
+use quorate_api::user::{ANNOTATION_REVOKED, NamespaceGrant};
 use quorate_api::{
     AutoCompactionMode, ConsistentCluster, ConsistentClusterSpec, DataOrigin, FailureDomainKey, Options,
     PodAntiAffinity, ReclaimPolicy, Requests, ResourceAmounts, Resources, SecretRef, TimingProfile, Topology, names,
@@ -101,6 +102,7 @@ fn with_requests(valid: ValidatedCluster, resource: &ConsistentCluster) -> Valid
         approved: text(names::ANNOTATION_APPROVE),
         rotate_ca: text(names::ANNOTATION_ROTATE_CA),
         adopt: text(names::ANNOTATION_ADOPT),
+        has_revoked_logins: text(ANNOTATION_REVOKED).is_some(),
         last_known: LastKnown::of(resource),
         replica: valid.replica.map(|replica| ReplicaIntent {
             failover: text(names::ANNOTATION_FAILOVER),
@@ -278,6 +280,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         restore,
         replica,
         adopt: None,
+        has_revoked_logins: false,
         last_known: LastKnown::default(),
         json: serde_json::json!(spec).to_string(),
         previous: None,

@@ -11,7 +11,7 @@ impl NetworkIntent {
     pub(crate) fn apply_defaults(&mut self, defaults: Defaults) {
         let open = match defaults {
             Defaults::V1 => NetworkPolicyMode::Disabled,
-            Defaults::V2 | Defaults::V3 | Defaults::V4 | Defaults::V5 => NetworkPolicyMode::Enabled,
+            Defaults::V2 | Defaults::V3 | Defaults::V4 | Defaults::V5 | Defaults::V6 => NetworkPolicyMode::Enabled,
         };
         self.has_policy = self.asked.unwrap_or(open) == NetworkPolicyMode::Enabled;
     }

@@ -5,6 +5,13 @@ use std::collections::BTreeMap;
 use quorate_api::units;
 use quorate_api::user::{DeclaredAccess, DeclaredPermission, UserQuota};
 
+use crate::model::defaults::Defaults;
+
+/// The resources that count the keys under a quota's prefixes, regardless of which user wrote them.
+const OF_PREFIXES: [&str; 3] = ["bytes", "history-bytes", "register-bytes"];
+/// The smallest default of `historyBytes`. It lets a user with few keys rewrite them regularly.
+const HISTORY_BYTES_MIN: u64 = 1 << 20;
+
 /// A quota in the form in which members report it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct QuotaLimits {
@@ -23,7 +30,41 @@ pub(crate) fn field_name(resource: &str) -> String {
     std::iter::once(first).chain(words.filter_map(capitalized)).collect()
 }
 
+/// Whether the permission allows writing a key that starts with `prefix`.
+pub(crate) fn writes_under(permission: &DeclaredPermission, prefix: &[u8]) -> bool {
+    let is_inside = permission.prefix.iter().chain(&permission.key).any(|own| own.as_bytes().starts_with(prefix));
+    let is_around = permission.prefix.as_ref().is_some_and(|own| prefix.starts_with(own.as_bytes()));
+    permission.access != DeclaredAccess::Read && (is_inside || is_around)
+}
+
 impl QuotaLimits {
+    /// Adds the default limit on history. Older clusters get none, because it could refuse puts that succeed today.
+    pub(crate) fn with_defaults(mut self, defaults: Defaults) -> QuotaLimits {
+        if let Some(&bytes) = self.limits.get("bytes").filter(|_| defaults >= Defaults::V6) {
+            self.limits.entry("history-bytes".to_owned()).or_insert(bytes.max(HISTORY_BYTES_MIN));
+        }
+        self
+    }
+
+    /// Returns the enforced limit on `bytes` if the history has no limit.
+    pub(crate) fn bytes_without_history(&self) -> Option<u64> {
+        self.limits.get("bytes").copied().filter(|_| !self.report_only && !self.limits.contains_key("history-bytes"))
+    }
+
+    /// Returns the prefixes under which this quota can refuse the puts of any user.
+    pub(crate) fn enforced_prefixes(&self) -> &[Vec<u8>] {
+        let has_size = OF_PREFIXES.iter().any(|resource| self.limits.contains_key(*resource));
+        if has_size && !self.report_only { &self.prefixes } else { &[] }
+    }
+
+    /// Removes prefixes. If none is left, also removes the limits that need one.
+    pub(crate) fn remove_prefixes(&mut self, removed: &[Vec<u8>]) {
+        self.prefixes.retain(|prefix| !removed.contains(prefix));
+        if self.prefixes.is_empty() {
+            self.limits.retain(|resource, _| !OF_PREFIXES.contains(&resource.as_str()));
+        }
+    }
+
     /// Parses the quota in `field`. The result applies to no user yet.
     pub(crate) fn of(
         field: &str,

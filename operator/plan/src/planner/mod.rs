@@ -35,6 +35,7 @@ use crate::model::intent::{Intent, ValidatedCluster};
 use crate::model::member::{MemberRecord, Running};
 use crate::model::observation::Observation;
 use crate::model::report::{Blocked, Decision, Operation, Plan, Report, Waiting};
+use crate::parse::isolation::isolation_warnings;
 use crate::pass::{Next, Pass};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 use approval::{hold_for_approval, only_repairs};
@@ -69,7 +70,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
         aside: Vec::new(),
         report: Report {
             held: cluster.held.clone().map(Blocked::EditHeld),
-            notes: cluster.warnings.clone(),
+            notes: [cluster.warnings.clone(), isolation_warnings(cluster, observed)].concat(),
             ..Report::default()
         },
     };

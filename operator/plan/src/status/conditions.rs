@@ -24,11 +24,13 @@ const DOUBT_MS_MIN: u64 = 10_000;
 const AUDIT_AGE_MS_MAX: u64 = 300_000;
 
 /// The conditions of a cluster that is scaled to zero.
-fn asleep() -> [(ConditionType, ConditionText); 14] {
+fn asleep(has_authentication: bool) -> [(ConditionType, ConditionText); 14] {
     const WHY: Reason = Reason::ScaledToZero;
     let none = "all members are stopped because spec.replicas is 0; their volumes are kept";
+    let pending =
+        if has_authentication { "; removed users are revoked only after the members have started" } else { "" };
     [
-        (ConditionType::Ready, yes(WHY, none)),
+        (ConditionType::Ready, yes(WHY, format!("{none}{pending}"))),
         (ConditionType::Available, no(WHY, none)),
         (ConditionType::Writable, no(WHY, "writes are refused: spec.replicas is 0")),
         (ConditionType::Progressing, no(WHY, none)),
@@ -49,7 +51,12 @@ pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
     let tls = facts.input.observed.tls.as_ref().map(|report| (ConditionType::TLSReady, tls_ready(report)));
     let tls = tls.into_iter().chain(participants_ready(facts).map(|said| (ConditionType::ParticipantsReady, said)));
     if facts.is_scaled_to_zero() && facts.failure().is_none() {
-        return asleep().into_iter().chain(tls).map(|(kind, said)| dated(facts, kind, said)).collect();
+        let has_authentication = facts.input.previous.is_some_and(|previous| previous.authentication_enabled);
+        return asleep(has_authentication)
+            .into_iter()
+            .chain(tls)
+            .map(|(kind, said)| dated(facts, kind, said))
+            .collect();
     }
     let available = available(facts);
     let writable = writable(facts, &available);

@@ -5,17 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_api::user::{ConsistentUser, DeclaredAccess, NamespaceGrant};
+use quorate_api::user::{ConsistentUser, DeclaredAccess, DeclaredPermission, NamespaceGrant};
 
 use super::catalog::{CatalogChange, UserCatalog, user_of};
 use super::names::{PREFIX, namespace_of, qualified, role_name};
 use super::spec::{RoleGrants, UserProblem, ValidatedUser, combined, grants};
 use crate::model::intent::{CertificateSource, ClusterKey, ValidatedCluster};
-use crate::parse::quota::QuotaLimits;
+use crate::parse::quota::{QuotaLimits, writes_under};
 
 /// The longest name of a user, which leaves space in a certificate's common name for the rest of the login.
 const NAME_BYTES_MAX: usize = 50;
 const USERS_DEFAULT: usize = 16;
+/// The most that the keys and prefixes of one user from another namespace may take together. All roles of a cluster
+/// share 16 MiB, so this keeps one namespace from blocking the users of others.
+const PERMISSION_BYTES_MAX: usize = 16 << 10;
 
 type KeySpan = (Vec<u8>, Vec<u8>);
 
@@ -29,6 +32,12 @@ pub fn is_foreign(user: &ConsistentUser) -> bool {
     user.spec.cluster_namespace.is_some() && user.spec.cluster_namespace != user.metadata.namespace
 }
 
+/// Returns the name under which the cluster knows the user.
+pub(super) fn name_in_cluster(user: &ConsistentUser) -> String {
+    let name = user.metadata.name.clone().unwrap_or_default();
+    if is_foreign(user) { qualified(user.metadata.namespace.as_deref().unwrap_or_default(), &name) } else { name }
+}
+
 /// The ConsistentUsers of one cluster.
 #[derive(Debug, Default)]
 pub struct ClusterUsers {
@@ -38,26 +47,55 @@ pub struct ClusterUsers {
     pub declared: BTreeSet<String>,
     /// The quota that the users of each granted namespace share, by its name. It is `None` if the quota must stay as it is.
     pub shared_quotas: BTreeMap<String, Option<QuotaLimits>>,
+    /// The permissions that the cluster's owner has declared, each with the namespace of its grant, if any.
+    permissions: Vec<(Option<String>, DeclaredPermission)>,
 }
 
 impl ClusterUsers {
     /// `resources` are the users that name this cluster.
     pub fn of(cluster: &ValidatedCluster, mut resources: Vec<ConsistentUser>) -> ClusterUsers {
         resources.sort_by_key(|user| (user.metadata.creation_timestamp.clone(), user.metadata.name.clone()));
-        let mut all = ClusterUsers::default();
+        let mut all = ClusterUsers { permissions: owners_permissions(cluster, &resources), ..ClusterUsers::default() };
         for resource in resources {
-            let own_name = resource.metadata.name.clone().unwrap_or_default();
-            let (name, validated) = if is_foreign(&resource) {
-                let name = qualified(resource.metadata.namespace.as_deref().unwrap_or_default(), &own_name);
-                let validated = all.admit(cluster, &resource, &name);
-                (name, validated)
+            let name = name_in_cluster(&resource);
+            let mut validated = if is_foreign(&resource) {
+                all.admit(cluster, &resource, &name)
             } else {
-                all.declared.insert(own_name.clone());
-                (own_name, ValidatedUser::of(&resource))
+                all.declared.insert(name.clone());
+                ValidatedUser::of(&resource)
             };
+            if let Ok(user) = &mut validated
+                && let Some(mut quota) = user.quota.take()
+            {
+                user.unlimited_prefixes = all.shared_prefixes(&name, &quota);
+                quota.remove_prefixes(&user.unlimited_prefixes);
+                user.quota = Some(quota.with_defaults(cluster.defaults));
+            }
             all.users.push((resource, name, validated));
         }
         all
+    }
+
+    /// Returns the prefixes on which the quota of a user from another namespace would limit a writer outside that
+    /// namespace.
+    fn shared_prefixes(&self, user: &str, quota: &QuotaLimits) -> Vec<Vec<u8>> {
+        let Some(own) = namespace_of(user) else { return Vec::new() };
+        let others = self.permissions.iter().filter(|(namespace, _)| namespace.as_deref() != Some(own));
+        let is_shared = |prefix: &&Vec<u8>| others.clone().any(|(_, permission)| writes_under(permission, prefix));
+        quota.enforced_prefixes().iter().filter(is_shared).cloned().collect()
+    }
+
+    /// Whether `name` is the quota of one user from another namespace, and limits writers outside that namespace. This
+    /// works on the quota in the cluster, because the user's spec may be invalid.
+    pub fn limits_others(&self, name: &str, quota: &QuotaLimits) -> bool {
+        let user = name.strip_prefix(PREFIX).filter(|_| quota.users == [name.as_bytes()]);
+        user.is_some_and(|user| !self.shared_prefixes(user, quota).is_empty())
+    }
+
+    /// Removes and returns the users that the cluster does not admit although their namespace has a grant.
+    pub fn take_refused(&mut self) -> Vec<(ConsistentUser, UserProblem)> {
+        let refused = self.users.extract_if(.., |(.., validated)| matches!(validated, Err(UserProblem::NotGranted(_))));
+        refused.filter_map(|(resource, _, validated)| Some((resource, validated.err()?))).collect()
     }
 
     fn admit(
@@ -86,12 +124,21 @@ impl ClusterUsers {
         }
         self.declared.insert(name.to_owned());
         if let Some(quota) = &grant.quota {
-            let limits = || Some(QuotaLimits::of("", quota, &grant.permissions, &mut Vec::new()));
+            let limits = || {
+                Some(QuotaLimits::of("", quota, &grant.permissions, &mut Vec::new()).with_defaults(cluster.defaults))
+            };
             let shared = self.shared_quotas.entry(shared_quota_name(&grant.namespace)).or_insert_with(limits);
             if let Some(QuotaLimits { users, .. }) = shared {
                 users.push(role_name(name).into_bytes());
                 users.sort_unstable();
             }
+        }
+        let selectors = resource.spec.permissions.iter().flat_map(|one| one.prefix.iter().chain(&one.key));
+        let bytes: usize = selectors.map(String::len).sum();
+        if bytes > PERMISSION_BYTES_MAX {
+            return Err(UserProblem::InvalidSpec(format!(
+                "the keys and prefixes in spec.permissions have {bytes} bytes; shorten them to {PERMISSION_BYTES_MAX}"
+            )));
         }
         Ok(within_grant(ValidatedUser::named(name.to_owned(), resource)?, grant))
     }
@@ -121,6 +168,18 @@ impl ClusterUsers {
         let has_logins = catalog.logins.keys().any(|login| user_of(login).and_then(namespace_of) == Some(namespace));
         quota == shared_quota_name(namespace) && !self.shared_quotas.contains_key(quota) && !(is_granted && has_logins)
     }
+}
+
+/// Collects the permissions of the grants, the transaction participants and the users in the cluster's namespace.
+fn owners_permissions(
+    cluster: &ValidatedCluster,
+    users: &[ConsistentUser],
+) -> Vec<(Option<String>, DeclaredPermission)> {
+    let granted = cluster.grants().iter().map(|grant| (Some(&grant.namespace), &grant.permissions));
+    let participants = cluster.authentication.iter().flat_map(|spec| &spec.participants);
+    let own = users.iter().filter(|user| !is_foreign(user)).map(|user| (None, &user.spec.permissions));
+    let lists = granted.chain(participants.map(|grant| (None, &grant.permissions))).chain(own);
+    lists.flat_map(|(namespace, list)| list.iter().map(move |one| (namespace.cloned(), one.clone()))).collect()
 }
 
 /// Whether `name` is the quota of one user from another namespace, and limits a prefix that the grant no longer lets it write.

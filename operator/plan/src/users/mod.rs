@@ -8,6 +8,7 @@ mod grants;
 mod names;
 mod quota;
 mod replica;
+mod revocation;
 mod rotation;
 mod spec;
 mod status;
@@ -15,7 +16,8 @@ mod status;
 pub use catalog::{CatalogChange, UserCatalog, login_name, user_of};
 pub use grants::{ClusterUsers, cluster_of, exceeds_grant, is_foreign};
 pub use quota::{ObservedQuota, quota_name};
-pub use rotation::{CredentialRecord, RetiredLogin, RotationCause};
+pub use revocation::{RevocationEffect, RevokedLogins, published_login};
+pub use rotation::{CredentialFacts, CredentialRecord, RetiredLogin, RotationCause};
 pub use spec::{RoleGrants, UserProblem, ValidatedUser};
 pub use status::{WITHIN_QUOTA, user_status};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::units;
 use quorate_api::user::UserQuotaStatus;
+use quorate_api::{ConditionStatus, units};
 
 use super::names::role_name;
 use crate::parse::quota::{QuotaLimits, field_name};
@@ -30,9 +30,26 @@ impl ObservedQuota {
         limits.find_map(|(resource, limit)| {
             let used = *self.used.get(resource).filter(|used| **used > 0)?;
             let margin = if resource.ends_with("bytes") { limit / 20 } else { 0 };
+            let remedy =
+                if resource == "history-bytes" { "wait for the next compaction" } else { "release what is not needed" };
+            let field = field_name(resource);
             (used >= limit - margin)
-                .then(|| format!("the limit {} is {limit}, and {used} are used", field_name(resource)))
+                .then(|| format!("the limit {field} is {limit}, and {used} are used; {remedy}, or raise the quota"))
         })
+    }
+
+    /// Returns the status, reason and message of the condition `WithinQuota`.
+    pub(super) fn condition(&self) -> (ConditionStatus, (&'static str, String)) {
+        if let Some(reached) = self.reached() {
+            return (ConditionStatus::False, ("Reached", reached));
+        }
+        let history = self.used.get("history-bytes").copied().unwrap_or_default();
+        if self.limits.bytes_without_history().is_some_and(|bytes| history > bytes) {
+            let message = "the history is larger than the limit bytes and has no limit of its own, so puts are refused \
+                           whenever it nearly fills the store; set historyBytes in the quota";
+            return (ConditionStatus::Unknown, ("HistoryUnlimited", message.to_owned()));
+        }
+        (ConditionStatus::True, ("Available", "no enforced limit is reached".to_owned()))
     }
 
     /// Builds the quota status. The usage omits watchers and lock waiters, because they are known for only one member.

@@ -1,10 +1,16 @@
 //! Decides when credentials are rotated, and how long the old credentials stay valid.
 
-use quorate_api::user::LoginMethod;
+use quorate_api::units;
+use quorate_api::user::{ConsistentUser, LoginMethod};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{CatalogChange, UserCatalog, user_of};
+use super::revocation::{RevokedLogins, published_login};
 use super::spec::ValidatedUser;
+
+/// The most replaced logins that one user keeps. All logins share the members' space for users, and every pass reads
+/// each of them, so a user that rotates endlessly must not accumulate them.
+const RETIRED_MAX: usize = 4;
 
 /// The state of a user's credentials. It is stored in an annotation of the Secret, so the state and the credentials change atomically
 /// and are backed up together.
@@ -30,13 +36,70 @@ pub struct RetiredLogin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationCause {
     SecretMissing,
+    /// The Secret holds credentials that were revoked or replaced, or that cannot be shown to be current.
+    Revoked,
     PasswordEdited,
     MethodChanged,
     Requested,
     Scheduled,
 }
 
+/// What the operator knows about a user's credentials, apart from the record in its Secret.
+#[derive(Debug, Clone, Copy)]
+pub struct CredentialFacts<'a> {
+    pub resource: &'a ConsistentUser,
+    pub catalog: &'a UserCatalog,
+    pub revoked: &'a RevokedLogins,
+    /// Whether the Secret holds the password that the operator generated.
+    pub has_password: bool,
+    pub now_ms: u64,
+}
+
+impl CredentialFacts<'_> {
+    /// Whether the login in the Secret may stay in use. The status can lag behind the Secret or be lost, so a login
+    /// that it does not name is accepted if the cluster has it and the status names no newer one.
+    fn accepts(&self, record: &CredentialRecord) -> bool {
+        let status = self.resource.status.as_ref();
+        let rotated_ms = status.and_then(|status| units::unix_ms(status.last_rotation_time.as_ref()?));
+        let is_newest =
+            self.catalog.logins.contains_key(&record.login) && rotated_ms.is_none_or(|ms| record.created_ms >= ms);
+        !self.revoked.contains(&record.login) && (is_newest || published_login(self.resource) == Some(&record.login))
+    }
+}
+
 impl CredentialRecord {
+    /// Decides what the user's Secret must hold. If it needs the new credentials `fresh`, also returns the cause.
+    pub fn next(
+        stored: Option<CredentialRecord>,
+        user: &ValidatedUser,
+        fresh: (String, LoginMethod),
+        facts: CredentialFacts<'_>,
+    ) -> (CredentialRecord, Option<RotationCause>) {
+        let CredentialFacts { resource, catalog, revoked, has_password, now_ms } = facts;
+        let (mut record, cause) = match stored {
+            Some(record) if facts.accepts(&record) => match record.rotation_due(user, fresh.1, has_password, now_ms) {
+                None => (record, None),
+                cause => (record.rotated(user, fresh, now_ms), cause),
+            },
+            unusable => {
+                let published = published_login(resource);
+                let mut record = CredentialRecord::first(user, fresh, catalog, published, now_ms);
+                // If this user already had credentials here, the other logins in restored data are older than those.
+                if published.is_some() || revoked.has_user(&user.name) {
+                    record.retired.retain(|old| published == Some(&old.login));
+                }
+                (record, Some(if unusable.is_some() { RotationCause::Revoked } else { RotationCause::SecretMissing }))
+            }
+        };
+        record.retired.retain(|old| !revoked.contains(&old.login));
+        record.expire(user, now_ms);
+        (record, cause)
+    }
+
+    fn lists(&self, login: &str) -> bool {
+        self.login == login || self.retired.iter().any(|old| old.login == login)
+    }
+
     /// Creates the credential state for a new Secret. Applications may still use the login named in the status (`published`) or a login
     /// from restored data, so these logins stay valid for the grace period. Any other login gets no grace period, because it was left
     /// by a deleted ConsistentUser with the same name.
@@ -82,19 +145,34 @@ impl CredentialRecord {
     }
 
     /// Drops old credentials whose grace period has ended. The grace period in the current spec applies, so shortening it also affects
-    /// a rotation in progress.
+    /// a rotation in progress. Also drops the oldest credentials if too many are left.
     pub fn expire(&mut self, user: &ValidatedUser, now_ms: u64) {
         self.retired.retain(|old| now_ms.saturating_sub(old.since_ms) < user.grace_ms);
+        self.retired.drain(..self.retired.len().saturating_sub(RETIRED_MAX));
     }
 }
 
 impl UserCatalog {
+    /// Returns the changes that delete the user's logins that neither `record` nor the stored Secret uses, and records
+    /// them in the catalog. They do not depend on writing the Secret, so failed writes neither accumulate logins nor
+    /// extend a grace period.
+    pub fn drop_unused(
+        &mut self,
+        user: &ValidatedUser,
+        record: &CredentialRecord,
+        stored: Option<&str>,
+    ) -> Vec<CatalogChange> {
+        let is_unused = |login: &&String| !record.lists(login) && stored != Some(login.as_str());
+        let unused: Vec<String> = self.logins_of(&user.name).filter(is_unused).cloned().collect();
+        self.logins.retain(|login, _| !unused.contains(login));
+        unused.into_iter().map(CatalogChange::DeleteLogin).collect()
+    }
+
     /// Deletes the user's logins that `record` does not list, and adopts the listed logins that came with restored data. This must be
     /// done after the Secret is written.
     pub fn retire(&self, user: &ValidatedUser, record: &CredentialRecord) -> Vec<CatalogChange> {
-        let is_valid = |login: &str| record.login == login || record.retired.iter().any(|old| old.login == login);
         let (valid, expired): (Vec<&String>, Vec<&String>) =
-            self.logins_of(&user.name).partition(|login| is_valid(login));
+            self.logins_of(&user.name).partition(|login| record.lists(login));
         let inherited = valid.into_iter().filter(|login| self.is_inherited(login));
         let deleted = expired.into_iter().cloned().map(CatalogChange::DeleteLogin);
         deleted.chain(inherited.flat_map(|login| self.set_login_roles(user, login))).collect()

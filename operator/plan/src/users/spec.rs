@@ -29,6 +29,8 @@ pub struct ValidatedUser {
     pub quota: Option<QuotaLimits>,
     /// What the spec asks for beyond the grant of its namespace. The other fields leave that out.
     pub excess: Option<String>,
+    /// The prefixes that `quota` leaves out because other tenants may write them.
+    pub unlimited_prefixes: Vec<Vec<u8>>,
 }
 
 impl ValidatedUser {
@@ -95,6 +97,7 @@ impl ValidatedUser {
             grace_ms,
             quota,
             excess: None,
+            unlimited_prefixes: Vec::new(),
             rotate: user.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION_ROTATE)).cloned(),
         })
     }
@@ -137,6 +140,10 @@ pub(super) fn grants<'a>(permissions: impl IntoIterator<Item = &'a DeclaredPermi
     grants
 }
 
+pub(super) const NOT_GRANTED: &str = "NotGranted";
+/// The reason of a condition or an Event about a revocation that has no effect yet.
+pub(super) const REVOCATION_PENDING: &str = "RevocationPending";
+
 /// Why a user is not ready. Messages contain no credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UserProblem {
@@ -144,6 +151,10 @@ pub enum UserProblem {
     ClusterNotFound,
     /// The cluster is in another namespace and does not admit this user. The string gives the reason.
     NotGranted(String),
+    /// Like `NotGranted`, and the credentials that the user had no longer work.
+    Revoked(String),
+    /// Like `NotGranted`, but the credentials that the user had may still work.
+    RevocationPending(String),
     /// The user has credentials, but only the part of its spec that the grant covers is applied.
     GrantExceeded(String),
     ClusterTooOld,
@@ -173,7 +184,8 @@ impl UserProblem {
                 "ClusterNotFound",
                 format!("spec.clusterName is {cluster:?}; create that ConsistentCluster in this namespace"),
             ),
-            UserProblem::NotGranted(why) => ("NotGranted", why.clone()),
+            UserProblem::NotGranted(why) | UserProblem::Revoked(why) => (NOT_GRANTED, why.clone()),
+            UserProblem::RevocationPending(why) => (REVOCATION_PENDING, why.clone()),
             UserProblem::GrantExceeded(what) => (
                 "GrantExceeded",
                 format!(

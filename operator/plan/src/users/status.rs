@@ -4,8 +4,9 @@ use quorate_api::user::{ConsistentUser, ConsistentUserStatus};
 use quorate_api::{Condition, ConditionStatus, units};
 
 use super::quota::ObservedQuota;
+use super::revocation::ready_reason;
 use super::rotation::CredentialRecord;
-use super::spec::{UserProblem, ValidatedUser};
+use super::spec::{REVOCATION_PENDING, UserProblem, ValidatedUser};
 
 /// The condition of a user with a quota. It is False while a limit is reached.
 pub const WITHIN_QUOTA: &str = "WithinQuota";
@@ -28,6 +29,10 @@ pub fn user_status(
         status.last_rotation_time = Some(units::rfc3339(record.created_ms));
         status.previous_valid_until = retired_ms.map(|ms| units::rfc3339(ms.saturating_add(user.grace_ms)));
     }
+    if outcome.as_ref().is_err_and(|problem| ends_login(resource, problem)) {
+        (status.username, status.previous_valid_until) = (None, None);
+    }
+    let caveat = outcome.as_ref().ok().and_then(|(user, _)| quota_caveat(user)).unwrap_or_default();
     if let Some(Ok(observed)) = quota {
         status.quota = observed.as_ref().map(|observed| observed.status(status.quota.as_ref(), now_ms));
     }
@@ -35,10 +40,12 @@ pub fn user_status(
     let outcome = outcome.as_ref().and_then(|_| quota.map_or(Ok(()), |quota| quota.as_ref().map(drop)));
     let outcome = outcome.and(excess.as_ref().map_or(Ok(()), Err));
     let (reason, message) = match outcome {
-        Ok(()) if is_enforced => ("Reconciled", "the credentials and permissions are applied".to_owned()),
+        Ok(()) if is_enforced => ("Reconciled", format!("the credentials and permissions are applied{caveat}")),
         Ok(()) => (
             "AuthenticationDisabled",
-            format!("every client has full access until spec.authentication.enabled of {cluster} is true"),
+            format!(
+                "every client has full access, even with replaced or revoked credentials, until spec.authentication.enabled of {cluster} is true"
+            ),
         ),
         Err(problem) => problem.describe(cluster),
     };
@@ -48,13 +55,7 @@ pub fn user_status(
     let stalled = ["InvalidSpec", "GrantExceeded"].contains(&reason).then(|| ready.as_stalled());
     let within_quota = match quota {
         Some(Ok(observed)) => observed.as_ref().map(|observed| {
-            let (holds, cause) = match observed.reached() {
-                Some(limit) => (
-                    ConditionStatus::False,
-                    ("Reached", format!("{limit}; release what is not needed, or raise the quota")),
-                ),
-                None => (ConditionStatus::True, ("Available", "no enforced limit is reached".to_owned())),
-            };
+            let (holds, cause) = observed.condition();
             Condition::following(&before, (WITHIN_QUOTA, holds), cause, generation, now_ms)
         }),
         Some(Err(_)) | None => before.iter().find(|condition| condition.kind == WITHIN_QUOTA).cloned(),
@@ -62,4 +63,25 @@ pub fn user_status(
     status.observed_generation = generation;
     status.conditions = std::iter::once(ready).chain(stalled).chain(within_quota).collect();
     status
+}
+
+/// Whether the status must stop naming the user's login, so that the operator never creates that login again.
+fn ends_login(resource: &ConsistentUser, problem: &UserProblem) -> bool {
+    match problem {
+        // On a replica, the primary may have revoked the login.
+        UserProblem::Revoked(_) | UserProblem::OnReplica(_) => true,
+        // The cluster was deleted, and with it the list of revoked logins.
+        UserProblem::NotGranted(_) => ready_reason(resource) == Some(REVOCATION_PENDING),
+        _ => false,
+    }
+}
+
+fn quota_caveat(user: &ValidatedUser) -> Option<String> {
+    let (first, others) = user.unlimited_prefixes.split_first()?;
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    Some(format!(
+        "; warning: the sizes in spec.quota do not apply to the prefix {:?}{more}, where other tenants may write; list \
+         only unshared prefixes in spec.quota.prefixes",
+        String::from_utf8_lossy(first)
+    ))
 }

@@ -3,12 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
 
 use quorate_api::ConsistentCluster;
-use quorate_api::user::{ConsistentUser, DeclaredAccess};
+use quorate_api::user::{ANNOTATION_REVOKED, ConsistentUser, DeclaredAccess};
 use quorate_plan::users::{
-    CatalogChange, ClusterUsers, QuotaLimits, RoleGrants, UserCatalog, UserProblem, ValidatedUser, exceeds_grant,
-    login_name,
+    CatalogChange, ClusterUsers, ObservedQuota, QuotaLimits, RoleGrants, UserCatalog, UserProblem, ValidatedUser,
+    exceeds_grant, login_name, user_status,
 };
-use quorate_plan::{Intent, ValidatedCluster};
+use quorate_plan::{AuthenticationReport, Defaults, Intent, Observation, ValidatedCluster, plan};
 use serde_json::{Value, from_value, json};
 
 const KEYS: [&str; 7] = ["a", "a/", "a/b", "a/b/c", "a0", "ab", "b/"];
@@ -20,18 +20,18 @@ fn cluster_with(spec: &Value, last_valid: Option<&ValidatedCluster>) -> Validate
     cluster
 }
 
-fn granting(grant: &Value) -> ValidatedCluster {
+pub(crate) fn granting(grant: &Value) -> ValidatedCluster {
     cluster_with(&json!({"authentication": {"enabled": true, "grants": [grant]}}), None)
 }
 
-fn user(namespace: &str, name: &str, mut spec: Value) -> ConsistentUser {
+pub(crate) fn user(namespace: &str, name: &str, mut spec: Value) -> ConsistentUser {
     (spec["clusterName"], spec["clusterNamespace"]) = (json!("orders"), json!("data"));
     let mut user = ConsistentUser::new(name, from_value(spec).unwrap());
     user.metadata.namespace = Some(namespace.to_owned());
     user
 }
 
-fn only(cluster: &ValidatedCluster, user: ConsistentUser) -> Result<ValidatedUser, UserProblem> {
+pub(crate) fn only(cluster: &ValidatedCluster, user: ConsistentUser) -> Result<ValidatedUser, UserProblem> {
     ClusterUsers::of(cluster, vec![user]).users.remove(0).2
 }
 
@@ -157,4 +157,118 @@ fn a_grant_is_withdrawn_even_by_an_invalid_edit() {
     listed.keep_unlisted("shop", &catalog);
     assert_eq!(catalog.prune(&listed.declared).0, []);
     assert!(listed.has_unlisted());
+}
+
+fn writing(prefixes: &[&str]) -> Value {
+    prefixes.iter().map(|prefix| json!({"prefix": prefix, "access": "ReadWrite"})).collect()
+}
+
+fn created_with(defaults: Defaults) -> Observation {
+    let mut observed = Observation::default();
+    observed.objects.defaults = Some(defaults);
+    observed
+}
+
+fn notes(cluster: &ValidatedCluster, observed: &Observation) -> String {
+    plan(&Intent::Run(cluster.clone()), observed, 0, 0).report.notes.join("\n")
+}
+
+#[test]
+fn a_users_quota_leaves_out_the_prefixes_that_other_tenants_may_write() {
+    let own = writing(&["common/", "shop/"]);
+    let shop = json!({"namespace": "shop", "permissions": own});
+    let app = user("shop", "app", json!({"permissions": own, "quota": {"bytes": 1, "leases": 5}}));
+    let declared = only(&granting(&shop), app.clone()).unwrap().quota.unwrap();
+    for (theirs, kept) in [
+        (writing(&["common/"]), 1),
+        (writing(&["common/stock/"]), 1),
+        (json!([{"key": "common/a", "access": "Write"}]), 1),
+        (writing(&[""]), 0),
+        (json!([{"prefix": "", "access": "Read"}, {"key": "common", "access": "Write"}]), 2),
+    ] {
+        for (mut authentication, neighbor) in [
+            (json!({"grants": [shop, {"namespace": "stock", "permissions": theirs}]}), None),
+            (json!({"grants": [shop], "participants": [{"name": "payer", "permissions": theirs}]}), None),
+            (json!({"grants": [shop]}), Some(user("data", "batch", json!({"permissions": theirs})))),
+        ] {
+            authentication["enabled"] = json!(true);
+            let cluster = cluster_with(&json!({"authentication": authentication}), None);
+            let listed = ClusterUsers::of(&cluster, [app.clone()].into_iter().chain(neighbor).collect());
+            let applied = listed.users[0].2.clone().unwrap().quota.unwrap();
+            assert_eq!(applied.prefixes, declared.prefixes[2 - kept..], "{authentication}");
+            assert_eq!((applied.limits.contains_key("bytes"), applied.limits["leases"]), (kept > 0, 5));
+            assert_eq!(listed.limits_others("k8s_shop..app", &declared), kept < 2);
+            assert!(!listed.limits_others("k8s_shop..app", &applied));
+        }
+    }
+}
+
+#[test]
+fn the_owner_is_warned_of_a_grants_quota_on_a_shared_prefix() {
+    for (prefixes, is_shared) in [(Value::Null, true), (json!(["shop/"]), false)] {
+        let grants = json!([
+            {"namespace": "shop", "permissions": writing(&["common/", "shop/"]), "quota": {"bytes": 9, "prefixes": prefixes}},
+            {"namespace": "stock", "permissions": writing(&["common/"])},
+        ]);
+        let cluster = cluster_with(&json!({"authentication": {"enabled": true, "grants": grants}}), None);
+        assert_eq!(notes(&cluster, &Observation::default()).contains("the quota of shop"), is_shared);
+    }
+}
+
+#[test]
+fn a_limit_on_bytes_also_limits_history_in_a_new_cluster_and_causes_a_warning_in_an_older_one() {
+    for (defaults, quota, history, reason) in [
+        (Defaults::V6, json!({"bytes": "10Mi"}), Some(10 << 20), "Reached"),
+        (Defaults::V6, json!({"bytes": "2Ki"}), Some(1 << 20), "Reached"),
+        (Defaults::V6, json!({"bytes": "10Mi", "historyBytes": "1Gi"}), Some(1 << 30), "Available"),
+        (Defaults::V5, json!({"bytes": "10Mi"}), None, "HistoryUnlimited"),
+    ] {
+        let (own, observed) = (writing(&["shop/"]), created_with(defaults));
+        let cluster =
+            granting(&json!({"namespace": "shop", "permissions": own, "quota": quota})).with_defaults(&observed);
+        let app = user("shop", "app", json!({"permissions": own, "quota": quota}));
+        let listed = ClusterUsers::of(&cluster, vec![app.clone()]);
+        let limits = listed.shared_quotas["k8s_shop.."].clone().unwrap();
+        assert_eq!(limits.limits.get("history-bytes").copied(), history);
+        assert_eq!(listed.users[0].2.clone().unwrap().quota.unwrap().limits, limits.limits);
+        assert_eq!(notes(&cluster, &observed).contains("quota.historyBytes"), history.is_none());
+        let quota = Ok(Some(ObservedQuota { limits, used: [("history-bytes".to_owned(), 115 << 20)].into() }));
+        let status = user_status(&app, &Err(UserProblem::ClusterUnavailable), Some(&quota), true, 0);
+        assert_eq!(status.conditions[1].reason, reason);
+    }
+}
+
+#[test]
+fn long_permissions_cannot_fill_the_space_for_roles() {
+    let cluster = granting(&json!({"namespace": "shop", "permissions": writing(&[""])}));
+    let long: Value = (0..64).map(|n| json!({"prefix": format!("{n:01024}"), "access": "Read"})).collect();
+    assert!(matches!(
+        only(&cluster, user("shop", "app", json!({"permissions": long}))),
+        Err(UserProblem::InvalidSpec(_))
+    ));
+}
+
+#[test]
+fn the_owner_is_warned_while_the_network_policy_admits_a_label_from_any_namespace() {
+    for (defaults, network, is_open) in [
+        (Defaults::V5, json!({}), true),
+        (Defaults::V5, json!({"monitoringFrom": [{"podSelector": {}}]}), false),
+        (Defaults::V1, json!({}), false),
+        (Defaults::V6, json!({}), false),
+    ] {
+        let cluster = cluster_with(&json!({"network": network}), None);
+        assert_eq!(notes(&cluster, &created_with(defaults)).contains("spec.network.monitoringFrom"), is_open);
+    }
+}
+
+#[test]
+fn the_owner_is_warned_while_revocations_have_no_effect() {
+    let mut resource = ConsistentCluster::new("orders", from_value(json!({})).unwrap());
+    resource.metadata.annotations = Some([(ANNOTATION_REVOKED.to_owned(), login_name("app", 1))].into());
+    let Intent::Run(cluster) = Intent::of(&resource) else { panic!("the spec is valid") };
+    for enabled in [false, true] {
+        let authentication = Some(AuthenticationReport { enabled, revision: 1 });
+        let notes = notes(&cluster, &Observation { authentication, ..Observation::default() });
+        assert_eq!(notes.contains("revoking a user has no effect"), !enabled);
+    }
 }

@@ -6,6 +6,7 @@ mod cores;
 mod enumeration;
 mod grants;
 mod hostile;
+mod revocation;
 mod script;
 mod scripts;
 mod status;

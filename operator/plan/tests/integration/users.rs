@@ -27,7 +27,7 @@ fn login(nonce: u32) -> String {
     login_name("shop", nonce)
 }
 
-fn applied(catalog: &UserCatalog, changes: &[CatalogChange]) -> UserCatalog {
+pub(crate) fn applied(catalog: &UserCatalog, changes: &[CatalogChange]) -> UserCatalog {
     let mut after = catalog.clone();
     let UserCatalog { logins, roles, .. } = &mut after;
     for change in changes.iter().cloned() {

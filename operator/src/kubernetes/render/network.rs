@@ -8,7 +8,7 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use quorate_api::{NetworkPeer, TlsMode, names};
-use quorate_plan::ValidatedCluster;
+use quorate_plan::{Defaults, ValidatedCluster};
 
 use super::objects;
 use super::objects::{ADMIN_PORT, CLIENT_PORT, METRICS_PORT, PEER_PORT};
@@ -39,8 +39,7 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
             cluster.grants().iter().map(|grant| pods(Some(labels([(NAMESPACE_NAME, &*grant.namespace)])), None)),
         );
     }
-    let monitoring = given(&network.monitoring_from)
-        .unwrap_or_else(|| vec![pods(Some(BTreeMap::new()), Some(labels([(APP_NAME, PROMETHEUS)])))]);
+    let monitoring = given(&network.monitoring_from).unwrap_or_else(|| default_monitoring(cluster.defaults, home));
     // With client TLS, metrics use a separate port. While the TLS mode is being changed, members may serve metrics on either port.
     let metrics: &[i32] = match cluster.tls.client.mode {
         TlsMode::Disabled if cluster.tls.admin() == TlsMode::Disabled => &[CLIENT_PORT],
@@ -60,6 +59,17 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
             ]),
             egress: None,
         }),
+    }
+}
+
+/// Returns the sources that may read metrics if the spec names none. Any pod can give itself a label, so only the
+/// namespace restricts them. Older clusters keep admitting every namespace, so that their monitoring keeps working.
+fn default_monitoring(defaults: Defaults, home: &str) -> Vec<NetworkPolicyPeer> {
+    let prometheus = |namespaces| pods(namespaces, Some(labels([(APP_NAME, PROMETHEUS)])));
+    if defaults >= Defaults::V6 {
+        vec![prometheus(None), prometheus(Some(labels([(NAMESPACE_NAME, home)])))]
+    } else {
+        vec![prometheus(Some(BTreeMap::new()))]
     }
 }
 

@@ -7,6 +7,7 @@ mod publish;
 mod quota;
 mod reconcile;
 mod replica;
+mod revocation;
 mod secret;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,12 @@ struct UserTarget {
     incarnation: u64,
     is_replica: bool,
     admin: Option<(String, Option<AdminTls>)>,
+}
+
+impl UserTarget {
+    fn has_authentication(&self) -> bool {
+        self.authentication.as_ref().is_ok_and(|report| report.enabled)
+    }
 }
 
 /// The clusters that this operator manages.

@@ -4,8 +4,8 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Resource, ResourceExt};
-use quorate_api::ConditionStatus;
 use quorate_api::user::{ConsistentUser, ConsistentUserStatus};
+use quorate_api::{ConditionStatus, printable};
 use quorate_plan::ClusterIdentity;
 use quorate_plan::users::{CredentialRecord, ObservedQuota, UserProblem, ValidatedUser, WITHIN_QUOTA, user_status};
 use serde_json::json;
@@ -59,6 +59,7 @@ impl UserController {
     }
 
     pub async fn event(&self, about: &ObjectReference, type_: EventType, reason: &str, note: String) {
+        let note = printable(&note);
         tracing::info!(namespace = about.namespace, name = about.name, reason, "{note}");
         let event =
             Event { type_, reason: reason.to_owned(), note: Some(note), action: reason.to_owned(), secondary: None };

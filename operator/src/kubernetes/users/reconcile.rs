@@ -12,8 +12,9 @@ use quorate_api::ConsistentCluster;
 use quorate_api::user::ConsistentUser;
 use quorate_plan::ClusterKey;
 use quorate_plan::users::{
-    CatalogChange, ClusterUsers, CredentialRecord, ObservedQuota, RotationCause, UserCatalog, UserProblem,
-    ValidatedUser, cluster_of, exceeds_grant, is_foreign, login_name, quota_name,
+    CatalogChange, ClusterUsers, CredentialFacts, CredentialRecord, ObservedQuota, RevocationEffect, RevokedLogins,
+    RotationCause, UserCatalog, UserProblem, ValidatedUser, cluster_of, exceeds_grant, is_foreign, login_name,
+    published_login, quota_name,
 };
 
 use super::publish::cluster_reference;
@@ -30,6 +31,7 @@ struct CatalogSession {
     administrator: AuthAdministrator,
     catalog: UserCatalog,
     quotas: ClusterQuotas,
+    revoked: RevokedLogins,
 }
 
 impl CatalogSession {
@@ -52,6 +54,18 @@ pub(super) fn api_failure(action: &str, error: &kube::Error) -> UserProblem {
     }
 }
 
+fn published_logins(users: &[(ConsistentUser, UserProblem)]) -> Vec<&str> {
+    users.iter().filter_map(|(user, _)| published_login(user)).collect()
+}
+
+fn deleted_logins(changes: &[CatalogChange]) -> Vec<&str> {
+    let logins = changes.iter().filter_map(|change| match change {
+        CatalogChange::DeleteLogin(login) => Some(login.as_str()),
+        _ => None,
+    });
+    logins.collect()
+}
+
 impl UserController {
     /// `cached` are the cluster's users in all namespaces, as the watch last saw them.
     pub async fn reconcile(
@@ -64,26 +78,42 @@ impl UserController {
         let has_grant = |user: &ConsistentUser| {
             target.cluster.grants().iter().any(|grant| user.namespace().as_ref() == Some(&grant.namespace))
         };
-        for user in cached.iter().filter(|user| is_foreign(user) && !has_grant(user)) {
-            self.write_status(user, &Err(UserProblem::no_grant(user)), Some(&Ok(None)), false).await;
-        }
         if cached.is_empty() && target.authentication.is_err() {
             return Ok(());
         }
+        let ungranted = cached.iter().filter(|user| is_foreign(user) && !has_grant(user));
+        let mut refused: Vec<_> = ungranted.map(|user| ((**user).clone(), UserProblem::no_grant(user))).collect();
+        // Record the revocations even if the cluster is unavailable, because the grant may return before the cluster.
+        let mut revoked = self.read_revoked(target).await?;
+        let recorded = self.record_revoked(target, &mut revoked, &published_logins(&refused)).await;
         if target.is_replica {
-            return self.reconcile_on_replica(key, target).await;
+            self.report_refused(refused, RevocationEffect::OnReplica).await;
+            return self.reconcile_on_replica(key, target).await.and(recorded);
         }
         // Read the cluster's logins before listing the ConsistentUsers. With this order, a ConsistentUser that has a login but is
         // missing from the list must have been deleted, rather than just created.
-        let mut session = self.open(target).await;
-        let (listed, is_complete) =
-            self.list(key, target, session.as_ref().ok().map(|session| &session.catalog)).await?;
+        let mut session = self.open(target, revoked).await;
+        let catalog = session.as_ref().ok().map(|session| &session.catalog);
+        let (mut listed, is_complete) = match self.list(key, target, catalog).await {
+            Ok(listed) => listed,
+            Err(problem) => {
+                self.report_refused(refused, RevocationEffect::NotApplied).await;
+                return Err(problem);
+            }
+        };
+        refused.extend(listed.take_refused());
         let maintained = match &mut session {
             Ok(session) => self.maintain(target, session, Some(&listed).filter(|_| is_complete)).await,
             // No retry is needed, because another pass is triggered when the cluster becomes available again.
             Err(_) if target.authentication.is_err() => Ok(()),
             Err(problem) => Err(problem.clone()),
         };
+        let effect = if session.is_ok() && maintained.is_ok() && is_complete {
+            RevocationEffect::of_deletion(target.has_authentication())
+        } else {
+            RevocationEffect::NotApplied
+        };
+        self.report_refused(refused, effect).await;
         if !listed.users.is_empty() {
             self.reconcile_users(target, session, &listed).await;
         }
@@ -91,7 +121,13 @@ impl UserController {
             // The error schedules another pass, which revokes the logins of users that were deleted meanwhile.
             return maintained.and(Err(UserProblem::Failed("cannot list the users of a granted namespace".to_owned())));
         }
-        maintained
+        maintained.and(recorded)
+    }
+
+    async fn report_refused(&self, refused: Vec<(ConsistentUser, UserProblem)>, effect: RevocationEffect) {
+        for (user, refusal) in refused {
+            self.write_status(&user, &Err(effect.explain(&user, refusal)), Some(&Ok(None)), false).await;
+        }
     }
 
     async fn reconcile_users(
@@ -101,7 +137,7 @@ impl UserController {
         listed: &ClusterUsers,
     ) {
         let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
-        let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
+        let is_enforced = target.has_authentication();
         let mut shared = BTreeMap::new();
         for (name, wanted) in &listed.shared_quotas {
             if let (Ok(session), Some(wanted)) = (&session, wanted) {
@@ -111,7 +147,7 @@ impl UserController {
         for (resource, name, validated) in &listed.users {
             let shared = listed.shared_quota_of(name).and_then(|quota| shared.get(&quota)).cloned().transpose();
             let revoked = match &mut session {
-                Ok(session) => self.revoke_predecessor(resource, name, validated.as_ref().ok(), session).await,
+                Ok(session) => self.revoke_predecessor(target, resource, name, validated.as_ref().ok(), session).await,
                 Err(_) => Ok(()),
             };
             // Apply the quota first, so that a new user's credentials are limited from the start. A failure here does not block the
@@ -122,13 +158,19 @@ impl UserController {
             };
             // Another namespace gets no credentials until authentication and its shared quota are in force.
             let is_open = is_foreign(resource) && session.is_ok() && !is_enforced;
-            let outcome = match revoked.and(shared.clone()).and(validated.clone()) {
+            let mut outcome = match revoked.and(shared.clone()).and(validated.clone()) {
                 Ok(_) if is_open => {
                     Err(UserProblem::NotGranted("the cluster has not enabled authentication yet".to_owned()))
                 }
-                Ok(user) => self.reconcile_user(resource, user, &session, &entries).await,
+                Ok(user) => self.reconcile_user(resource, user, &mut session, &entries).await,
                 Err(problem) => Err(problem),
             };
+            if let (Ok(session), Err(UserProblem::InvalidSpec(_) | UserProblem::SecretConflict(_))) =
+                (&session, &outcome)
+            {
+                let expired = session.catalog.retire_by_status(resource, clock::now_ms());
+                outcome = session.apply(expired, None).await.and(outcome);
+            }
             // Show the shared quota if it is the one that limits the user.
             let shared = shared.ok().flatten().flatten();
             let shown = |own: Option<ObservedQuota>| {
@@ -156,14 +198,14 @@ impl UserController {
         Ok(())
     }
 
-    async fn open(&self, target: &UserTarget) -> Result<CatalogSession, UserProblem> {
+    async fn open(&self, target: &UserTarget, revoked: RevokedLogins) -> Result<CatalogSession, UserProblem> {
         let channel = self.admin_channel(target)?;
         let administrator = AuthAdministrator::new(channel.clone());
         let api = Api::<Namespace>::all(self.client.clone());
         let namespace = timed(api.get_metadata(&target.cluster.identity.namespace)).await;
         let uid = namespace.map_err(|e| api_failure("read the namespace", &e))?.uid().unwrap_or_default();
         let catalog = administrator.catalog(uid).await.map_err(|status| member_failure(&status))?;
-        Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await? })
+        Ok(CatalogSession { administrator, catalog, quotas: ClusterQuotas::read(channel).await?, revoked })
     }
 
     async fn list_in(&self, namespace: &str) -> Result<Vec<DeserializeGuard<ConsistentUser>>, kube::Error> {
@@ -220,35 +262,39 @@ impl UserController {
         session: &mut CatalogSession,
         listed: Option<&ClusterUsers>,
     ) -> Result<(), UserProblem> {
-        let confined = session.catalog.confine(target.cluster.grants());
-        session.apply(confined, None).await?;
         let declared = listed.map(|listed| &listed.declared);
         let cluster = cluster_reference(&target.cluster.identity);
-        let (changes, inherited) = declared.map(|declared| session.catalog.prune(declared)).unwrap_or_default();
+        let mut changes = session.catalog.confine(target.cluster.grants());
+        changes.extend(session.catalog.enforce(&session.revoked, declared));
+        let (pruned, inherited) = declared.map(|declared| session.catalog.prune(declared)).unwrap_or_default();
+        changes.extend(pruned);
+        let deleted = deleted_logins(&changes);
+        // Record the logins while they still exist, but delete them even if that fails.
+        let recorded = self.record_revoked(target, &mut session.revoked, &deleted).await;
         session.apply(changes.clone(), None).await?;
-        for change in changes {
-            if let CatalogChange::DeleteLogin(login) = change {
-                session.catalog.logins.remove(&login);
-                let note = format!(
-                    "{login} is revoked because its ConsistentUser or the grant of its namespace no longer exists"
-                );
-                self.event(&cluster, EventType::Normal, "UserRevoked", note).await;
-            }
+        for login in deleted {
+            session.catalog.logins.remove(login);
+            let cause = "its ConsistentUser or the grant of its namespace was removed";
+            self.report_deletion(target, &cluster, login, cause).await;
         }
         let orphaned = declared.map(|declared| session.catalog.orphaned_quotas(&session.quotas.observed, declared));
         let mut obsolete: BTreeSet<String> = orphaned.into_iter().flatten().collect();
         for (name, quota) in &session.quotas.observed {
             let grants = target.cluster.grants();
             let is_unused = listed.is_some_and(|listed| listed.is_unused_shared_quota(name, &session.catalog, grants));
-            obsolete.extend((is_unused || exceeds_grant(name, &quota.limits, grants)).then(|| name.clone()));
+            let limits_others = listed.is_some_and(|listed| listed.limits_others(name, &quota.limits));
+            obsolete.extend(
+                (is_unused || limits_others || exceeds_grant(name, &quota.limits, grants)).then(|| name.clone()),
+            );
         }
         for name in obsolete {
+            session.quotas.observed.remove(&name);
             session.quotas.delete(name).await?;
         }
         self.warn_of_inherited(&cluster, inherited).await;
         match target.cluster.authentication.as_ref().filter(|_| !target.cluster.paused) {
-            Some(spec) => session.apply(session.catalog.authorize_participants(spec), None).await,
-            None => Ok(()),
+            Some(spec) => session.apply(session.catalog.authorize_participants(spec), None).await.and(recorded),
+            None => recorded,
         }
     }
 
@@ -257,6 +303,7 @@ impl UserController {
     /// reconciled.
     async fn revoke_predecessor(
         &self,
+        target: &UserTarget,
         resource: &ConsistentUser,
         name: &str,
         user: Option<&ValidatedUser>,
@@ -277,8 +324,8 @@ impl UserController {
         for login in logins {
             session.apply(vec![CatalogChange::DeleteLogin(login.clone())], None).await?;
             session.catalog.logins.remove(&login);
-            let note = format!("{login} is revoked because it is not in the Secret of this new ConsistentUser");
-            self.event(&resource.object_ref(&()), EventType::Normal, "UserRevoked", note).await;
+            let cause = "it is not in the Secret of this new ConsistentUser";
+            self.report_deletion(target, &resource.object_ref(&()), &login, cause).await;
         }
         Ok(())
     }
@@ -289,7 +336,7 @@ impl UserController {
         &self,
         resource: &ConsistentUser,
         user: ValidatedUser,
-        session: &Result<CatalogSession, UserProblem>,
+        session: &mut Result<CatalogSession, UserProblem>,
         entries: &Result<ConnectionEntries<'_>, String>,
     ) -> Result<(ValidatedUser, CredentialRecord), UserProblem> {
         if let Ok(session) = session {
@@ -310,21 +357,19 @@ impl UserController {
                 return Err(problem.clone());
             }
         };
-        let now_ms = clock::now_ms();
         let fresh = (login_name(&user.name, u32::from_le_bytes(random()?)), method);
-        let (mut record, cause) = if let Some(record) = stored {
-            match record.rotation_due(&user, method, secret.password().is_some(), now_ms) {
-                None => (record, None),
-                cause => (record.rotated(&user, fresh, now_ms), cause),
-            }
-        } else {
-            let published = resource.status.as_ref().and_then(|status| status.username.as_deref());
-            (
-                CredentialRecord::first(&user, fresh, &session.catalog, published, now_ms),
-                Some(RotationCause::SecretMissing),
-            )
+        let facts = CredentialFacts {
+            resource,
+            catalog: &session.catalog,
+            revoked: &session.revoked,
+            has_password: secret.password().is_some(),
+            now_ms: clock::now_ms(),
         };
-        record.expire(&user, now_ms);
+        let stored_login = stored.as_ref().map(|record| record.login.clone());
+        let (record, cause) = CredentialRecord::next(stored, &user, fresh, facts);
+        let in_use = stored_login.as_deref().filter(|_| cause != Some(RotationCause::Revoked));
+        let unused = session.catalog.drop_unused(&user, &record, in_use);
+        session.apply(unused, None).await?;
         secret.render(resource, &record, entries)?;
         if cause.is_some() {
             secret.reset_password(method)?;

@@ -23,7 +23,7 @@ impl UserController {
             Err(problem) => Err(problem),
         };
         let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
-        let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
+        let is_enforced = target.has_authentication();
         for (user, ..) in &users {
             let outcome = match (&catalog, &entries) {
                 // A replica can neither confine nor revoke a login.

@@ -93,6 +93,7 @@ pub(super) fn set_status(pass: &mut Pass<'_>, request: &ConsistentRecovery, stat
     let generation = request.metadata.generation;
     let conditions = request.status.as_ref().map(|stored| stored.conditions.clone()).unwrap_or_default();
     let mut status = RecoveryStatus { observed_generation: generation.unwrap_or_default(), conditions, ..status };
+    status.message = quorate_api::printable(&status.message);
     if request.status.as_ref() != Some(&status) {
         let is_done =
             if status.phase == RecoveryPhase::Completed { ConditionStatus::True } else { ConditionStatus::False };

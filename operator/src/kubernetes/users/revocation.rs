@@ -1,0 +1,56 @@
+//! Stores the list of a cluster's revoked logins, and reports revocations.
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use kube::api::Patch;
+use kube::runtime::events::EventType;
+use kube::{Api, ResourceExt};
+use quorate_api::ConsistentCluster;
+use quorate_api::user::ANNOTATION_REVOKED;
+use quorate_plan::users::{RevocationEffect, RevokedLogins, UserProblem};
+use serde_json::json;
+
+use super::reconcile::api_failure;
+use super::{UserController, UserTarget};
+use crate::kubernetes::act::patch_params;
+use crate::kubernetes::client::request::{MANAGER, timed};
+
+impl UserController {
+    fn clusters(&self, target: &UserTarget) -> Api<ConsistentCluster> {
+        Api::namespaced(self.client.clone(), &target.cluster.identity.namespace)
+    }
+
+    /// Reads the list from the API server, because a cached copy may lack the logins of the previous pass.
+    pub(super) async fn read_revoked(&self, target: &UserTarget) -> Result<RevokedLogins, UserProblem> {
+        let cluster = timed(self.clusters(target).get_metadata(&target.cluster.identity.name)).await;
+        let cluster = cluster.map_err(|error| api_failure("read the cluster", &error))?;
+        Ok(RevokedLogins::parse(cluster.annotations().get(ANNOTATION_REVOKED).map_or("", String::as_str)))
+    }
+
+    /// Adds logins to `revoked`, and stores the list if it has changed.
+    pub(super) async fn record_revoked(
+        &self,
+        target: &UserTarget,
+        revoked: &mut RevokedLogins,
+        logins: &[&str],
+    ) -> Result<(), UserProblem> {
+        let mut has_changed = false;
+        for login in logins {
+            has_changed |= revoked.insert(login);
+        }
+        if !has_changed {
+            return Ok(());
+        }
+        let identity = &target.cluster.identity;
+        let patch =
+            json!({"metadata": {"uid": identity.uid, "annotations": {ANNOTATION_REVOKED: revoked.to_string()}}});
+        let result =
+            timed(self.clusters(target).patch(&identity.name, &patch_params(MANAGER), &Patch::Merge(&patch))).await;
+        result.map(drop).map_err(|error| api_failure("record the revoked logins", &error))
+    }
+
+    pub(super) async fn report_deletion(&self, target: &UserTarget, about: &ObjectReference, login: &str, cause: &str) {
+        let is_enforced = target.has_authentication();
+        let (reason, note) = RevocationEffect::of_deletion(is_enforced).event(login, cause);
+        self.event(about, if is_enforced { EventType::Normal } else { EventType::Warning }, reason, note).await;
+    }
+}
