@@ -4,3 +4,4 @@ mod chart;
 mod follower;
 mod network;
 mod objects;
+mod threat_model;
