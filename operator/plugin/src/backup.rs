@@ -46,5 +46,5 @@ pub async fn restore(
 }
 
 fn warn(warnings: &[String]) {
-    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
+    warnings.iter().for_each(|warning| note(&format!("warning: {}", quorate_api::printable(warning))));
 }

@@ -94,7 +94,7 @@ pub async fn print(connection: &Connection, cluster: &str, wanted: &LogSelection
     let shown = |line: &LogLine| {
         let name = colors.member(line.member, &format!("{:<width$}", members[line.member]));
         let time = line.time.filter(|_| wanted.timestamps).map(|t| colors.tone(Tone::Faint, &format!("{t} ")));
-        format!("{name} {}{}\n", time.unwrap_or_default(), line.text)
+        format!("{name} {}{}\n", time.unwrap_or_default(), quorate_api::printable(&line.text))
     };
     let mut held: Vec<LogLine> = Vec::new();
     // The time at which the oldest buffered line must be printed.

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{CommandFactory, Parser};
 use kube::api::{Patch, PatchParams};
-use quorate_api::{ConsistentCluster, manifest, names};
+use quorate_api::{ConsistentCluster, manifest, names, printable};
 use quorate_kubectl::args::{Cli, Command, Output};
 use quorate_kubectl::availability::availability;
 use quorate_kubectl::colors::Colors;
@@ -34,7 +34,9 @@ fn main() -> ExitCode {
     match outcome {
         Ok(status) => status,
         Err(error) => {
-            note(&format!("kubectl quorate: {error:#}"));
+            // Indent continuation lines, so that quoted text cannot pass for another message.
+            let lines: Vec<String> = format!("{error:#}").lines().map(printable).collect();
+            note(&format!("kubectl quorate: {}", lines.join("\n  ")));
             ExitCode::FAILURE
         }
     }
@@ -119,7 +121,7 @@ async fn command(cli: Cli) -> Result<ExitCode> {
             let path = file.clone().unwrap_or_else(|| PathBuf::from(format!("{cluster}-report.tar.gz")));
             let (files, unread) = bundle::write(&connect().await?, cluster, &path, *tail).await?;
             for what in &unread {
-                note(&format!("not in it: {what}"));
+                note(&format!("not in it: {}", printable(what)));
             }
             let path = path.display();
             Ok(print(&format!("{path}: wrote a bundle of {files} files. Review the bundle before you share it\n"))?)

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use quorate_api::{ConsistentCluster, PlannedStepStatus};
+use quorate_api::{ConsistentCluster, PlannedStepStatus, printable};
 use quorate_plan::{Decision, Plan, Waiting};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -48,7 +48,7 @@ impl Planned {
     pub fn text(&self) -> String {
         let mut out = String::new();
         for change in &self.changes {
-            let _ = writeln!(out, "{:<8} {change}", "change");
+            let _ = writeln!(out, "{:<8} {}", "change", printable(change));
         }
         let what = match self.decision {
             "Act" => "next",
@@ -56,9 +56,9 @@ impl Planned {
             "Blocked" => "blocked",
             _ => "steady",
         };
-        let _ = writeln!(out, "{what:<8} {}", self.message);
+        let _ = writeln!(out, "{what:<8} {}", printable(&self.message));
         for caveat in &self.caveats {
-            let _ = writeln!(out, "{:<8} {caveat}", "note");
+            let _ = writeln!(out, "{:<8} {}", "note", printable(caveat));
         }
         if !self.plan.is_empty() {
             let _ = write!(out, "\nPLAN\n{}", plan_lines(&self.plan));

@@ -9,8 +9,8 @@ use kube::{Api, Resource, ResourceExt};
 use quorate_api::backup::{ARCHIVING, BackupPhase, ConsistentBackup, ConsistentScheduledBackup, READY};
 use quorate_api::user::ConsistentUser;
 use quorate_api::{Condition, ConditionStatus, ConsistentRecovery, RecoveryPhase, units};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::colors::{Colors, Tone};
 use crate::connect::{Connection, explain};
@@ -21,7 +21,7 @@ const USERS_SHOWN_MAX: usize = 5;
 
 /// The backups, users and recoveries that refer to a cluster. If a resource kind cannot be listed, the error message is stored, so that
 /// the status screen does not suggest that no such resources exist.
-#[derive(Deserialize, Debug, Clone, Default)]
+#[derive(Serialize, Deserialize, Debug, Clone, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RelatedResources {
     pub schedules: Vec<ConsistentScheduledBackup>,

@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use quorate_api::replica::ObservedRole;
 use quorate_api::{
     Condition, ConditionStatus, ConsistentCluster, ConsistentClusterStatus, MemberStatus, PlannedStepStatus, Requests,
-    names,
+    names, printable, printable_copy,
 };
 use quorate_ctl::left_aligned;
 
@@ -48,6 +48,7 @@ pub fn screen(
         );
         return out;
     };
+    let (status, related) = (&printable_copy(status), &printable_copy(related));
     let doubt = reason_to_doubt(status, details, now_ms);
     let alert =
         alert(status, doubt.is_some()).map_or(String::new(), |alert| format!(": {}", colors.tone(Tone::Bad, alert)));
@@ -91,7 +92,7 @@ pub fn screen(
     }
     let asked = Requests::of(meta.annotations.as_ref());
     for request in requests(&asked, status) {
-        line(&mut out, "ASKED", &request);
+        line(&mut out, "ASKED", &printable(&request));
     }
     out.push('\n');
     out.push_str(&members(status, details));
@@ -426,11 +427,13 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
         Some(false) => ("has no pod", format!("kubectl describe statefulset {member}")),
         Some(true) | None => ("does not answer", format!("kubectl describe pod {}", names::pod(member))),
     };
-    let ended =
-        detail.ended.as_ref().map_or(String::new(), |reason| format!("; its process last exited with {reason}"));
+    let ended = detail
+        .ended
+        .as_ref()
+        .map_or(String::new(), |reason| format!("; its process last exited with {}", printable(reason)));
     let warning = detail.warning.as_ref().map_or(String::new(), |warning| {
         let when = warning.at_ms.map_or(String::new(), |at| format!(" {} ago", ago(now_ms.saturating_sub(at))));
-        format!("\n  {}{when}: {}", warning.reason, warning.message)
+        format!("\n  {}{when}: {}", printable(&warning.reason), printable(&warning.message))
     });
     format!("{member} {what}{ended}; look at: {kubectl_command}{warning}")
 }
@@ -439,7 +442,7 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
 pub(crate) fn table<const N: usize>(head: &[&str; N], rows: &[[String; N]], always: usize) -> String {
     let is_shown = |column: &usize| *column < always || rows.iter().any(|row| row[*column] != UNKNOWN);
     let columns: Vec<usize> = (0..N).filter(is_shown).collect();
-    let shown = |row: &[String; N]| columns.iter().map(|column| row[*column].clone()).collect::<Vec<_>>();
+    let shown = |row: &[String; N]| columns.iter().map(|column| printable(&row[*column])).collect::<Vec<_>>();
     let head = head.map(str::to_owned);
     let rows: Vec<_> = std::iter::once(&head).chain(rows).map(shown).collect();
     left_aligned(&rows).join("\n") + "\n"

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use kube::api::{Patch, PatchParams};
+use quorate_api::printable;
 use serde_json::{Map, Value, json};
 
 use crate::args::WaitArgs;
@@ -66,13 +67,13 @@ async fn until_done(connection: &Connection, name: &str, goal: &Goal, timeout: D
         };
         match progress {
             RequestProgress::Done(text) => {
-                quorate_process::print(&format!("{text}\n"))?;
+                quorate_process::print(&format!("{}\n", printable(&text)))?;
                 return Ok(());
             }
-            RequestProgress::Missed(text) => bail!(text),
+            RequestProgress::Missed(text) => bail!(printable(&text)),
             RequestProgress::Waiting(text) => {
                 if text != last_printed {
-                    quorate_process::note(&text);
+                    quorate_process::note(&printable(&text));
                     last_printed = text;
                 }
             }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use kube::Api;
-use quorate_api::{ConsistentRecovery, RecoveryPhase, RecoveryStatus};
+use quorate_api::{ConsistentRecovery, RecoveryPhase, RecoveryStatus, printable_copy};
 use quorate_process::{note, print};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -41,6 +41,7 @@ pub(super) async fn follow(
             request.is_finished() || Some(status.observed_generation) == request.metadata.generation
         };
         let Some(status) = request.status.as_ref().filter(is_current) else { continue };
+        let status = &printable_copy(status);
         match status.phase {
             RecoveryPhase::Completed => return Ok(print(&format!("{}\n", status.message))?),
             RecoveryPhase::Failed => bail!("{}", status.message),

@@ -11,9 +11,9 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use quorate_api::ConsistentCluster;
 use quorate_api::names::ANNOTATION_FAILOVER;
 use quorate_api::replica::{ObservedRole, ReplicaRole};
+use quorate_api::{ConsistentCluster, printable};
 use quorate_ctl::{MigrateArgs, Quoratectl};
 use quorate_process::{note, print};
 use serde_json::{Value, json};
@@ -135,7 +135,7 @@ async fn poll<T>(timeout: Duration, probe: impl AsyncFn() -> Result<T>) -> Resul
             Err(error) if error.to_string() == shown => {}
             Err(error) => {
                 shown = error.to_string();
-                note(&shown);
+                note(&printable(&shown));
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -180,7 +180,7 @@ impl FailoverCommand {
     /// Fails if the cluster is not a replica, the user does not confirm, or the operator does not fail over in time.
     pub async fn run(&self, connection: Connection) -> Result<()> {
         let site = Site { connection, name: &self.cluster };
-        note(&progress::possible_loss(&site.read().await?).map_err(|why| anyhow!(why))?);
+        note(&printable(&progress::possible_loss(&site.read().await?).map_err(|why| anyhow!(why))?));
         if !self.yes && !confirm(&format!("Make {} the primary? [y/N]", site.name))? {
             bail!("not confirmed, so nothing was changed; repeat with --yes");
         }

@@ -142,3 +142,27 @@ fn the_first_line_of_the_status_screen_always_shows_that_writes_are_refused() {
         assert!(text.contains("Not writable: puts are refused: the NOSPACE alarm is active"), "{text}");
     }
 }
+
+#[test]
+fn text_in_a_resource_can_neither_control_the_terminal_nor_forge_a_line() {
+    const FORGED: &str = "\x1b[2J\r\nFORGED\u{9b}";
+    fn forge<T: serde::Serialize + serde::de::DeserializeOwned>(resource: &T) -> T {
+        let start = format!("\"message\":{}", serde_json::json!(FORGED));
+        let json = serde_json::to_string(resource).unwrap().replace("\"message\":\"", start.trim_end_matches('"'));
+        serde_json::from_str(&json).unwrap()
+    }
+    let mut text = String::new();
+    for (name, cluster) in situations() {
+        let (mut cluster, mut details) = (forge(&cluster), details(&name));
+        let fence = (quorate_api::requests::ANNOTATION_FENCE.to_owned(), FORGED.to_owned());
+        cluster.metadata.annotations.get_or_insert_default().extend([fence]);
+        for warning in details.values_mut().filter_map(|detail| detail.warning.as_mut()) {
+            warning.message.push_str(FORGED);
+        }
+        let related: RelatedResources = forge(&optional("related", &name));
+        text += &screen::screen(&cluster, &details, &related, NOW_MS, Colors::NONE);
+        text += &list(&[cluster]);
+    }
+    assert!(text.contains(r"\u{1b}[2J\r\nFORGED"), "{text}");
+    assert!(!text.contains(['\x1b', '\r', '\u{9b}']) && !text.contains("\nFORGED"), "{text:?}");
+}
