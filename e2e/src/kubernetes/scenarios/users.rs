@@ -140,7 +140,8 @@ impl UserFixture<'_> {
 
     /// Sets a quota below the current usage of a user that may write `prices/`, and then removes the quota.
     async fn check_quota(&self, user: &str, login: &str) -> Result<()> {
-        self.patch("consistentusers", user, json!({"spec": {"quota": {"bytes": 100, "leases": 1000}}})).await?;
+        let limits = json!({"bytes": 100, "historyBytes": "1Gi", "leases": 1000});
+        self.patch("consistentusers", user, json!({"spec": {"quota": limits}})).await?;
         self.reaches(user, "Reconciled").await?;
         let quota = self.cluster.api.get(&self.path("consistentusers", user)).await?["status"]["quota"].take();
         ensure!(quota["limits"]["bytes"] == 100 && quota["used"]["bytes"].as_u64() > Some(100), "{quota}");
@@ -265,7 +266,9 @@ pub async fn secret_mishaps(cluster: &Cluster) -> Result<String> {
     fixture.expect(WRITER, &format!("{first} put a 1"), REVOKED).await?;
     fixture.declare("app", json!({"permissions": everything})).await?;
     fixture.reaches("app", "Reconciled").await?;
-    ensure!(fixture.login("app").await? == first && label().await?.is_empty(), "the Secret was not adopted");
+    ensure!(label().await?.is_empty(), "the Secret was not adopted");
+    fixture.expect(WRITER, &format!("{first} put a 1"), REVOKED).await?;
+    let first = fixture.next_login("app", &first).await?;
 
     fixture.patch("secrets", secret, json!({"stringData": {"password": "mine"}})).await?;
     let second = fixture.next_login("app", &first).await?;

@@ -34,9 +34,9 @@ pub async fn run(cluster: &Cluster) -> Result<String> {
     let options = json!({"quotaBackendBytes": "16Mi"});
     fixture.create(json!({"authentication": {"enabled": true}, "tls": tls, "options": options})).await?;
     let permissions = ["shop/", "logs/"].map(|prefix| json!({"prefix": prefix, "access": "ReadWrite"}));
-    fixture
-        .declare(USER, json!({"permissions": permissions, "quota": {"bytes": "1Mi", "prefixes": ["shop/"]}}))
-        .await?;
+    // The application rewrites a key continuously, which must not reach the limit on history.
+    let quota = json!({"bytes": "1Mi", "historyBytes": "1Gi", "prefixes": ["shop/"]});
+    fixture.declare(USER, json!({"permissions": permissions, "quota": quota})).await?;
     up(cluster, fixture.name).await?;
     fixture.reaches(USER, "Reconciled").await?;
     fixture.start_application(USER, "shop/").await?;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
-use super::super::common::{edit, up};
+use super::super::common::{edit, object, up};
 use super::{DENIED, REVOKED, UserFixture};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, WRITER, text};
 use crate::poll;
@@ -21,11 +21,47 @@ async fn reaches(cluster: &Cluster, reason: &str) -> Result<Value> {
     .await
 }
 
+fn secret_path() -> String {
+    format!("/api/v1/namespaces/{TEAM}/secrets/app-credentials")
+}
+
+/// Waits for the user's status to have `reason`, and returns its name and etcdctl's login flag.
+async fn credentials(cluster: &Cluster, reason: &str) -> Result<(String, String)> {
+    let username = text(&reaches(cluster, reason).await?, "/username");
+    let password: ByteString =
+        serde_json::from_value(cluster.api.get(&secret_path()).await?["data"]["password"].take())?;
+    let login = format!("--user={username}:{}", String::from_utf8(password.0)?);
+    Ok((username, login))
+}
+
+/// Restores a withdrawn grant, withdraws it together with authentication, and restores both. The user must get new
+/// credentials each time. Its spec exceeds the grant throughout.
+async fn regrant(fixture: &UserFixture<'_>, grant: Value, first: &str) -> Result<()> {
+    let cluster = fixture.cluster;
+    let put =
+        async |login: &str, expected: &str| fixture.expect(WRITER, &format!("{login} put team/a/1 z"), expected).await;
+    edit(cluster, fixture.name, grant.clone()).await?;
+    let (username, second) = credentials(cluster, "GrantExceeded").await?;
+    put(&second, "OK").await?;
+    put(first, REVOKED).await?;
+
+    edit(cluster, fixture.name, json!({"authentication": {"enabled": false, "grants": null}})).await?;
+    fixture.expect(WRITER, "put open 1", "OK").await?;
+    reaches(cluster, "RevocationPending").await?;
+    let revoked = text(&object(cluster, fixture.name).await?, "/metadata/annotations/quorate.dev~1revoked-logins");
+    ensure!(revoked.contains(&username), "{username} is not among the revoked logins {revoked:?}");
+
+    edit(cluster, fixture.name, grant).await?;
+    put(&credentials(cluster, "GrantExceeded").await?.1, "OK").await?;
+    put(&second, REVOKED).await
+}
+
 pub async fn run(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "shared" };
     let grant = |prefix: &str| {
         let permissions = json!([{"prefix": prefix, "access": "ReadWrite"}]);
-        json!({"authentication": {"grants": [{"namespace": TEAM, "permissions": permissions, "quota": {"bytes": "2Ki"}}]}})
+        let grant = json!({"namespace": TEAM, "permissions": permissions, "quota": {"bytes": "2Ki"}});
+        json!({"authentication": {"enabled": true, "grants": [grant]}})
     };
     fixture.create(json!({"authentication": {"enabled": true}, "tls": {"client": {"mode": "Disabled"}}})).await?;
     cluster.kubectl(&["create", "namespace", TEAM], None).await?;
@@ -39,13 +75,12 @@ pub async fn run(cluster: &Cluster) -> Result<String> {
     cluster.kubectl(&["apply", "-f", "-"], Some(&user.to_string())).await?;
     up(cluster, fixture.name).await?;
     reaches(cluster, "NotGranted").await?;
-    let secret_path = format!("/api/v1/namespaces/{TEAM}/secrets/app-credentials");
-    ensure!(cluster.api.get_once(&secret_path).await.is_err(), "a user without a grant has a Secret");
+    ensure!(cluster.api.get_once(&secret_path()).await.is_err(), "a user without a grant has a Secret");
 
     edit(cluster, fixture.name, grant("team/")).await?;
-    let username = text(&reaches(cluster, "Reconciled").await?, "/username");
-    let password: ByteString = serde_json::from_value(cluster.api.get(&secret_path).await?["data"]["password"].take())?;
-    let login = format!("--user={username}:{}", String::from_utf8(password.0)?);
+    let (username, login) = credentials(cluster, "Reconciled").await?;
+    let quota = reaches(cluster, "Reconciled").await?["quota"].take();
+    ensure!(quota["limits"]["historyBytes"] == 1 << 20, "the history has no default limit: {quota}");
     let expect =
         async |command: &str, expected: &str| fixture.expect(WRITER, &format!("{login} {command}"), expected).await;
     expect("put team/a/1 x", "OK").await?;
@@ -76,6 +111,7 @@ pub async fn run(cluster: &Cluster) -> Result<String> {
     edit(cluster, fixture.name, json!({"authentication": {"grants": null}})).await?;
     expect("get team/a/1", REVOKED).await?;
     reaches(cluster, "NotGranted").await?;
+    regrant(&fixture, grant("team/"), &login).await?;
     cluster.kubectl(&["delete", "namespace", TEAM, "--wait=false"], None).await?;
     fixture.remove(&[]).await?;
     Ok(format!("{username} stayed within its grant"))
