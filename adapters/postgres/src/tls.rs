@@ -61,8 +61,8 @@ pub fn authorize(tls: &ListenerTls, certificate: &CertificateDer<'_>) -> Result<
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)?;
     // Ignore a common name that has the form of a URI. Users can choose their common names, so such a name must not match an allowed
     // URI.
-    let common = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
-    let mut names: Vec<&str> = common.filter(|name| !name.contains("://")).collect();
+    let common = quorate_trust::common_name(certificate);
+    let mut names = Vec::from_iter(common.as_deref().filter(|name| !name.contains("://")));
     if let Some(alternatives) = parsed.subject_alternative_name()? {
         names.extend(alternatives.value.general_names.iter().filter_map(|name| match name {
             GeneralName::URI(name) | GeneralName::DNSName(name) => Some(*name),

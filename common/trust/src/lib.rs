@@ -6,10 +6,18 @@
 //! - a certificate that is itself in the store, such as a self-signed certificate that is marked as a CA;
 //! - an X.509 v1 certificate that is signed directly by a CA in the store.
 //!
-//! The validity period, the extended key usage and the peer's handshake signature are checked for both kinds.
+//! webpki finds paths, and verifies signatures and name constraints. Every certificate of a path, including the trusted
+//! one, must also meet the rules of Go's `crypto/x509`, so that a certificate gives no more access than it does in etcd.
 
+mod encoding;
+mod fault;
+mod names;
 #[cfg(feature = "p521")]
 mod p521;
+mod path;
+mod policies;
+mod probe;
+mod review;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -20,6 +28,11 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
+pub use fault::ChainFault;
+pub use names::{common_name, former_common_name};
+pub use path::Purpose;
+pub use probe::presented_chain;
+pub use review::TrustEffect;
 pub use store::TrustStore;
 pub use verifiers::{ClientVerifier, ServerCheck, ServerVerifier};
 
@@ -57,11 +70,6 @@ pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
 /// Whether the certificate is X.509 v1, which has no extensions and therefore no alternative names or key usage.
 pub fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
     parse(certificate).is_some_and(|certificate| certificate.version() == X509Version::V1)
-}
-
-/// The common name of the certificate's subject, which members and etcd use as the user name.
-pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
-    Some(parse(certificate)?.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {

@@ -7,7 +7,7 @@ use rcgen::{
     date_time_ymd,
 };
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
@@ -167,4 +167,57 @@ fn pem_parsing_tolerates_utf16_and_changed_whitespace() {
     }
     assert_eq!(parse_certificates(b"no certificate"), None);
     assert_eq!(parse_certificates(&pem.as_bytes()[..100]), None);
+}
+
+#[test]
+fn a_trusted_certificate_issues_only_what_its_constraints_allow() {
+    type Change = fn(&mut CertificateParams);
+    let cases: [(Change, &str); 9] = [
+        (|ca| ca.is_ca = IsCa::ExplicitNoCa, "N"),
+        (|ca| ca.is_ca = IsCa::NoCa, "N"),
+        (|ca| ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)), "FWCNc"),
+        (|ca| ca.not_after = date_time_ymd(2020, 1, 1), "N"),
+        (|ca| ca.not_before = date_time_ymd(2099, 1, 1), "N"),
+        (|ca| ca.key_usages = vec![rcgen::KeyUsagePurpose::DigitalSignature], "N"),
+        (|ca| ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth], "Nc"),
+        (|ca| ca.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth], "FWCN"),
+        (|ca| ca.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(&[0; 32])], "N"),
+    ];
+    for (case, (change, expected)) in cases.into_iter().enumerate() {
+        let (mut ca, key) = (params("ca", &[]), KeyPair::generate().unwrap());
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut ca);
+        let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
+        let leaf = params("db", &["db"]).signed_by(&key, &ca).unwrap();
+        assert_eq!(accepted_by(&ca, leaf.der(), &key, "db"), expected, "case {case}");
+        let version_1 = signed_version_1(&ca, &key, "2099");
+        assert_eq!(accepted_by(&ca, &version_1, &key, "db"), expected.replace('F', ""), "case {case}, version 1");
+    }
+}
+
+#[test]
+fn an_expired_root_hides_neither_its_renewed_copy_nor_a_cross_signed_path() {
+    let (renewed, other) = (self_signed(params("ca", &[])), self_signed(params("other", &[])));
+    let mut copy = params("ca", &[]);
+    copy.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let cross = [copy.signed_by(renewed.key(), &other).unwrap().der().clone()];
+    copy.not_after = date_time_ymd(2020, 1, 1);
+    let expired = copy.self_signed(renewed.key()).unwrap();
+    let leaf = params("db", &[]).signed_by(&KeyPair::generate().unwrap(), &renewed).unwrap();
+    let verify = |trusted: [&CertificateDer<'static>; 2]| {
+        let bundle = vec![vec![0].into(), trusted[0].clone(), trusted[1].clone()];
+        TrustStore::default().with_bundle(bundle).verify(leaf.der(), &cross, Purpose::Server, UnixTime::now())
+    };
+    for valid in [renewed.der(), other.der()] {
+        assert_eq!((verify([expired.der(), valid]), verify([valid, expired.der()])), (Ok(()), Ok(())));
+    }
+    let error = verify([expired.der(), self_signed(params("ca", &[])).der()]).unwrap_err();
+    assert!(ChainFault::of(&error).unwrap().to_string().contains("\"CN=ca\" expired"));
+}
+
+#[test]
+fn the_last_common_name_is_the_user() {
+    let mut two = params("root", &[]);
+    two.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "alice");
+    assert_eq!(common_name(self_signed(two).der()).unwrap(), "alice");
 }

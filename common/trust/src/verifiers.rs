@@ -1,20 +1,20 @@
 //! The rustls verifiers that apply the trust policy.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{X509Certificate, X509Version};
 
 use crate::parse;
-use crate::store::{Purpose, TrustStore};
+use crate::path::Purpose;
+use crate::store::TrustStore;
 
 /// The checks that a client makes on a server's certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,24 +41,13 @@ pub struct ServerVerifier {
 #[derive(Debug)]
 pub struct ClientVerifier {
     store: TrustStore,
-    /// The standard webpki verifier, or `None` if the trust store is empty.
-    webpki: Option<Arc<dyn ClientCertVerifier>>,
+    subjects: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ServerVerifier {
     pub fn new(store: TrustStore, check: ServerCheck) -> ServerVerifier {
         ServerVerifier { store, check, algorithms: crate::provider().signature_verification_algorithms }
-    }
-
-    fn check_chain(&self, leaf: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
-        let verified = ParsedCertificate::try_from(leaf).and_then(|parsed| {
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.store.roots, chain, now, self.algorithms.all)
-        });
-        match verified {
-            Err(_) if self.store.trusts_directly(leaf, Purpose::Server, now) => Ok(()),
-            verified => verified,
-        }
     }
 
     fn check_name(&self, leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
@@ -73,7 +62,7 @@ impl ServerVerifier {
 }
 
 /// Whether the common name matches the host. The common name is ignored if the certificate has an alternative name of the
-/// host's type, which is a DNS name or an IP address.
+/// host's type, which is a DNS name or an IP address. As in libpq, the first common name counts.
 fn has_common_name(leaf: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
     let Ok(extension) = leaf.subject_alternative_name() else { return false };
     let mut alternatives = extension.iter().flat_map(|names| &names.value.general_names);
@@ -97,10 +86,8 @@ fn has_common_name(leaf: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
 
 impl ClientVerifier {
     pub fn new(store: TrustStore) -> ClientVerifier {
-        let provider = Arc::new(crate::provider());
-        let algorithms = provider.signature_verification_algorithms;
-        let webpki = WebPkiClientVerifier::builder_with_provider(store.roots.clone().into(), provider).build().ok();
-        ClientVerifier { store, webpki, algorithms }
+        let algorithms = crate::provider().signature_verification_algorithms;
+        ClientVerifier { subjects: store.roots.subjects(), store, algorithms }
     }
 }
 
@@ -161,7 +148,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.check != ServerCheck::None {
-            self.check_chain(leaf, chain, now)?;
+            self.store.verify(leaf, chain, Purpose::Server, now)?;
         }
         if matches!(self.check, ServerCheck::Full | ServerCheck::FullWithCommonName) {
             self.check_name(leaf, host)?;
@@ -174,7 +161,7 @@ impl ServerCertVerifier for ServerVerifier {
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.webpki.as_ref().map_or(&[][..], |webpki| webpki.root_hint_subjects())
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -183,10 +170,7 @@ impl ClientCertVerifier for ClientVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match self.webpki.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(leaf, chain, now) {
-            Err(_) if self.store.trusts_directly(leaf, Purpose::Client, now) => Ok(ClientCertVerified::assertion()),
-            verified => verified,
-        }
+        self.store.verify(leaf, chain, Purpose::Client, now).map(|()| ClientCertVerified::assertion())
     }
 
     signature_methods!();

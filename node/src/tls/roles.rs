@@ -75,10 +75,9 @@ impl Facts {
             GeneralName::URI(uri) if uri.starts_with(SCHEME) => Some((*uri).to_owned()),
             _ => None,
         });
-        let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         Ok(Facts {
             roles: uris.collect(),
-            common_name: common_name.unwrap_or_default().to_owned(),
+            common_name: quorate_trust::common_name(certificate).unwrap_or_default(),
             not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),
         })

@@ -264,6 +264,9 @@ async fn handshake(
 fn tls_failure(error: &std::io::Error) -> Error {
     use rustls::Error::{AlertReceived, InvalidCertificate};
     let remedy = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(error) if let Some(fault) = quorate_trust::ChainFault::of(error) => {
+            return Error::configuration(format!("TLS: invalid peer certificate: {fault}"));
+        }
         Some(InvalidCertificate(_)) => "check the CA certificate and the host name",
         Some(AlertReceived(_)) => "check that a client certificate is set, is valid, and is trusted by the member",
         Some(_) => "use http:// if this port does not serve TLS",
