@@ -3,6 +3,7 @@
 import os
 import socket
 import sys
+import time
 
 import pytest
 from conftest import fails, free_address, run
@@ -103,6 +104,28 @@ def test_bad_certificates_are_named(secure, tmp_path):
     ]:
         with fails(reason, match=cause):
             Client(**{"secret_dir": tmp_path} | options)
+
+
+def test_the_constraints_of_a_trusted_certificate_apply(secure, tmp_path):
+    ca, copy, extensions = tmp_path / "ca.crt", tmp_path / "copy.crt", tmp_path / "extensions"
+    for days, lines, cause in [
+        ("1", "basicConstraints=CA:FALSE", "neither a CA"),
+        ("1", "keyUsage=keyCertSign", "neither a CA"),
+        ("1", "basicConstraints=CA:TRUE\nextendedKeyUsage=clientAuth", "serverAuth"),
+        ("1", "basicConstraints=CA:TRUE\n1.2.3=critical,DER:0500", "critical extension"),
+        ("0", "basicConstraints=CA:TRUE", "valid only"),
+    ]:
+        extensions.write_text(lines)
+        options = ["-clrext", "-extfile", extensions, "-days", days]
+        run("openssl", "x509", "-in", ca, "-key", tmp_path / "ca.key", *options, "-out", copy)
+        if days == "0":
+            time.sleep(1)
+        with fails(Reason.UNAVAILABLE, match=cause):
+            Client(secret_dir=tmp_path, ca_file=copy)
+        copy.write_text(copy.read_text() + ca.read_text())
+        Client(secret_dir=tmp_path, ca_file=copy).close()
+    for name in (None, "members.test"):
+        Client(secret_dir=tmp_path, ca_file=tmp_path / "server.crt", server_name=name).close()
 
 
 def test_a_watch_notices_a_replaced_cluster(cluster, tmp_path, connect):

@@ -56,7 +56,11 @@ async def dial(
             if untried:
                 (index, target), last_start = untried.popleft(), time.monotonic()
                 if target:
-                    link = Link(runtime, settings, index, target)
+                    try:
+                        link = Link(runtime, settings, index, target)
+                    except ValueError as error:
+                        causes.append(f"{settings.endpoints[index].address}: {error}")
+                        continue
                     checking[Job(runtime, "quorate-dial", partial(check, link), notify)] = link
                 else:
                     lookup = partial(_targets, runtime, settings.endpoints[index].address)

@@ -13,6 +13,7 @@ from ._classify import classify
 from ._config import Settings
 from ._errors import NEEDS_ANOTHER_MEMBER, NotAppliedError, QuorateError, Reason, RpcFailure
 from ._runtime import Headers, Job, RawStream, Reply, Runtime
+from ._trust import usable_roots
 
 _SILENT = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 # Has the same encoding as MemberListRequest(linearizable=True).
@@ -80,7 +81,9 @@ class Link:
             options.append(("grpc.default_authority", self.address))
         tls = None
         if self._is_secure:
-            tls = grpc.ssl_channel_credentials(settings.ca or None, settings.key or None, settings.cert or None)
+            host = settings.server_name or self.address.rpartition(":")[0].strip("[]")
+            roots = usable_roots(settings.ca, host, time.time()) if settings.ca else None
+            tls = grpc.ssl_channel_credentials(roots, settings.key or None, settings.cert or None)
         self._channel = runtime.channel(target, tls, options)
 
     @property
