@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::accounting::{DuArgs, TopArgs};
 use crate::changes::ReadArchiveArgs;
+use crate::check_certificates::CertificateArgs;
 use crate::exit::{EXIT_APPLIED, EXIT_PARTLY_UNDONE, EXIT_UNKNOWN, EXIT_USAGE};
 use crate::invocation::Invocation;
 use crate::output::{FormatParser, OutputFailed};
@@ -30,7 +31,7 @@ Commands by task:
   Keys            get, put, del, txn, watch, lease, register, tx
   Coordination    lock, elect, locks
   Diagnosis       status, top, du, history, report, console, alarm
-  Access          user, role, auth, quota
+  Access          user, role, auth, quota, check-certificates
   Administration  member, move-leader, settings, compact
   Recovery        undo, backup, replica, migrate
 
@@ -140,6 +141,8 @@ enum CtlCommand {
     Replica(Box<ReplicaSubcommand>),
     /// Migrate from a running etcd cluster to this cluster, or back to etcd
     Migrate(Box<MigrateArgs>),
+    /// Check that this release accepts the certificates of a cluster, before an upgrade
+    CheckCertificates(Box<CertificateArgs>),
     /// Check a recorded history of client calls for consistency violations
     CheckHistory(check_history::HistoryArgs),
     /// Print a shell completion script
@@ -222,6 +225,7 @@ impl CtlCommand {
             CtlCommand::Backup(command) => backup::run(&command, &invocation.connection, invocation.format).await?,
             CtlCommand::Replica(command) => Box::pin(command.run(invocation)).await?,
             CtlCommand::Migrate(args) => Box::pin(args.run(invocation)).await?,
+            CtlCommand::CheckCertificates(args) => Box::pin(args.run(invocation)).await?,
             CtlCommand::CheckHistory(args) => return args.run(invocation.format),
             CtlCommand::Completion { shell } => {
                 let mut script = Vec::new();

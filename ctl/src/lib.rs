@@ -3,6 +3,7 @@
 mod accounting;
 mod backup;
 mod changes;
+mod check_certificates;
 mod check_history;
 mod cli;
 mod cluster;

@@ -17,7 +17,8 @@ use crate::invocation::Invocation;
 use crate::output::hex;
 use join::{member_name, member_url};
 pub(crate) use leadership::move_leader;
-use selection::{list, resolve};
+pub(crate) use selection::list;
+use selection::resolve;
 
 /// How long `member list` waits for a quorum by default.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use crate::changes::text::printable;
 use crate::options::hex_id;
 
-pub(super) async fn list(client: &Client, linearizable: bool) -> Result<pb::MemberListResponse> {
+pub(crate) async fn list(client: &Client, linearizable: bool) -> Result<pb::MemberListResponse> {
     let request = pb::MemberListRequest { linearizable };
     Ok(client.call_read(|via| async { ClusterClient::new(via).member_list(request).await }).await?)
 }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_trust::{KEY_TYPES, TrustStore, is_version_1, normalize_pem};
+use quorate_trust::{KEY_TYPES, TrustEffect, TrustStore, is_version_1, normalize_pem};
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
 
@@ -36,7 +36,7 @@ pub struct Paths {
 
 impl Paths {
     /// Formats a flag and its value for error messages.
-    fn named(&self, flag: &str, path: &Path) -> String {
+    pub(super) fn named(&self, flag: &str, path: &Path) -> String {
         format!("--{}{flag} {}", self.prefix, path.display())
     }
 }
@@ -84,6 +84,8 @@ pub(super) struct Loaded {
     pub client: Option<Arc<ClientConfig>>,
     /// Identifies callers by their certificates. Present if there are trusted CAs.
     pub callers: Option<Arc<Callers>>,
+    pub chain: Vec<CertificateDer<'static>>,
+    pub trusted: TrustStore,
     pub facts: Facts,
     /// The hexadecimal SHA-256 fingerprint of the leaf certificate. `trust_sha256` is the corresponding fingerprint of the trusted CAs.
     pub leaf_sha256: String,
@@ -101,6 +103,16 @@ fn certificates(pem: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>> 
     let all = all.with_context(|| format!("{file} is not valid PEM"))?;
     ensure!(!all.is_empty(), "{file} holds no certificate: use a PEM file with a BEGIN CERTIFICATE block");
     Ok(all)
+}
+
+fn trust_store(certificates: Vec<CertificateDer<'static>>, file: &str) -> Result<TrustStore> {
+    let store = TrustStore::new(certificates).with_context(|| format!("{file}: invalid CA certificate"))?;
+    for effect in store.review(UnixTime::now()) {
+        if let TrustEffect::Unusable(fault) = effect {
+            tracing::warn!("{file} has a certificate that is not trusted: {fault}");
+        }
+    }
+    Ok(store)
 }
 
 /// Parses the files and checks that the certificate matches the key.
@@ -125,14 +137,13 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
     if let (Some(pem), Some(path)) = (&content.trusted, &paths.trusted) {
         let file = paths.named("trusted-ca-file", path);
         trusted = certificates(pem, &file)?;
-        roots = TrustStore::new(trusted.clone()).with_context(|| format!("{file}: invalid CA certificate"))?;
+        roots = trust_store(trusted.clone(), &file)?;
     }
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(protocols.versions)?;
     let mut additional = TrustStore::default();
     if let (Some(pem), Some(path)) = (&content.additional, &paths.additional) {
         let file = paths.named(ADDITIONAL, path);
-        additional =
-            TrustStore::new(certificates(pem, &file)?).with_context(|| format!("{file}: invalid CA certificate"))?;
+        additional = trust_store(certificates(pem, &file)?, &file)?;
     }
     let callers = || Arc::new(Callers::new(roots.clone(), additional, rule.clone()));
     let callers = (!roots.is_empty()).then(callers);
@@ -154,7 +165,7 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
         }
         true => None,
         false => {
-            let servers = Called::new(roots, rule.clone());
+            let servers = Called::new(roots.clone(), rule.clone());
             Some(Arc::new(dialling(servers, protocols, chain.clone(), key).with_context(pair)?))
         }
     };
@@ -165,6 +176,8 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
         facts,
         leaf_sha256: sha256(&chain[..1]),
         trust_sha256: sha256(&trusted),
+        chain,
+        trusted: roots,
     })
 }
 

@@ -15,6 +15,7 @@ mod revocation;
 mod roles;
 mod served;
 mod stream;
+mod upgrade;
 
 use std::fmt;
 use std::io;
