@@ -3,6 +3,7 @@
 mod api;
 mod auth;
 mod backups;
+mod certificates;
 mod clients;
 mod cluster;
 mod common;
