@@ -52,7 +52,7 @@ pub(crate) struct LeaseApi {
 
 impl Call<LeaseApi> {
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        self.authorize(&*recent_overview(self.handle()).await, |rights| rights.lease(KeyAccess::Write, id)).await?;
+        self.authorize(&*recent_overview(self.handle()).await, |rights| rights.renew_lease(id)).await?;
         // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the header.
         let header = Some(self.header(self.handle().overview().revision()));
         let renewed = self.leases.ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
@@ -190,8 +190,8 @@ impl Lease for Call<LeaseApi> {
         let (caller, is_brief) = (self.caller().clone(), overview.leases().len() <= BRIEF_LIST_MAX);
         let list = move |state: &Arc<Overview>| {
             let rights = state.rights(&caller).map_err(status::of_auth)?;
-            let listed =
-                state.leases().iter().map(|(id, _)| rights.lease(KeyAccess::Read, id).map(|()| pb::LeaseStatus { id }));
+            let entry = |id| rights.lists_lease(id).map(|is_listed| is_listed.then_some(pb::LeaseStatus { id }));
+            let listed = state.leases().iter().filter_map(|(id, _)| entry(id).transpose());
             listed.collect::<Result<_, _>>().map_err(status::of_auth)
         };
         let leases = self.writes.scans.run(self.caller(), is_brief, &overview, list).await?;

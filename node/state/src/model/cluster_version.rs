@@ -98,6 +98,8 @@ pub enum Feature {
     NamedAdministrators,
     /// A cluster that has prepared a transaction stores the list of its participants.
     ParticipantLists,
+    /// Other users cannot use a lease in a way that blocks its owner.
+    LeaseOwners,
 }
 
 impl Feature {
@@ -124,7 +126,7 @@ impl Feature {
             | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
             Feature::FoundingIds | Feature::DeferredReads | Feature::NamedAdministrators => ClusterVersion::V0_5,
-            Feature::ParticipantLists => ClusterVersion::V0_6,
+            Feature::ParticipantLists | Feature::LeaseOwners => ClusterVersion::V0_6,
         }
     }
 }

@@ -90,13 +90,17 @@ impl<S: Store> State<S> {
         Ok(session)
     }
 
-    /// Stores a session. The session counts toward the limits of the user who sent its first request, who may differ from the user who
-    /// was granted the lease.
+    /// Stores a session. The session counts toward the limits of the first user who sent a request in it, who may differ
+    /// from the user who was granted the lease.
     pub(crate) fn store_session(&mut self, caller: &Caller, lease: i64, before: &ClientSession, encoded: Bytes) {
+        // A session that was opened before authentication was enabled gets its owner with a later request.
+        let needs_owner = before.count == 0
+            || self.require(Feature::LeaseOwners).is_ok()
+                && self.catalog.holder_of(HoldingKind::Session, &lease.to_be_bytes()).is_none();
+        if needs_owner && let Some(tenant) = self.tenant(caller) {
+            self.hold(HoldingKind::Session, &lease.to_be_bytes(), &tenant.name, 0);
+        }
         if before.count == 0 {
-            if let Some(tenant) = self.tenant(caller) {
-                self.hold(HoldingKind::Session, &lease.to_be_bytes(), &tenant.name, 0);
-            }
             self.set_session_count(self.catalog.session_count() + 1);
         }
         self.set_entry(Table::Sessions, &lease.to_be_bytes(), Some(encoded));

@@ -6,6 +6,7 @@
 #[path = "../integration/access.rs"]
 mod access;
 mod checks;
+mod lease_owners;
 mod management;
 
 use quorate_state::auth::{KeyPermission, PasswordHash};

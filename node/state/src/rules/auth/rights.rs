@@ -1,16 +1,20 @@
 //! Checks a caller's permissions in one state.
 
+mod lease_owners;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use crate::model::auth::{AuthCommand, Caller, KeyAccess, ROOT};
+use crate::model::cluster_version::Feature;
 use crate::model::command::Command;
 use crate::model::error::{AuthError, StateError};
 use crate::model::kv::{DeleteRange, FROM_KEY, KeyRange, Put, Txn, TxnOp};
 use crate::model::response::Response;
 use crate::model::restore::RestoreCommand;
 use crate::model::transaction::TransactionCommand;
+use crate::storage::catalog::Catalog;
 use crate::storage::catalog::auth::AuthStore;
 use crate::storage::catalog::key_intervals::{IntervalEnd, KeyIntervals};
 use crate::storage::leases::Leases;
@@ -20,6 +24,9 @@ use crate::storage::state::State;
 pub struct Rights<'a> {
     store: &'a AuthStore,
     leases: &'a Leases,
+    /// The catalog that records the owners of leases, or `None` if the cluster version does not protect them.
+    owners: Option<&'a Catalog>,
+    caller: &'a Caller,
     /// The caller's roles, or `None` if the caller may do everything.
     roles: Option<&'a BTreeSet<Bytes>>,
 }
@@ -42,7 +49,8 @@ impl<S> State<S> {
             Caller::Certificate { user } => Some(&store.user(user).ok_or(AuthError::PermissionDenied)?.roles),
             Caller::Delegated { roles } => Some(roles),
         };
-        Ok(Rights { store, leases: &self.leases, roles: roles.filter(|roles| !roles.contains(ROOT)) })
+        let owners = self.require(Feature::LeaseOwners).is_ok().then_some(&self.catalog);
+        Ok(Rights { store, leases: &self.leases, owners, caller, roles: roles.filter(|roles| !roles.contains(ROOT)) })
     }
 
     /// Checks that the caller may read the keys in a response. Authorizing the request is not enough. A retry finds its stored response
@@ -74,11 +82,11 @@ impl<S> State<S> {
             Command::Guarded { guard, write } => {
                 let rights = rights()?;
                 guard.fence.iter().try_for_each(|fence| rights.key(KeyAccess::Read, &fence.lock_key))?;
-                guard.request.iter().try_for_each(|request| rights.lease(KeyAccess::Write, request.session))?;
+                guard.request.iter().try_for_each(|request| rights.use_session(request.session))?;
                 self.authorize(caller, write)
             }
             Command::LeaseGrant { .. } | Command::Transaction(TransactionCommand::Begin(_)) => rights().map(drop),
-            Command::LeaseRevoke { id } => rights()?.lease(KeyAccess::Write, *id),
+            Command::LeaseRevoke { id } => rights()?.revoke_lease(*id),
             Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {
                 rights()?.key(KeyAccess::Read, &fence.lock_key)
             }
@@ -192,7 +200,7 @@ impl Rights<'_> {
 
     fn put(self, put: &Put) -> Result<(), AuthError> {
         self.key(write_access(put.prev_kv), &put.key)?;
-        self.lease(KeyAccess::Write, put.lease)
+        self.attach_key(put.lease, &put.key)
     }
 
     fn delete(self, delete: &DeleteRange) -> Result<(), AuthError> {

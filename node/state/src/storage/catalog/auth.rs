@@ -75,6 +75,13 @@ impl AuthStore {
             })
     }
 
+    /// The users that belong to a [tenant](tenant_name).
+    pub(crate) fn logins_of(&self, tenant: &[u8]) -> impl Iterator<Item = &UserRecord> {
+        let users = self.users.range(Bytes::copy_from_slice(tenant)..);
+        let related = users.take_while(move |(name, _)| name.starts_with(tenant));
+        related.filter(move |(name, _)| tenant_name(name) == tenant).map(|(_, user)| user)
+    }
+
     pub fn user_names(&self) -> impl Iterator<Item = &Bytes> {
         self.users.keys()
     }

@@ -38,6 +38,18 @@ impl KeyIntervals {
         KeyIntervals(vec![(Bytes::new(), IntervalEnd::Unbounded)])
     }
 
+    /// The keys that are in both sets.
+    pub fn intersection(&self, other: &KeyIntervals) -> KeyIntervals {
+        // Each common interval begins where an interval of one of the sets begins.
+        let common = |(start, _): &(Bytes, IntervalEnd)| {
+            Some((start.clone(), self.end_after(start)?.min(other.end_after(start)?).clone()))
+        };
+        let mut intervals: Vec<_> = self.iter().chain(other.iter()).filter_map(common).collect();
+        intervals.sort_unstable();
+        intervals.dedup();
+        KeyIntervals(intervals)
+    }
+
     /// The start and end of each interval, ascending.
     pub fn iter(&self) -> impl Iterator<Item = &(Bytes, IntervalEnd)> {
         self.0.iter()

@@ -222,8 +222,7 @@ impl Catalog {
 
     /// Whether any user belongs to the tenant.
     pub fn has_tenant(&self, name: &Bytes) -> bool {
-        let users = self.auth().users.range(name.clone()..).map(|(user, _)| user);
-        users.take_while(|user| user.starts_with(name)).any(|user| tenant_name(user) == name)
+        self.auth().logins_of(name).next().is_some()
     }
 
     pub(crate) fn held(&self, kind: HoldingKind, holder: &[u8]) -> TableAmount {
