@@ -12,6 +12,9 @@
 //! history. Once that is a quarter of the store, the user may not fill the last tenth. The same
 //! applies to the history of a quota that limits `bytes`. A user's shares of the store and of the
 //! registers apply only if another user, not counting root, may write other keys.
+//!
+//! Another tenant may have filled a range that it shares with the user. Such a range does not stop the user's writes
+//! to other keys; see [`is_crowded`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +28,11 @@ use crate::model::command::Command;
 use crate::model::error::StateError;
 use crate::model::kv::{KeyRange, Put};
 use crate::model::lease::LEASE_BYTES;
-use crate::model::quota::{QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource, holding_bytes};
+use crate::model::quota::{
+    QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource, holding_bytes, is_within_share, tenant_name,
+};
 use crate::rules::quota::ranges_of;
+use crate::storage::catalog::key_intervals::KeyIntervals;
 use crate::storage::catalog::tenants::{HoldingKind, Tenant};
 use crate::storage::store::Store;
 use crate::view::{Overview, View};
@@ -266,7 +272,7 @@ impl SizeCheck {
                 verdict.refusal = verdict.refusal.or(breach).or_else(share);
             }
         }
-        verdict.refusal = verdict.refusal.or_else(|| self.user_share(view, command.caller()));
+        verdict.refusal = verdict.refusal.or_else(|| self.user_share(view, command));
         if self.rehearses && verdict.refusal.is_none() {
             let applied = view.to_machine().apply(view.applied_index() + 1, view.applied_term(), Some(command));
             if let Err(StateError::Quota(refusal)) = applied.outcome {
@@ -286,13 +292,26 @@ impl SizeCheck {
         (held > 0 && wanted >= limit / 4 && wanted > free.saturating_mul(9)).then_some(refusal)
     }
 
-    fn user_share(&self, view: &View, caller: &Caller) -> Option<QuotaRefusal> {
-        let ranges = self.store_bytes.and_then(|_| view.share_ranges(caller))?;
-        let of_keys: u64 = ranges.iter().map(|range| view.state().store.usage(range).total_bytes()).sum();
+    fn user_share(&self, view: &View, command: &Command) -> Option<QuotaRefusal> {
+        let (limit, caller) = (self.store_bytes?, command.caller());
+        let size = |range: &KeyRange| view.state().store.usage(range).total_bytes();
+        let of_keys: u64 = view.share_ranges(caller)?.iter().map(size).sum();
         let leases = view.catalog().held(HoldingKind::Lease, &view.tenant(caller)?.name).count;
-        self.store_share(view, of_keys + leases * (LEASE_BYTES + holding_bytes(caller)))
-            .filter(|_| view.has_other_writers(caller))
+        let held = of_keys + leases * (LEASE_BYTES + holding_bytes(caller));
+        let refusal = self.store_share(view, held).filter(|_| view.has_other_writers(caller))?;
+
+        let (shape, common) = (WriteShape::of(command, view.catalog())?, view.ranges_in_common(caller));
+        let crowded = common.iter().filter(|range| is_crowded(size(range), limit));
+        let excused: u64 = crowded.filter(|range| shape.cost(&|key| range.contains(key)).puts == 0).map(size).sum();
+        let free = limit.saturating_sub(view.size_bytes() + self.growth);
+        (!is_within_share(held.saturating_sub(excused) + self.growth, free)).then_some(refusal)
     }
+}
+
+/// Whether a range that several tenants may write is so large that it counts toward a user's share only for writes to
+/// that range. Smaller ranges always count, because otherwise a user could take a new share with each of them.
+pub fn is_crowded(bytes: u64, capacity: u64) -> bool {
+    bytes >= capacity / 10
 }
 
 impl<S> View<S> {
@@ -307,6 +326,17 @@ impl<S> View<S> {
     pub fn share_ranges(&self, caller: &Caller) -> Option<Vec<KeyRange>> {
         self.tenant(caller).filter(|tenant| !tenant.is_root)?;
         Some(ranges_of(&self.rights(caller).ok()?.writable()).collect())
+    }
+
+    /// Returns the disjoint ranges that both the caller and another tenant without the root role may write.
+    pub fn ranges_in_common(&self, caller: &Caller) -> Vec<KeyRange> {
+        let (Some(own), Ok(rights)) = (self.tenant(caller), self.rights(caller)) else { return Vec::new() };
+        let store = self.catalog().auth();
+        let others =
+            store.users.iter().filter(|(name, user)| !user.roles.contains(ROOT) && tenant_name(name) != own.name);
+        let permissions = others.flat_map(|(_, user)| &user.roles).filter_map(|role| store.role(role)).flatten();
+        let writable = permissions.filter(|granted| granted.access != KeyAccess::Read).map(|granted| &granted.range);
+        ranges_of(&KeyIntervals::union(writable).intersection(&rights.writable())).collect()
     }
 
     /// Whether another user without the root role may write to keys that the caller cannot write to. If there is no such user, no space

@@ -292,11 +292,12 @@ fn without_a_quota_one_user_can_take_at_most_three_quarters_of_the_sessions() {
         apply(&mut machine, by("a", grant(id))).unwrap();
         assert_eq!(apply(&mut machine, by("a", with_id(id, delete("a/")))).is_ok(), id <= share, "session {id}");
     }
-    apply(&mut machine, by("b", with_id(share + 1, delete("b/")))).unwrap();
+    add_user(&mut machine, "twin", "a");
+    apply(&mut machine, by("twin", with_id(share + 1, delete("a/")))).unwrap();
     manage(&mut machine, AuthCommand::DeleteUser { user: "a".into() });
     let left: Vec<i64> = machine.view().leases().iter().map(|(id, _)| id).collect();
-    assert_eq!(left, [share + 1], "only the lease that carries the session of b stays");
-    assert_eq!([held(&machine, "b", Resource::Sessions), held(&machine, "", Resource::Leases)], [1, 1]);
+    assert_eq!(left, [share + 1], "only the lease that carries the session of twin stays");
+    assert_eq!([held(&machine, "twin", Resource::Sessions), held(&machine, "", Resource::Leases)], [1, 1]);
 }
 
 #[test]
@@ -460,6 +461,24 @@ fn one_tenant_cannot_fill_the_store_with_history_or_leases() {
     let mut machine = open_cluster(ClusterVersion::SUPPORTED);
     set_quota(&mut machine, "q", "prefix=a/ bytes=2000");
     assert!(churn(&mut machine, STORE, &put("a/1", 2_000).into()).is_some());
+}
+
+#[test]
+fn history_under_a_shared_prefix_does_not_block_a_users_other_keys() {
+    const STORE: u64 = 200_000;
+    for shared in ["shared/", "b/inbox/"] {
+        let mut machine = cluster(ClusterVersion::SUPPORTED);
+        for role in ["a", "b"] {
+            let permission = KeyPermission { access: KeyAccess::ReadWrite, range: KeyRange::prefix(shared) };
+            manage(&mut machine, AuthCommand::GrantPermission { role: role.into(), permission });
+        }
+        for key in [shared, "a/1"] {
+            assert!(churn(&mut machine, STORE, &by("a", put(key, 1_000))).is_some(), "{key}");
+            let may_send = |write| admit(&mut QuotaMeter::default(), &machine, 0, STORE, &write).is_ok();
+            let writes = [by("b", put("b/1", 1_000)), by("b", grant(1)), by("b", put(shared, 1_000))];
+            assert_eq!(writes.map(may_send), [true, true, false], "{shared} {key}");
+        }
+    }
 }
 
 #[test]

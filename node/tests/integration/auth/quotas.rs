@@ -6,7 +6,8 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::rpc::{RpcCaller, b64, key, next};
-use super::{DENIED, Secured, secured};
+use super::{DENIED, PASSWORD, Secured, enable, secured};
+use crate::common::{Cluster, until};
 
 async fn set_quota(admin: &RpcCaller, limits: &[(&str, u64)]) {
     let limits: Vec<_> =
@@ -84,4 +85,26 @@ async fn quotas_limit_every_kind_of_request() {
     admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
     assert_eq!(admin.ok("Quotas/Holders", json!({"leases_of": ""})).await["leases"], json!(["1"]));
     assert_eq!(admin.ok("KV/Range", key("app/lock/1")).await["count"], "1", "a leased key outlives its user");
+}
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn registers_under_a_shared_prefix_do_not_block_a_users_other_registers() {
+    let mut cluster = Cluster::unstarted(1, &["--bcrypt-cost=4"]);
+    cluster.run_under(0, "new", "ulimit -c 0; ulimit -d 524288", std::process::Stdio::null());
+    let anonymous = RpcCaller::to(&format!("http://{}", cluster.members[0].client_address()));
+    until("registers are served", || async { anonymous.call("Register/Read", key("k")).await.ok() }).await;
+    anonymous.add_role("other", &[("READWRITE", "other/"), ("WRITE", "wo/")]).await;
+    anonymous.ok("Auth/UserAdd", json!({"name": "other", "password": PASSWORD})).await;
+    anonymous.ok("Auth/UserGrantRole", json!({"user": "other", "role": "other"})).await;
+    enable(&anonymous).await;
+    let (app, other) = (anonymous.log_in("app").await, anonymous.log_in("other").await);
+    for number in 0.. {
+        if let Err(error) = other.call("Register/Write", put(&format!("wo/{number}"), 50_000)).await {
+            assert!(error.starts_with("ResourceExhausted"), "{error}");
+            break;
+        }
+    }
+    app.error("Register/Write", put("wo/k", 60_000)).await;
+    app.ok("Register/Write", put("app/k", 60_000)).await;
 }

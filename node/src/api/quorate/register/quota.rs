@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_register::{Done, Task, register_bytes};
 use quorate_state::quota::{Quota, QuotaRefusal, Resource, is_within_share};
+use quorate_state::request::quota::is_crowded;
 use quorate_state::request::rate::BreachAction;
 use quorate_state::{Caller, KeyRange};
 use tonic::Status;
@@ -36,7 +37,7 @@ impl RegisterApi {
         }
         let bytes = register_bytes(key, value);
         let (admitted, others) = self.registers.begin_write((key.clone(), bytes));
-        let mut breaches = self.breaches(caller, &quotas, &others, bytes).await;
+        let mut breaches = self.breaches(caller, key, &quotas, &others, bytes).await;
         if !breaches.is_empty() {
             // Read the current value, because only the growth of the register counts against the limits. A client frees space by
             // replacing a value, so that must remain possible.
@@ -46,7 +47,7 @@ impl RegisterApi {
                 Done::Read { stamped, .. } if stamped.has_capacity_for(b"") => register_bytes(key, &stamped.value),
                 _ => 0,
             };
-            breaches = self.breaches(caller, &quotas, &others, bytes - replaced).await;
+            breaches = self.breaches(caller, key, &quotas, &others, bytes - replaced).await;
         }
         for (breach, action) in breaches {
             self.tenants.meter().count(breach, action);
@@ -58,11 +59,12 @@ impl RegisterApi {
         Ok(admitted)
     }
 
-    /// Returns the limits that would be exceeded if the registers grew by `growth` bytes. Writes in progress are counted as if they
-    /// were already stored.
+    /// Returns the limits that would be exceeded if the register `key` grew by `growth` bytes. Writes in progress are
+    /// counted as if they were already stored.
     async fn breaches(
         &self,
         caller: &Caller,
+        key: &[u8],
         quotas: &[Arc<Quota>],
         in_progress: &[AdmittedWrite],
         growth: u64,
@@ -82,8 +84,17 @@ impl RegisterApi {
         }
         let state = self.handle.overview();
         if let Some(ranges) = state.share_ranges(caller).filter(|_| state.has_other_writers(caller)) {
-            let used = self.bytes_in(ranges, in_progress).await;
-            if !is_within_share(used + growth, limit.saturating_sub(total)) {
+            let mut used = self.bytes_in(ranges, in_progress).await;
+            let fits = |used: u64| is_within_share(used + growth, limit.saturating_sub(total));
+            let mut common = if fits(used) { Vec::new() } else { state.ranges_in_common(caller) };
+            common.retain(|range| !range.contains(key));
+            for range in common {
+                let bytes = self.bytes_in(vec![range], in_progress).await;
+                if is_crowded(bytes, limit) {
+                    used = used.saturating_sub(bytes);
+                }
+            }
+            if !fits(used) {
                 breaches.push((QuotaRefusal { quota: None, resource, limit, used }, BreachAction::Refused));
             }
         }
