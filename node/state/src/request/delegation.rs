@@ -5,7 +5,7 @@
 //! participant has voted.
 
 use bytes::Bytes;
-use quorate_patterns::{ParticipantState, TransactionId};
+use quorate_patterns::{Addressed, ParticipantState};
 
 use crate::model::auth::{Caller, ROOT};
 use crate::view::Overview;
@@ -34,19 +34,23 @@ pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecisionAdmission {
     Propose,
-    /// Acknowledge the decision without writing a log entry.
-    Acknowledge,
+    /// Acknowledge the decision without writing a log entry. The value is the revision of the commit, or 0 for an abort.
+    Acknowledge(i64),
     Deny,
 }
 
 /// Decides how to handle a transaction decision from an unrecognized coordinator. While authentication is enabled, the decision is
 /// accepted only if it would change nothing. This lets the coordinator finish once this cluster has fetched the outcome itself.
 /// `latest` must come from a linearizable read.
-pub fn admit_unrecognized_decision(latest: &Overview, id: TransactionId, commits: bool) -> DecisionAdmission {
-    match (latest.catalog().participation(id).map(|share| share.state), commits) {
+pub fn admit_unrecognized_decision(latest: &Overview, message: Addressed, commits: bool) -> DecisionAdmission {
+    let share = latest.catalog().participation(message.id);
+    match (share.map(|share| (share.state, share.history, share.revision)), commits) {
         _ if !latest.catalog().auth().is_enabled() => DecisionAdmission::Propose,
-        (Some(ParticipantState::Committed), true) => DecisionAdmission::Propose,
-        (Some(ParticipantState::Aborted) | None, false) => DecisionAdmission::Acknowledge,
+        // A commit that was meant for another participant must not be acknowledged in its place.
+        (Some((ParticipantState::Committed, voted, revision)), true) if [voted, message.own].contains(&message.to) => {
+            DecisionAdmission::Acknowledge(revision)
+        }
+        (Some((ParticipantState::Aborted, ..)) | None, false) => DecisionAdmission::Acknowledge(0),
         _ => DecisionAdmission::Deny,
     }
 }

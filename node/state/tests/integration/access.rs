@@ -187,16 +187,18 @@ fn an_unrecognized_coordinator_can_only_repeat_a_known_decision() {
         TransactionCommand::Prepare { message, now_ms: 0, began_ms: 0, waits: false, share, acceptors: vec![] };
     for (mut state, commands, commit_and_abort) in [
         (machine([]), vec![prepare.clone()], [Propose, Propose]),
-        (enabled([]), vec![], [Deny, Acknowledge]),
+        (enabled([]), vec![], [Deny, Acknowledge(0)]),
         (enabled([]), vec![prepare.clone()], [Deny, Deny]),
-        (enabled([]), vec![prepare.clone(), TransactionCommand::Commit(message)], [Propose, Deny]),
-        (enabled([]), vec![prepare, TransactionCommand::Abort(message)], [Deny, Acknowledge]),
+        (enabled([]), vec![prepare.clone(), TransactionCommand::Commit(message)], [Acknowledge(2), Deny]),
+        (enabled([]), vec![prepare, TransactionCommand::Abort(message)], [Deny, Acknowledge(0)]),
     ] {
         for command in commands {
             let command = Command::Transaction(command).on_behalf_of(Caller::System);
             state.apply(state.applied_index() + 1, 1, Some(&command)).outcome.unwrap();
         }
-        let admitted = [true, false].map(|commits| admit_unrecognized_decision(&state.overview(), message.id, commits));
+        let admitted = [true, false].map(|commits| admit_unrecognized_decision(&state.overview(), message, commits));
         assert_eq!(admitted, commit_and_abort);
+        let misdirected = Addressed { to: ClusterHistory { cluster: 5, ..own }, ..message };
+        assert!(!matches!(admit_unrecognized_decision(&state.overview(), misdirected, true), Acknowledge(_)));
     }
 }

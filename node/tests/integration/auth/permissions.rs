@@ -1,10 +1,11 @@
 //! Tests that every RPC that accesses keys or administers the cluster checks permissions.
 
 use futures::stream;
+use quorate_testbed::Testbed;
 use serde_json::{Value, json};
 
-use super::rpc::{METHODS, b64, key, next};
-use super::{ANONYMOUS, DENIED, INVALID, Secured, secured};
+use super::rpc::{METHODS, RpcCaller, b64, key, next};
+use super::{ANONYMOUS, DENIED, INVALID, PASSWORD, Secured, enable, secured};
 use crate::common::until;
 
 #[tokio::test]
@@ -35,6 +36,85 @@ async fn every_rpc_refuses_callers_without_permission() {
     assert_eq!(app.error("Maintenance/Alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"})).await, DENIED);
     assert_eq!(app.ok("Auth/UserGet", json!({"name": "app"})).await["roles"], json!(["app"]));
     assert_eq!(app.ok("Auth/RoleGet", json!({"role": "app"})).await["perm"][0]["key"], b64("app/"));
+}
+
+#[tokio::test]
+async fn no_call_without_a_login_appends_to_the_log() {
+    // No user logs in, so the member has not published its key for tokens yet.
+    let bed = Testbed::start(1, &["--bcrypt-cost=4", "--audit-interval=0s"]);
+    let (admin, anonymous) = (RpcCaller::to(&bed.members[0].admin_url), RpcCaller::to(&bed.members[0].client_url));
+    enable(&admin).await;
+    let to = admin.ok("Participant/Identify", json!({})).await;
+    let share = json!({"operations": [{"request_put": key("k")}]});
+    admin.ok("Participant/Prepare", json!({"id": "1.1.1", "to": to, "share": share})).await;
+    let commit = json!({"id": "1.1.1", "to": to, "commit": true});
+    let committed = admin.ok("Participant/Decide", commit.clone()).await;
+
+    let valid = [
+        ("Auth/Authenticate", json!({"name": "root", "password": "wrong"})),
+        ("KV/Put", key("k")),
+        ("Lock/Lock", json!({"name": b64("lock")})),
+        ("Maintenance/Alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"})),
+        ("Participant/Prepare", json!({"id": "1.1.2", "to": to, "share": share})),
+        ("Participant/Agree", commit.clone()),
+        ("Participant/Decide", commit.clone()),
+        ("Participant/Decide", json!({"id": "1.1.2", "to": to})),
+        ("Participant/Inspect", json!({"id": "1.1.2"})),
+        ("Participant/Fate", json!({"id": "1.1.2", "participant": to})),
+    ];
+    let watch = json!({"create_request": key("k")});
+    let all =
+        METHODS.iter().map(|(name, _)| (&name[..], if name == "Watch/Watch" { watch.clone() } else { json!({}) }));
+    for (name, request) in all.chain(valid) {
+        for caller in [&anonymous, &anonymous.with("token", "x").with("participant-secret", "x")] {
+            // Repeat the call if the log grew, because a new member also writes a few entries of its own.
+            until(&format!("{name} {request} appends nothing"), || async {
+                let before = last_index(&admin).await;
+                let _ = caller.call(name, request.clone()).await;
+                (last_index(&admin).await == before).then_some(())
+            })
+            .await;
+        }
+    }
+    assert_eq!(anonymous.ok("Participant/Decide", commit).await, committed);
+    let misdirected = json!({"id": "1.1.1", "to": {"cluster_id": 5, "incarnation": 1}, "commit": true});
+    assert!(anonymous.error("Participant/Decide", misdirected).await.starts_with(DENIED));
+    let before = last_index(&admin).await;
+    anonymous.log_in("app").await;
+    until("the first successful login publishes the key", || async {
+        (last_index(&admin).await != before).then_some(())
+    })
+    .await;
+}
+
+async fn last_index(admin: &RpcCaller) -> String {
+    admin.ok("Maintenance/Status", json!({})).await["raftIndex"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn a_user_can_neither_use_nor_list_the_leases_of_another() {
+    let Secured { bed: _bed, admin, anonymous, app } = secured(1, &[]).await;
+    admin.add_role("other", &[("READWRITE", "other/")]).await;
+    admin.ok("Auth/UserAdd", json!({"name": "other", "password": PASSWORD})).await;
+    admin.ok("Auth/UserGrantRole", json!({"user": "other", "role": "other"})).await;
+    let other = anonymous.log_in("other").await;
+    app.ok("Lease/LeaseGrant", json!({"ID": 1, "TTL": 600})).await;
+    other.ok("Lease/LeaseGrant", json!({"ID": 2, "TTL": 600})).await;
+    other.ok("KV/Put", json!({"key": b64("other/k"), "lease": 2})).await;
+    for (name, request) in [
+        ("KV/Put", json!({"key": b64("other/k"), "lease": 1})),
+        ("Lock/Lock", json!({"name": b64("other/lock"), "lease": 1})),
+        ("Election/Campaign", json!({"name": b64("other/election"), "lease": 1})),
+        ("Lease/LeaseKeepAlive", json!({"ID": 1})),
+        ("Lease/LeaseRevoke", json!({"ID": 1})),
+    ] {
+        assert_eq!(other.error(name, request).await, DENIED, "{name}");
+    }
+    assert_eq!(other.with("quorate-request-id", "1.1").error("KV/Put", key("other/k")).await, DENIED);
+    app.with("quorate-request-id", "1.1").ok("KV/Put", key("app/k")).await;
+    for (caller, id) in [(&app, "1"), (&other, "2")] {
+        assert_eq!(caller.ok("Lease/LeaseLeases", json!({})).await["leases"], json!([{"ID": id}]));
+    }
 }
 
 /// Requests for keys under `prefix`, each with flags that say whether the request reads and whether it writes.

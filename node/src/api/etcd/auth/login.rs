@@ -25,12 +25,13 @@ impl Call<AuthApi> {
         }
         self.options().authenticator.require_valid_flags()?;
         // Without a quorum, the token signing key cannot be published through the log, so only this member accepts the token.
-        if latest.is_ok()
-            && let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth())
-        {
+        let unpublished = self.options().authenticator.unpublished_key(overview.catalog().auth());
+        drop(overview);
+        if let Some(public_key) = unpublished.filter(|_| latest.is_ok()) {
+            // A failed login must not write to the log. Discard this token, because it does not name the published key.
+            self.check_password(name, password).await?;
             self.writes.propose(&self.requester, &Command::Auth(AuthCommand::AddTokenKey { public_key })).await?;
         }
-        drop(overview);
         self.check_password(name, password).await.map_err(|refused| latest.err().unwrap_or(refused))
     }
 

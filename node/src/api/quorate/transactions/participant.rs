@@ -217,8 +217,12 @@ impl Participant for Call<TransactionsApi> {
 
     async fn decide(&self, request: Request<pb::DecideRequest>) -> Result<Response<pb::DecideResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        if !self.authorize_decision(&request).await? {
-            return Ok(Response::new(pb::DecideResponse::default()));
+        if let Some(revision) = self.authorize_decision(&request).await? {
+            let unmet = if request.get_ref().commit { self.unmet_policy().await? } else { None };
+            return match unmet {
+                Some(reason) => Err(Status::unavailable(reason)),
+                None => Ok(Response::new(pb::DecideResponse { revision })),
+            };
         }
         let pb::DecideRequest { id: text, to, commit } = request.into_inner();
         let message = self.addressed(&text, to).await?;

@@ -1,6 +1,7 @@
 //! Permission checks of the transaction services. The rules are in [`quorate_state::request::delegation`].
 
 use prost::Message;
+use quorate_patterns::Addressed;
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::request::delegation::{self, DecisionAdmission};
 use quorate_state::{AuthError, Caller, Overview};
@@ -10,7 +11,7 @@ use super::TransactionsApi;
 use super::messages::{id, share};
 use crate::api::middleware::authentication::{calling_cluster, unknown_cluster};
 use crate::api::request::{Call, status};
-use crate::features::transactions::wire::ShareCaller;
+use crate::features::transactions::wire::{ShareCaller, history_of};
 
 impl Call<TransactionsApi> {
     /// Checks the caller's permissions for all operations of a transaction, including the operations for other clusters. Otherwise any
@@ -52,19 +53,22 @@ impl Call<TransactionsApi> {
         Ok(Caller::Delegated { roles })
     }
 
-    /// Authorizes a Decide call, and returns whether the decision must be proposed to the log.
-    pub(super) async fn authorize_decision(&self, request: &Request<pb::DecideRequest>) -> Result<bool, Status> {
+    /// Authorizes a Decide call, and returns `None` if the decision must be proposed to the log. Otherwise the decision
+    /// is already applied, and the result is the revision to report.
+    pub(super) async fn authorize_decision(&self, request: &Request<pb::DecideRequest>) -> Result<Option<i64>, Status> {
         let is_recognized = |overview: &Overview| {
             calling_cluster(overview, request.metadata().as_ref(), request.extensions()).is_some()
         };
         let overview = self.current_overview().await?;
         if !overview.catalog().auth().is_in_use() || *self.caller() == Caller::System || is_recognized(&overview) {
-            return Ok(true);
+            return Ok(None);
         }
-        let (overview, id) = (self.latest_overview().await?, id(&request.get_ref().id)?);
-        match delegation::admit_unrecognized_decision(&overview, id, request.get_ref().commit) {
-            DecisionAdmission::Propose => Ok(true),
-            DecisionAdmission::Acknowledge => Ok(false),
+        let (overview, request) = (self.latest_overview().await?, request.get_ref());
+        let own = overview.catalog().own_history(self.transactions.cluster());
+        let message = Addressed { id: id(&request.id)?, to: history_of(request.to.unwrap_or_default()), own };
+        match delegation::admit_unrecognized_decision(&overview, message, request.commit) {
+            DecisionAdmission::Propose => Ok(None),
+            DecisionAdmission::Acknowledge(revision) => Ok(Some(revision)),
             DecisionAdmission::Deny => Err(unknown_cluster()),
         }
     }
