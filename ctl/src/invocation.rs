@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use quorate_client::Client;
+use quorate_process::printable_line;
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
@@ -23,12 +24,21 @@ impl Invocation {
         self.client.get_or_try_init(|| Box::pin(self.connection.client())).await
     }
 
-    /// Prints a result. The JSON form includes the session token, if there is one.
-    pub fn print(&self, lines: impl IntoIterator<Item = impl AsRef<[u8]>>, mut json: Value) -> Result<()> {
+    /// Prints a result, with each item escaped to one line. The JSON form includes the session token, if there is one.
+    pub fn print(&self, lines: impl IntoIterator<Item = impl AsRef<[u8]>>, json: Value) -> Result<()> {
+        self.format.print_lines(lines.into_iter().map(printable_line), &self.with_session(json))
+    }
+
+    /// Like [`Invocation::print`], for keys and values. See [`OutputFormat::print_data`].
+    pub fn print_data(&self, lines: impl IntoIterator<Item = impl AsRef<[u8]>>, json: Value) -> Result<()> {
+        self.format.print_data(lines, &self.with_session(json))
+    }
+
+    fn with_session(&self, mut json: Value) -> Value {
         if let Some(token) = self.client.get().and_then(Client::session_token) {
             json["session"] = token.to_string().into();
         }
-        self.format.print_lines(lines, &json)
+        json
     }
 
     pub async fn close(self) {

@@ -108,7 +108,9 @@ impl GetArgs {
             .kvs
             .iter()
             .flat_map(|kv| [(!self.print_value_only).then_some(&kv.key), (!self.keys_only).then_some(&kv.value)]);
-        invocation.print(lines.flatten(), json)
+        // A value keeps its line breaks on a terminal if they cannot be mistaken for the start of a key.
+        let lines = lines.flatten().flat_map(|text| text.split(|byte| self.print_value_only && *byte == b'\n'));
+        invocation.print_data(lines, json)
     }
 }
 
@@ -217,5 +219,5 @@ fn print_write<T>(
         quorate_process::note(&format!("warning: replication is degraded; the write did not wait for {skipped}"));
     }
     let pairs = kvs.iter().flat_map(|kv| [&kv.key[..], &kv.value[..]]);
-    invocation.print(std::iter::once(summary.as_bytes()).chain(pairs), json)
+    invocation.print_data(std::iter::once(summary.as_bytes()).chain(pairs), json)
 }

@@ -75,7 +75,7 @@ impl LeaseCommand {
                 ensure!(lease.ttl >= 0, "lease {id:x} has expired or was revoked");
                 let keys: Vec<String> = lease.keys.iter().map(base64).collect();
                 let json = json!({"id": hex(id), "ttl": lease.ttl, "granted_ttl": lease.granted_ttl, "keys": keys});
-                invocation.print(std::iter::once(lease.ttl.to_string().into()).chain(lease.keys), json)
+                invocation.print_data(std::iter::once(lease.ttl.to_string().into()).chain(lease.keys), json)
             }
             LeaseCommand::List => {
                 let all = client.call_read(|via| async { stub(via).lease_leases(LeaseLeasesRequest {}).await }).await?;

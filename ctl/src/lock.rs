@@ -108,7 +108,7 @@ impl ElectArgs {
         let mut leaders = invocation.client().await?.observe(&self.name);
         loop {
             let leader = leaders.next().await?;
-            invocation.print([&leader.value], json!({"kv": kv_json(&leader)}))?;
+            invocation.print_data([&leader.value], json!({"kv": kv_json(&leader)}))?;
         }
     }
 }
@@ -171,7 +171,7 @@ impl HoldArgs {
 async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut CaughtSignals) -> Result<ExitCode> {
     let json =
         json!({"fence": lock.fence(), "key": base64(lock.key()), "token": lock.token(), "lease": hex(lock.lease_id())});
-    invocation.print([lock.fence()], json)?;
+    invocation.print_data([lock.fence()], json)?;
     tokio::select! {
         _ = signals.next() => Ok(ExitCode::SUCCESS),
         () = lock.lost() => bail!("the lock was lost"),

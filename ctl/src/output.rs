@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fmt::{self, Display, LowerHex};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use anyhow::Result;
 use base64::Engine;
@@ -10,6 +10,7 @@ use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, Command, ValueEnum};
 use quorate_client::KeyValue;
+use quorate_process::printable_line;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use serde_json::{Value, json};
 
@@ -26,8 +27,18 @@ impl OutputFormat {
         self.print_lines([text.to_string()], json)
     }
 
-    /// Like [`OutputFormat::print`], for any number of lines that need not be UTF-8.
+    /// Like [`OutputFormat::print`], for any number of lines that need not be UTF-8. Control characters other
+    /// than line breaks are escaped.
     pub fn print_lines(self, lines: impl IntoIterator<Item = impl AsRef<[u8]>>, json: &Value) -> Result<()> {
+        let escape = |text: &[u8]| text.split(|byte| *byte == b'\n').map(printable_line).collect::<Vec<_>>();
+        Ok(self.write(lines.into_iter().flat_map(|text| escape(text.as_ref())), json).map_err(OutputFailed)?)
+    }
+
+    /// Prints stored keys and values. They are escaped only for a terminal, because scripts need the exact bytes.
+    pub(crate) fn print_data(self, lines: impl IntoIterator<Item = impl AsRef<[u8]>>, json: &Value) -> Result<()> {
+        if io::stdout().is_terminal() {
+            return self.print_lines(lines.into_iter().map(printable_line), json);
+        }
         Ok(self.write(lines, json).map_err(OutputFailed)?)
     }
 

@@ -34,7 +34,7 @@ impl RegisterCommand {
         match self {
             RegisterCommand::Get { name } => {
                 let value = invocation.client().await?.read_register(name.as_encoded_bytes()).await?;
-                invocation.print(&value, json!({"value": value.as_ref().map(base64)}))
+                invocation.print_data(&value, json!({"value": value.as_ref().map(base64)}))
             }
             RegisterCommand::Put { name, value } => {
                 let value = value_or_stdin(value)?;

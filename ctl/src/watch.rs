@@ -34,7 +34,7 @@ impl WatchArgs {
             let kind = event.r#type().as_str_name();
             let json = json!({"type": kind, "kv": event.kv.as_ref().map(kv_json), "prev_kv": event.prev_kv.as_ref().map(kv_json)});
             let pairs = event.prev_kv.iter().chain(&event.kv).flat_map(|kv| [&kv.key[..], &kv.value[..]]);
-            invocation.print(std::iter::once(kind.as_bytes()).chain(pairs), json)?;
+            invocation.print_data(std::iter::once(kind.as_bytes()).chain(pairs), json)?;
         }
         Ok(())
     }

@@ -309,7 +309,15 @@ impl From<Error> for Status {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.message().is_empty() { self.status.code().description() } else { self.message() })?;
+        let message = if self.message().is_empty() { self.status.code().description() } else { self.message() };
+        // A message can quote a key, which must not forge a line of a log or control a terminal.
+        for character in message.chars() {
+            if character.is_control() {
+                write!(f, "{}", character.escape_debug())?;
+            } else {
+                write!(f, "{character}")?;
+            }
+        }
         f.write_str(match self.outcome {
             Outcome::NotApplied => "",
             Outcome::Applied if self.succeeded() == Some(false) => {

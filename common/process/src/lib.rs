@@ -2,9 +2,11 @@
 
 mod c_library;
 mod log;
+mod text;
 
 pub use c_library::restrict_name_services;
 pub use log::{Log, log, lost_lines};
+pub use text::{printable, printable_line};
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
+pub(crate) use quorate_process::printable;
 pub(crate) use quorate_undo::{named_revisions, revisions};
 
 /// Values are shortened to this many characters in tables.
@@ -53,25 +54,6 @@ pub(crate) fn unix_us(time: Timestamp) -> u64 {
 /// For example `1 key` or `2 keys`.
 pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
-/// Escapes control characters and invalid UTF-8, so that stored data cannot forge a line or control the terminal.
-pub(crate) fn printable(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '"' | '\'' => text.push(character),
-                // Invisible characters appear as their bytes, as in the console.
-                _ if character.escape_debug().nth(1) == Some('u') => {
-                    text.extend(character.to_string().bytes().map(|byte| format!("\\x{byte:02x}")));
-                }
-                _ => text.extend(character.escape_debug()),
-            }
-        }
-        text.push_str(&chunk.invalid().escape_ascii().to_string());
-    }
-    text
 }
 
 /// Formats a name as one word of a shell command.

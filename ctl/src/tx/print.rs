@@ -1,7 +1,8 @@
-//! Prints transactions. Scripts parse the text form of `quorate-tx`, so it must not change.
+//! Prints transactions. Scripts parse the text form of `quorate-tx`, so its layout must not change.
 
 use anyhow::Result;
 use quorate_client::{all_applied, transaction_outcome};
+use quorate_process::printable_line;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::quorate::v1 as pb;
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ pub(super) fn list(listed: &pb::ListTransactionsResponse, format: OutputFormat) 
     let mut in_doubt = Vec::new();
     for pb::InDoubt { id, age_ms, keys } in &listed.in_doubt {
         in_doubt.push(json!({"id": id, "age_ms": age_ms, "keys": keys.iter().map(base64).collect::<Vec<_>>()}));
-        let keys: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
+        let keys: Vec<_> = keys.iter().map(printable_line).collect();
         text.push(format!("{id} in doubt here for {age_ms} ms, keys locked: {}", keys.join(" ")));
     }
     if text.is_empty() {
@@ -41,7 +42,6 @@ fn lines(transaction: &pb::Transaction) -> Vec<String> {
     let why = if transaction.message.is_empty() { String::new() } else { format!(": {}", transaction.message) };
     let mut lines =
         vec![format!("{} {} {} ms{why}", transaction.id, transaction.state().as_str_name(), transaction.age_ms)];
-    let text = String::from_utf8_lossy;
     for one in &transaction.participants {
         let at = if one.revision > 0 { format!(" at revision {}", one.revision) } else { String::new() };
         let abandoned = if one.abandoned {
@@ -51,9 +51,9 @@ fn lines(transaction: &pb::Transaction) -> Vec<String> {
         };
         lines.push(format!("  {}{at}{abandoned}", one.participant));
         lines.extend(operations(one).map(|operation| format!("    {operation}")));
-        lines.extend(one.kvs.iter().map(|kv| format!("    {}={}", text(&kv.key), text(&kv.value))));
+        lines.extend(one.kvs.iter().map(|kv| format!("    {}={}", printable_line(&kv.key), printable_line(&kv.value))));
     }
-    lines
+    lines.iter().map(printable_line).collect()
 }
 
 pub(crate) fn abort_cause_json(cause: &pb::AbortCause) -> Value {

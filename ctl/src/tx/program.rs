@@ -79,7 +79,8 @@ impl QuorateTx {
             Ok(Some(Outcome::NotApplied)) => ExitCode::from(1),
             Ok(Some(Outcome::Unknown)) => ExitCode::from(2),
             Err(error) => {
-                let message = error.downcast_ref::<Error>().map(|error| error.message().to_owned());
+                let message =
+                    error.downcast_ref::<Error>().map(|error| quorate_process::printable_line(error.message()));
                 quorate_process::note(&format!("quorate-tx: {}", message.unwrap_or_else(|| format!("{error:#}"))));
                 ExitCode::from(2)
             }

@@ -12,7 +12,7 @@ use kube::Api;
 use quorate_api::{ConsistentCluster, names};
 use quorate_client::{ClientConfig, Connection as MemberConnection, Pem};
 use quorate_ctl::{ForcedDecision, Quoratectl, TxCommand};
-use quorate_process::{note, print};
+use quorate_process::{note, print, printable_line};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
 use serde_json::{Value, json};
@@ -185,8 +185,7 @@ fn age(ms: u64) -> String {
 }
 
 fn keys(keys: &[impl AsRef<[u8]>]) -> String {
-    let named: Vec<_> =
-        keys.iter().take(KEYS_SHOWN).map(|key| String::from_utf8_lossy(key.as_ref()).into_owned()).collect();
+    let named: Vec<_> = keys.iter().take(KEYS_SHOWN).map(printable_line).collect();
     match keys.len().saturating_sub(KEYS_SHOWN) {
         0 => named.join(", "),
         more => format!("{} and {more} more keys", named.join(", ")),
@@ -214,7 +213,7 @@ pub fn rows(listed: &[(String, pb::ListTransactionsResponse)]) -> String {
                 one.id.clone(),
                 one.state().as_str_name().to_owned(),
                 age(one.age_ms),
-                format!("{}{why}", names.join(", ")),
+                printable_line(format!("{}{why}", names.join(", "))),
             ]
         }));
     }
@@ -278,6 +277,14 @@ mod tests {
         assert_eq!(lines[1], "orders   2e.1.7       IN DOUBT   3 min  locks a, b, c and 2 more keys");
         assert_eq!(lines[2], "orders   1f.1.812     PREPARING  3 s    orders, stock");
         assert!(rows(&[]).contains("no transaction"));
+    }
+
+    #[test]
+    fn keys_and_abort_messages_cannot_forge_a_row() {
+        let in_doubt = vec![pb::InDoubt { keys: vec!["\x1b[2J\nrow".into()], ..Default::default() }];
+        let coordinated = vec![pb::Transaction { message: "\x1b[2J\nrow".to_owned(), ..Default::default() }];
+        let text = rows(&[("orders".to_owned(), pb::ListTransactionsResponse { coordinated, in_doubt })]);
+        assert_eq!((text.lines().count(), text.matches(r"\x1b[2J\nrow").count()), (3, 2), "{text}");
     }
 
     #[test]

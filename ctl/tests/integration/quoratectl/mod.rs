@@ -2,6 +2,7 @@
 
 mod commands;
 mod diagnosis;
+mod escaping;
 mod etcdctl;
 mod locks;
 mod manual;
