@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::StreamExt;
 use quorate_client::{Client, ClientConfig, Keys};
 use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest, PutRequest,
@@ -28,16 +27,6 @@ pub async fn enable_authentication(config: ClientConfig) -> Result<ClientConfig>
     auth.user_grant_role(AuthUserGrantRoleRequest { user: root(), role: root() }).await?;
     auth.auth_enable(AuthEnableRequest {}).await?;
     Ok(ClientConfig { username: Some(root()), password: Some(root()), ..config })
-}
-
-/// Overwrites one small key `count` times.
-pub async fn put_small(config: &ClientConfig, count: u64) -> Result<()> {
-    let client = Client::connect(config.clone()).await?;
-    let mut puts = futures::stream::iter(0..count).map(|_| client.put("started", "yes")).buffer_unordered(16);
-    while let Some(put) = puts.next().await {
-        put?;
-    }
-    Ok(())
 }
 
 /// Logs in on a new connection, and abandons a watch when it closes.

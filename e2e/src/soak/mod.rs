@@ -23,10 +23,10 @@ use crate::processes;
 use crate::scenario::ScenarioReport;
 
 const GROWTH_MIB_PER_HOUR_MAX: f64 = 0.2;
-/// Enough to fill the buffer of entries that a member keeps for the archiver and the follower.
-const WARM_UP_PUTS: u64 = 80_000;
-/// The archive reaches its retention within this time.
-const WARM_UP: Duration = Duration::from_secs(8 * 60);
+/// These rounds run without pauses. They fill the buffer of entries that a member keeps for the archiver and the follower.
+const WARM_UP_ROUNDS: u64 = 2_000;
+/// Within this many paced rounds, the archive and the members' tokens lose the traces of the warm-up.
+const SETTLING_ROUNDS: u64 = 8 * 60;
 const ROUND_EVERY: Duration = Duration::from_secs(1);
 const ROUNDS_PER_SAMPLE: u64 = 15;
 /// Lets freed memory return to the kernel before a sample.
@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_secs(3);
 #[derive(Args, Debug)]
 pub struct SoakArgs {
     /// How long the soak runs, including its warm-up
-    #[arg(long, default_value = "130")]
+    #[arg(long, default_value = "140")]
     minutes: u64,
     /// The manifest that the operator runs
     #[arg(long)]
@@ -206,11 +206,10 @@ impl SoakRig {
 
     async fn soak(&mut self, args: &SoakArgs) -> Result<String> {
         let (config, started) = (self.start(&args.manifest).await?, Instant::now());
-        load::put_small(&config, WARM_UP_PUTS).await?;
         let (mut rounds, mut failed) = (0, 0);
         while started.elapsed() < Duration::from_secs(args.minutes * 60) {
             for _ in 0..ROUNDS_PER_SAMPLE {
-                let pace = tokio::time::sleep(ROUND_EVERY);
+                let pace = tokio::time::sleep(if rounds < WARM_UP_ROUNDS { Duration::ZERO } else { ROUND_EVERY });
                 rounds += 1;
                 if let Err(error) = load::round(&config, rounds).await {
                     eprintln!("    round {rounds}: {error:#}");
@@ -218,7 +217,7 @@ impl SoakRig {
                 }
                 pace.await;
             }
-            if started.elapsed() >= WARM_UP {
+            if rounds >= WARM_UP_ROUNDS + SETTLING_ROUNDS {
                 tokio::time::sleep(PAUSE).await;
                 let hours = started.elapsed().as_secs_f64() / 3600.0;
                 self.subjects.iter_mut().try_for_each(|one| one.sample(hours).with_context(|| one.name.clone()))?;
