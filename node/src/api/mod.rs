@@ -15,6 +15,7 @@ mod reflection;
 mod request;
 mod response;
 mod routes;
+pub(crate) mod rpcs;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,8 @@ use crate::features::registers::Registers;
 use crate::features::transactions::VoteHoldService;
 use crate::system::connection_shares::ConnectionShares;
 use crate::system::connections::Connections;
+use crate::system::memory::budget::CONNECTION_BYTES;
+use crate::system::port::PortKind;
 use crate::system::tasks;
 use crate::tls::{self, AcceptGate, Listener, Mode, Tls};
 
@@ -55,8 +58,6 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The allowance for a request's framing, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// The memory for the buffers and protocol state of an idle client connection.
-const CONNECTION_BYTES: usize = 40 << 10;
 /// The keepalive interval. The watchers of a client that disappears remain for at most this interval plus the keepalive timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 
@@ -166,28 +167,34 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let client = wiring.client_routes(&Caller::Anonymous);
     let admin = admin_port::routes(&wiring, &listeners.admin, &listeners.client)?;
     let metrics = wiring.with_http(Routes::default());
-    let shares = ConnectionShares::new(connections.clients.clone(), shared.memory.budgets().clone(), CONNECTION_BYTES);
+    let budgets = |port| shared.memory.budgets(port).clone();
+    let shares = ConnectionShares::new(connections.clients.clone(), budgets(PortKind::Client), CONNECTION_BYTES);
     let (mut clients, mut others) = (Vec::new(), Vec::new());
-    for (what, routes, group, sockets) in [
-        ("clients", client, &tls.client, listeners.client),
-        ("admin", admin, &tls.admin, listeners.admin),
-        ("metrics", metrics, &tls.client, listeners.metrics),
+    for (what, port, routes, group, sockets, slots) in [
+        ("clients", PortKind::Client, client, &tls.client, listeners.client, &connections.clients),
+        ("admin", PortKind::Admin, admin, &tls.admin, listeners.admin, &connections.admin),
+        ("metrics", PortKind::Metrics, metrics, &tls.client, listeners.metrics, &connections.metrics),
     ] {
         for (socket, mode) in sockets {
             tracing::info!(address = %socket, tls = mode.name(), "serving {what}; {VERSION}, as etcd {ETCD_VERSION}");
             let (routes, shared) = (routes.clone(), shared.clone());
-            let is_for_clients = what == "clients";
+            let is_for_clients = port == PortKind::Client;
             // Only calls on the client port are counted in the exported metrics.
             let calls = if is_for_clients { monitoring.calls.clone() } else { Arc::default() };
-            let (gateway, recorder, is_admin_port) = (gateway.clone(), recorder.clone(), what == "admin");
+            let caller = if port == PortKind::Admin { Caller::System } else { Caller::Anonymous };
+            let (gateway, recorder, port_call) =
+                (gateway.clone(), recorder.clone(), Arc::new(wiring.call(&caller, ())));
             let kv = is_for_clients.then(|| wiring.kv_service(&Caller::Anonymous));
-            let routes = Gated { routes, kv, calls, handle: handle.clone(), gateway, recorder, is_admin_port };
-            let (accept_gate, slots) = if is_for_clients {
-                (accept_gate.clone(), &connections.clients)
-            } else {
-                (AcceptGate::open(), &connections.others)
-            };
-            let incoming = tls::incoming(socket, (group.clone(), mode), KEEPALIVE_EVERY, accept_gate, slots.clone());
+            let routes = Gated { routes, kv, calls, handle: handle.clone(), gateway, recorder, port, port_call };
+            let accept_gate = if is_for_clients { accept_gate.clone() } else { AcceptGate::open() };
+            let incoming = tls::incoming(
+                socket,
+                (group.clone(), mode),
+                KEEPALIVE_EVERY,
+                accept_gate,
+                slots.clone(),
+                budgets(port),
+            );
             if is_for_clients {
                 clients.push(tasks::spawn(serve_on(incoming, routes, Some(shares.clone()), async move {
                     shared.left().await

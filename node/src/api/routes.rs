@@ -57,6 +57,9 @@ use crate::features::watch::Hub;
 use crate::system::connections::Connections;
 use crate::tls::Tls;
 
+/// The size limit of a request to the admin service, equal to the limit of its decoder.
+const ADMIN_REQUEST_BYTES_MAX: usize = 4 << 20;
+
 /// The parts from which the services are built. The services of all ports share them. No handler has access to this type.
 pub(super) struct Wiring {
     pub handle: Handle,
@@ -134,7 +137,7 @@ impl Wiring {
         Wiring { handle, options, monitoring, transactions, load, diagnostics, leases, tenants, kv }
     }
 
-    fn call<A: Send + Sync + 'static>(&self, caller: &Caller, api: A) -> Call<A> {
+    pub(super) fn call<A: Send + Sync + 'static>(&self, caller: &Caller, api: A) -> Call<A> {
         Call::new(api, caller.clone(), self.handle.clone(), self.options.clone(), self.tenants.clone())
     }
 
@@ -142,8 +145,9 @@ impl Wiring {
         server!(KvServer, self.call(caller, self.kv.clone())).with_direct_methods()
     }
 
-    pub(super) fn admin_service(&self) -> AdminServer<Call<AdminApi>> {
-        AdminServer::new(self.diagnostics.admin.clone())
+    pub(super) fn admin_service(&self) -> Budgeted<(), AdminServer<Call<AdminApi>>> {
+        let server = AdminServer::new(self.diagnostics.admin.clone());
+        Budgeted::new(self.call(&Caller::System, ()), ADMIN_REQUEST_BYTES_MAX, move |_| server.clone())
     }
 
     /// The routes of the client services. With [`Caller::System`], they require no login.

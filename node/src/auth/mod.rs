@@ -6,7 +6,6 @@ mod cache;
 mod jwt;
 mod passwords;
 mod queue;
-pub(crate) mod rules;
 mod simple;
 
 use std::fmt;

@@ -11,14 +11,15 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::api::middleware::authority::{PREFACE, rewrite};
-use crate::api::middleware::gateway::{CALLS, described, from_json, to_json};
+use crate::api::middleware::gateway::{from_json, to_json};
 use crate::api::middleware::schema;
+use crate::api::rpcs::Rpc;
 
 /// Fuzzes the JSON gateway. The first byte selects the route, and the rest is the request body. The result must not depend on how the
 /// body is fragmented, and each accepted message must survive a round trip through JSON.
 pub fn json_gateway(data: &[u8]) {
     let Some((route, body)) = data.split_first() else { return };
-    let method = described(CALLS[usize::from(*route) % CALLS.len()].1).expect("every route has a method");
+    let method = Rpc::json_routes().cycle().nth(usize::from(*route)).expect("there are routes").1.descriptor.clone();
     let messages = json_messages(&method, body, usize::MAX);
     assert_eq!(messages, json_messages(&method, body, 3));
     for message in messages {
@@ -59,7 +60,7 @@ pub fn json_gateway_seeds() -> Vec<Vec<u8>> {
         ("lease/keepalive", r#"{"ID":"9223372036854775807"}{"ID":2}"#),
         ("cluster/member/add", r#"{"peerURLs":["http://\u00e4:1"],"isLearner":true}"#),
     ];
-    let route = |path| (0..).zip(CALLS).find(|(_, call)| call.0 == path).expect("the route exists").0;
+    let route = |path| (0..).zip(Rpc::json_routes()).find(|(_, call)| call.0 == path).expect("the route exists").0;
     seeds.map(|(path, body)| [&[route(path)], body.as_bytes()].concat()).into()
 }
 

@@ -63,6 +63,7 @@ use crate::system::clock;
 use crate::system::connections::Connections;
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
+use crate::system::port::PortKind;
 use crate::system::tasks;
 use crate::system::threads::spawn;
 use crate::tls::Tls;
@@ -86,6 +87,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let boot_nonce = random()?;
     let recovered = directory::recover(&args, &tls, &mut listeners, boot_nonce, &found, &mut interrupts).await?;
     let Some((mut opened, at_start)) = recovered else { return Ok(()) };
+    tls.check_upgrade(&args.data_dir, MemberId(opened.identity.member_id), &opened.recovered).await?;
     options.authenticator.scan_log(&opened.recovered.entries, at_start.index);
     let snapshots = found.snapshots;
     snapshots.tidy();
@@ -125,7 +127,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
         inbox.send(MemberInput::Persisted { meta: at_start.clone() })?;
     }
     etcdutl::answer_late_members(&args.data_dir, &handle, &local);
-    serve_peers(listeners.peer, &local, &listeners.api.connections, &peers_runtime)?;
+    serve_peers(listeners.peer, &local, &listeners.api.connections, handle.memory(), &peers_runtime)?;
     if args.scrub_interval > 0 {
         spawn("scrub", move || scrubber.run())?;
     }
@@ -370,14 +372,16 @@ fn serve_peers(
     sockets: Vec<TcpListener>,
     local: &Arc<Local>,
     connections: &Connections,
+    memory: &Memory,
     runtime: &Runtime,
 ) -> Result<()> {
     for socket in sockets {
         // Convert the socket to a standard socket, so that it can be registered again with the Tokio runtime that will poll it.
         let (socket, local, slots) = (socket.into_std()?, local.clone(), connections.peers.clone());
+        let budgets = memory.budgets(PortKind::Peer).clone();
         runtime.spawn(async move {
             match TcpListener::from_std(socket) {
-                Ok(socket) => transport::serve(socket, local, slots).await,
+                Ok(socket) => transport::serve(socket, local, slots, budgets).await,
                 Err(error) => local.inbox.post(DriverInput::WriteFailed { error: format!("the peer socket: {error}") }),
             }
         });

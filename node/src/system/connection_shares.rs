@@ -67,7 +67,7 @@ pub(crate) struct ConnectionShares {
     slots: Arc<ConnectionSlots>,
     budgets: Arc<ClientBudgets>,
     /// The memory for the buffers and protocol state of an idle connection.
-    pub connection_bytes: usize,
+    connection_bytes: usize,
     counts: Mutex<ConnectionCounts>,
     /// Signals that a new connection has found little more than the reserve free.
     scarcity: watch::Sender<()>,

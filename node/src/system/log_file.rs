@@ -76,8 +76,10 @@ impl Write for LogFile {
         let identity = |file: Metadata| (file.dev(), file.ino());
         let opened = self.file.as_ref().and_then(|file| file.metadata().ok());
         if opened.is_none() || opened.map(identity) != at_path.map(identity) {
-            // If the path cannot be opened, keep writing to the file that was moved away.
-            self.file = append_to(&self.path).ok().or_else(|| self.file.take());
+            // If the path cannot be opened, keep writing to the file that was moved away. Lines in a deleted file
+            // would be lost without being counted.
+            let is_linked = |file: &File| file.metadata().is_ok_and(|found| found.nlink() > 0);
+            self.file = append_to(&self.path).ok().or_else(|| self.file.take().filter(is_linked));
         }
         self.file.as_mut().ok_or(io::ErrorKind::NotFound)?.write(lines)
     }
@@ -158,6 +160,18 @@ mod tests {
         fs::rename(&path, &moved).unwrap();
         file.write_all(b"new\n").unwrap();
         assert_eq!([moved, path].map(|path| fs::read_to_string(path).unwrap()), ["old\n", "new\n"]);
+    }
+
+    #[test]
+    fn writes_fail_while_the_directory_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let mut file = LogFile::open(&path, None).unwrap();
+        fs::remove_dir_all(&dir).unwrap();
+        assert!(file.write_all(b"lost\n").is_err());
+        fs::create_dir(&dir).unwrap();
+        file.write_all(b"kept\n").unwrap();
+        assert_eq!(fs::read_to_string(path).unwrap(), "kept\n");
     }
 
     #[test]

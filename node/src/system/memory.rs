@@ -5,6 +5,7 @@
 //! refused: see [`quorate_member::StorageQuota`].
 
 pub(crate) mod allocator;
+mod anonymous;
 pub mod budget;
 mod sources;
 
@@ -22,6 +23,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::sync::SemaphorePermit;
 
 use super::growing_semaphore::GrowingSemaphore;
+use super::port::PortKind;
 use budget::ClientBudgets;
 use sources::{MemoryBound, MemoryReading, field, levels};
 
@@ -65,7 +67,8 @@ pub struct Memory {
     sampled_us: AtomicU64,
     /// The permits for large commands in flight, one permit per KiB.
     large: GrowingSemaphore,
-    budgets: Arc<ClientBudgets>,
+    /// In the order of [`PortKind`].
+    budgets: [Arc<ClientBudgets>; 4],
 }
 
 impl Memory {
@@ -88,7 +91,7 @@ impl Memory {
             is_low: AtomicBool::new(false),
             sampled_us: AtomicU64::new(0),
             large: GrowingSemaphore::default(),
-            budgets: Arc::default(),
+            budgets: PortKind::ALL.map(ClientBudgets::of),
         };
         memory.survey();
         memory
@@ -178,7 +181,7 @@ impl Memory {
         let sizing = Sizing::of(limits, data.size_bytes);
         self.sizing.store(Arc::new(sizing));
         self.growth_limit.store(sizing.growth_limit(data.size_bytes, data.full_checkpoint_bytes), Ordering::Relaxed);
-        self.budgets.resize(sizing.working_bytes);
+        self.budgets.iter().for_each(|budgets| budgets.resize(sizing.working_bytes));
     }
 
     /// Waits until a large command may be proposed; small commands are admitted immediately. The command counts as in flight until the
@@ -193,8 +196,8 @@ impl Memory {
         self.large.of_at_least(total_kib as usize).acquire_many(kib(bytes).min(total_kib)).await.ok()
     }
 
-    pub fn budgets(&self) -> &Arc<ClientBudgets> {
-        &self.budgets
+    pub(crate) fn budgets(&self, port: PortKind) -> &Arc<ClientBudgets> {
+        &self.budgets[port as usize]
     }
 
     pub fn used_bytes(&self) -> u64 {

@@ -11,5 +11,6 @@ pub(crate) mod log_file;
 pub mod memory;
 pub(crate) mod notify;
 pub(crate) mod opaque;
+pub(crate) mod port;
 pub(crate) mod tasks;
 pub(crate) mod threads;

@@ -1,6 +1,6 @@
-//! Accepts connections and detects TLS from their first bytes. Handshakes are limited in duration and in number.
+//! Accepts connections and detects TLS from their first bytes.
 //!
-//! Each client or admin port allows 256 pending handshakes of up to 10 s. Members log why they
+//! A handshake may take 10 s, and its connection can be evicted like any anonymous connection. Members log why they
 //! reject a connection, at most 20 times in 10 s.
 
 use std::io;
@@ -10,25 +10,22 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use rustls::{CertificateError, OtherError, PeerIncompatible};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{ClientAddress, Listener, ListenerGroup, Mode, Served, Stream};
 use crate::system::connections::{ConnectionSlot, ConnectionSlots};
+use crate::system::memory::budget::ClientBudgets;
 use crate::system::tasks;
 
 /// The time limit for a whole handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum concurrent handshakes per port. Further connections wait in the listen backlog.
-const HANDSHAKES_MAX: usize = 256;
 /// Maximum number of established connections that are queued for the server.
 const READY_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A connection that exceeds the connection limit must send its first bytes within this time to be recognized as a health probe.
 const PROBE_FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of connections that are accepted beyond the connection limit, because they may be health probes.
-const EXCESS_CONNECTIONS_MAX: usize = 8;
 /// The polling interval while a connection has sent too few bytes to detect its protocol.
 const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
 /// The number of bytes needed to distinguish TLS from other protocols.
@@ -182,13 +179,11 @@ pub(crate) fn incoming(
     keepalive: Duration,
     accept_gate: AcceptGate,
     slots: Arc<ConnectionSlots>,
+    budgets: Arc<ClientBudgets>,
 ) -> AcceptedConnections {
     let (ready, taken) = mpsc::channel(READY_MAX);
     tasks::spawn(async move {
-        let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        let beyond = Arc::new(Semaphore::new(EXCESS_CONNECTIONS_MAX));
         loop {
-            let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
             let accepted = tokio::select! {
                 accepted = socket.accept(keepalive) => accepted,
                 () = ready.closed() => return,
@@ -201,33 +196,22 @@ pub(crate) fn incoming(
                     continue;
                 }
             };
-            let (slot, is_beyond) = match slots.take() {
-                Some(slot) => (Some(slot), false),
-                None => (beyond.clone().try_acquire_owned().ok(), true),
-            };
-            let Some(slot) = slot else {
-                slots.refuse(group.role.name());
-                continue;
-            };
+            let Some(slot) = slots.admit(&budgets, address.ip(), mode != Mode::Disabled).await else { continue };
+            let (is_beyond, evicted) = (!budgets.has_room_for_connection(slots.most), slot.account().evicted());
             let (group, ready, accept_gate, slots) = (group.clone(), ready.clone(), accept_gate.clone(), slots.clone());
-            let has_capacity = permits.available_permits() >= HANDSHAKES_MAX / 2;
-            tasks::spawn(async move {
+            let handshake = async move {
                 if is_beyond
                     && !tokio::time::timeout(PROBE_FIRST_BYTE_TIMEOUT, is_probe(&stream)).await.unwrap_or(false)
                 {
                     return slots.refuse(group.role.name());
                 }
-                // Connections that wait for the member to become ready may use only half of the handshake permits. The rest are left
-                // for health probes.
-                if has_capacity {
-                    accept_gate.wait(&stream).await;
-                }
-                let accepted = admit(&group, stream, mode, address, slot).await;
-                // Release the handshake permit before waiting for the server to take the connection.
-                drop(permit);
-                if let Some(served) = accepted {
+                accept_gate.wait(&stream).await;
+                if let Some(served) = admit(&group, stream, mode, address, slot).await {
                     let _ = ready.send(Ok(served)).await;
                 }
+            };
+            tasks::spawn(async move {
+                tokio::select! { () = handshake => {}, () = evicted => {} }
             });
         }
     });
@@ -242,6 +226,7 @@ async fn admit(
     slot: ConnectionSlot,
 ) -> Option<Served> {
     let accepted = group.accepted(stream, mode).await;
+    slot.end_handshake();
     match accepted.and_then(|stream| group.caller(&stream).map(|caller| (stream, caller))) {
         Ok((stream, caller)) => Some(Served::new(stream, address, slot, caller)),
         Err(error) if is_silence(&error) => None,
@@ -299,8 +284,14 @@ mod tests {
         let address = socket.local_addr().expect("bound");
         let group = Arc::new(ListenerGroup::plain(super::super::Role::Client));
         let slots = Arc::new(ConnectionSlots::new(8));
-        let mut served =
-            incoming(Listener::Tcp(socket), (group, Mode::Disabled), HANDSHAKE_TIMEOUT, accept_gate, slots);
+        let mut served = incoming(
+            Listener::Tcp(socket),
+            (group, Mode::Disabled),
+            HANDSHAKE_TIMEOUT,
+            accept_gate,
+            slots,
+            Arc::default(),
+        );
         let said = async |bytes: &[u8]| {
             let mut dialled = TcpStream::connect(address).await.expect("connects");
             dialled.write_all(bytes).await.expect("writes");
@@ -322,14 +313,17 @@ mod tests {
         use tokio::io::AsyncReadExt;
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = socket.local_addr().expect("bound");
-        let (group, slots) =
-            (Arc::new(ListenerGroup::plain(super::super::Role::Client)), Arc::new(ConnectionSlots::new(2)));
+        let (group, slots) = (
+            Arc::new(ListenerGroup::plain(super::super::Role::Client)),
+            Arc::new(ConnectionSlots::new(2).with_probes()),
+        );
         let mut served = incoming(
             Listener::Tcp(socket),
             (group, Mode::Disabled),
             HANDSHAKE_TIMEOUT,
             AcceptGate::open(),
             slots.clone(),
+            Arc::default(),
         );
         let said = async |bytes: &[u8]| {
             let mut dialled = TcpStream::connect(address).await.expect("connects");
@@ -338,7 +332,10 @@ mod tests {
         };
         let mut held = Vec::new();
         for _ in 0..2 {
-            held.push((said(b"PRI * HTTP/2.0\r\n").await, served.next().await));
+            let client = said(b"PRI * HTTP/2.0\r\n").await;
+            let connection = served.next().await.expect("served").expect("a connection");
+            assert!(connection.account().identify());
+            held.push((client, connection));
         }
         let mut sent_away = said(b"PRI * HTTP/2.0\r\n").await;
         assert!(

@@ -10,10 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::transport::server::Connected;
 
 use super::{CallRights, ClientAddress, Facts, Stream};
 use crate::system::connections::ConnectionSlot;
+use crate::system::memory::budget::ClientAccount;
 
 /// The idle timeout. A live HTTP/2 or WebSocket client answers keepalive pings, so it sends data at least once a minute.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(150);
@@ -59,7 +61,8 @@ impl Drop for IdleExemption {
 pub(crate) struct Served {
     stream: Stream,
     pub origin: Arc<ConnectionOrigin>,
-    _slot: ConnectionSlot,
+    slot: ConnectionSlot,
+    evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     caller: CallRights,
     heard: Instant,
     silence_max: Duration,
@@ -80,7 +83,21 @@ impl Served {
         let certificate = name.filter(|name| !name.is_empty()).map(Bytes::from);
         let origin = ConnectionOrigin::new(address, certificate);
         let idle_timer = Box::pin(tokio::time::sleep(silence_max));
-        Served { stream, origin, _slot: slot, caller: CallRights::All, heard: Instant::now(), silence_max, idle_timer }
+        let evicted = Box::pin(slot.account().evicted());
+        Served {
+            stream,
+            origin,
+            slot,
+            evicted,
+            caller: CallRights::All,
+            heard: Instant::now(),
+            silence_max,
+            idle_timer,
+        }
+    }
+
+    pub(crate) fn account(&self) -> &Arc<ClientAccount> {
+        self.slot.account()
     }
 
     /// Completes when nothing has been received for the idle timeout.
@@ -102,6 +119,9 @@ impl Served {
 impl AsyncRead for Served {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let served = self.get_mut();
+        if served.account().is_anonymous() && served.evicted.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Err(ErrorKind::ConnectionAborted.into()));
+        }
         if let Poll::Ready(read) = Pin::new(&mut served.stream).poll_read(context, buffer) {
             served.heard = Instant::now();
             return Poll::Ready(read);
@@ -153,7 +173,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mut dialled = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
         let slots = ConnectionSlots::new(1);
-        let slot = slots.take().expect("free");
+        let slot = slots.admit(&Arc::default(), None, false).await.expect("free");
         let (stream, address) = listener.accept().await.expect("accepts");
         let mut served =
             Served::within(Duration::from_millis(50), Stream::Plain(stream), ClientAddress::Tcp(address), slot);
@@ -167,8 +187,8 @@ mod tests {
             .await
             .expect_err("the read should time out, because only three bytes were sent");
         assert_eq!(ended.kind(), ErrorKind::TimedOut);
-        assert!(slots.take().is_none());
+        assert_eq!(slots.taken(), 1);
         drop(served);
-        assert!(slots.take().is_some());
+        assert_eq!(slots.taken(), 0);
     }
 }

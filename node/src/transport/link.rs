@@ -34,9 +34,18 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// Reads one frame.
 pub(crate) async fn read_frame(stream: &mut (impl AsyncReadExt + Unpin)) -> Result<Frame> {
+    read_frame_within(stream, FRAME_BYTES_MAX).await
+}
+
+/// Reads a frame from a caller that has not been accepted as a member.
+pub(super) async fn read_small_frame(stream: &mut Stream) -> Result<Frame> {
+    read_frame_within(stream, crate::system::connections::HANDSHAKE_BYTES).await
+}
+
+async fn read_frame_within(stream: &mut (impl AsyncReadExt + Unpin), bytes_max: usize) -> Result<Frame> {
     let mut header = [0; FRAME_HEADER_BYTES];
     stream.read_exact(&mut header).await?;
-    let mut body = BytesMut::zeroed(envelope::body_bytes(header, FRAME_BYTES_MAX)?);
+    let mut body = BytesMut::zeroed(envelope::body_bytes(header, bytes_max)?);
     stream.read_exact(&mut body).await?;
     envelope::check(header, &body)?;
     Ok(Frame::decode(body.freeze())?)

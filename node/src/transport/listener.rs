@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 use quorate_member::objection::PeerCall;
 use quorate_member::{MemberInput, ReadLevel};
@@ -17,11 +17,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
-use super::link::{read_frame, tune, write_frame};
+use super::link::{read_frame, read_small_frame, tune, write_frame};
 use super::refusal_log::RefusalLog;
 use super::{Local, Refused, checks, holds, leases, load, registers, repairs, restores, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
-use crate::system::connections::ConnectionSlots;
+use crate::system::connections::{ConnectionSlot, ConnectionSlots};
+use crate::system::memory::budget::ClientBudgets;
 use crate::system::tasks;
 use crate::tls::{ListenerGroup, Stream, is_silence};
 
@@ -34,21 +35,26 @@ const WAITING_KIB_MAX: u32 = 64 << 10;
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Accepts peer connections until the process exits.
-pub(crate) async fn serve(listener: TcpListener, local: Arc<Local>, slots: Arc<ConnectionSlots>) {
+pub(crate) async fn serve(
+    listener: TcpListener,
+    local: Arc<Local>,
+    slots: Arc<ConnectionSlots>,
+    budgets: Arc<ClientBudgets>,
+) {
     let refusals = Arc::new(RefusalLog::default());
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
-                let Some(slot) = slots.take() else {
-                    slots.refuse("peers");
-                    continue;
-                };
+                let Some(slot) = slots.admit(&budgets, Some(address.ip()), true).await else { continue };
                 let (local, refusals) = (local.clone(), refusals.clone());
                 tasks::spawn(async move {
-                    if let Err(error) = connection(stream, address, &local, &refusals).await {
+                    let ended = tokio::select! {
+                        ended = connection(stream, address, &slot, &local, &refusals) => ended,
+                        () = slot.account().evicted() => Ok(()),
+                    };
+                    if let Err(error) = ended {
                         tracing::debug!(%address, "peer connection ended: {error:#}");
                     }
-                    drop(slot);
                 });
             }
             Err(error) => {
@@ -75,12 +81,18 @@ pub(super) async fn greeted(
             return Err(error);
         }
     };
-    let first = tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream)).await.context("no hello")??;
+    let first = tokio::time::timeout(HELLO_TIMEOUT, read_small_frame(&mut stream)).await.context("no hello")??;
     let Frame::Hello(hello) = first else { bail!("the first frame is not a hello") };
     Ok((stream, hello))
 }
 
-async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>, refusals: &RefusalLog) -> Result<()> {
+async fn connection(
+    stream: TcpStream,
+    address: SocketAddr,
+    slot: &ConnectionSlot,
+    local: &Arc<Local>,
+    refusals: &RefusalLog,
+) -> Result<()> {
     let (mut stream, mut hello) = greeted(stream, address, &local.peer_tls).await?;
     let is_link = matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk);
     // A member that has reached itself through another member's former address is no witness.
@@ -109,6 +121,11 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>, 
             local.inbox.post(DriverInput::Called { call, caller_urls: hello.peer_urls });
         }
         bail!(why);
+    }
+    // A joining or restoring member has no identity yet.
+    if !matches!(hello.purpose, ConnectionPurpose::Members | ConnectionPurpose::Restore) {
+        slot.end_handshake();
+        ensure!(slot.account().identify(), "the peer port has too many connections");
     }
     if hello.purpose == ConnectionPurpose::Control && hello.version >= ClusterVersion::V0_4 {
         share_known_starts(&mut stream, local, hello.member).await?;
@@ -156,7 +173,7 @@ fn call(own: &Hello, hello: &Hello) -> PeerCall {
 
 /// Whether a caller that was refused sends a start of the member that it expected. Other callers close the connection.
 async fn has_met_callee(stream: &mut Stream, hello: &Hello) -> bool {
-    let frame = tokio::time::timeout(HELLO_TIMEOUT, read_frame(stream)).await;
+    let frame = tokio::time::timeout(HELLO_TIMEOUT, read_small_frame(stream)).await;
     matches!(frame, Ok(Ok(Frame::Identity(IdentityMessage::KnownStarts(starts)))) if starts.iter().any(|start| start.member == hello.to))
 }
 
@@ -164,7 +181,8 @@ async fn has_met_callee(stream: &mut Stream, hello: &Hello) -> bool {
 /// start.
 async fn ask_for_start(stream: &mut Stream, recorded: Boot) -> Result<Boot> {
     write_frame(stream, &Frame::Identity(IdentityMessage::NonceRequest { generation: recorded.generation })).await?;
-    let response = tokio::time::timeout(HELLO_TIMEOUT, read_frame(stream)).await.context("no nonce in time")??;
+    let response =
+        tokio::time::timeout(HELLO_TIMEOUT, read_small_frame(stream)).await.context("no nonce in time")??;
     let Frame::Identity(IdentityMessage::NonceResponse { nonce }) = response else { bail!("expected a nonce") };
     Ok(Boot { nonce: nonce.unwrap_or(recorded.nonce), ..recorded })
 }

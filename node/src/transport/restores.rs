@@ -10,8 +10,11 @@ use quorate_raft::types::MemberId;
 use tokio::net::TcpListener;
 
 use super::frame::{ConnectionPurpose, Frame, Hello};
-use super::link::{connect, read_frame, write_frame};
+use super::link::{connect, read_frame, read_small_frame, write_frame};
 use super::listener::greeted;
+use crate::system::connections::{ConnectionSlot, ConnectionSlots};
+use crate::system::memory::budget::ClientBudgets;
+use crate::system::port::PortKind;
 use crate::tls::{ListenerGroup, Stream};
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,7 +49,7 @@ pub(super) async fn answer<F: Future<Output = RestoreReply>>(
     hello: Hello,
     handler: impl FnOnce(RestoreCall) -> F,
 ) -> Result<()> {
-    let asked = tokio::time::timeout(EXCHANGE_TIMEOUT, read_frame(stream)).await.context("no request")??;
+    let asked = tokio::time::timeout(EXCHANGE_TIMEOUT, read_small_frame(stream)).await.context("no request")??;
     let Frame::RestoreAsked(subject, request) = asked else { bail!("unexpected request frame") };
     let call = RestoreCall { caller: hello.member, caller_urls: hello.peer_urls, subject, request };
     write_frame(stream, &Frame::RestoreAnswer(handler(call).await)).await
@@ -59,7 +62,17 @@ pub(crate) async fn serve_restores(
     token_hash: u64,
     handler: impl Fn(RestoreCall) -> RestoreReply,
 ) {
-    let accept = async |()| Some((select_all(sockets.iter().map(|socket| Box::pin(socket.accept()))).await.0, ()));
+    let (slots, budgets) = (ConnectionSlots::new(CONNECTIONS_MAX), ClientBudgets::of(PortKind::Peer));
+    let accept = async |()| loop {
+        match select_all(sockets.iter().map(|socket| Box::pin(socket.accept()))).await.0 {
+            Ok((stream, address)) => {
+                if let Some(slot) = slots.admit(&budgets, Some(address.ip()), true).await {
+                    return Some((((stream, address), slot), ()));
+                }
+            }
+            Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+        }
+    };
     let serve = async |(stream, address)| {
         let (mut stream, hello) = greeted(stream, address, peer_tls).await?;
         ensure!(hello.purpose == ConnectionPurpose::Restore, "this member is still restoring its data");
@@ -67,13 +80,11 @@ pub(crate) async fn serve_restores(
         write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
         answer(&mut stream, *hello, |call| ready(handler(call))).await
     };
-    let handle = async |accepted| match accepted {
-        Ok(connection) => {
-            if let Err(error) = serve(connection).await {
-                tracing::debug!("peer connection ended: {error:#}");
-            }
+    let handle = async |(connection, slot): (_, ConnectionSlot)| {
+        let ended = tokio::select! { ended = serve(connection) => ended, () = slot.account().evicted() => Ok(()) };
+        if let Err(error) = ended {
+            tracing::debug!("peer connection ended: {error:#}");
         }
-        Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
     };
-    stream::unfold((), &accept).for_each_concurrent(CONNECTIONS_MAX, &handle).await;
+    stream::unfold((), &accept).for_each_concurrent(None, &handle).await;
 }

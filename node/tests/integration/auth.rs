@@ -1,10 +1,12 @@
 //! Authentication and permissions on real members.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
+mod audit_keys;
 mod audit_log;
 mod backups;
 mod consistency_check;
 mod credentials;
+mod floods;
 mod permissions;
 mod quotas;
 mod restarts;

@@ -120,8 +120,8 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
             idle
         })
         .collect();
-    until("somebody is refused", || async {
-        cluster.log(0).contains("connections of client are refused").then_some(())
+    until("unused connections are closed", || async {
+        cluster.log(0).contains("the client port is closing connections without a login").then_some(())
     })
     .await;
     // Write enough to need new segment and checkpoint files.
@@ -134,7 +134,18 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
     probe.read_to_string(&mut answer).expect("it is answered");
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     assert!(cluster.members[0].status().await.is_some(), "an administrator's call is answered");
-    drop(idle);
+    let mut used = Vec::new();
+    while used.len() < 100 {
+        let mut kv = cluster.members[0].kv();
+        if kv.put(crate::common::put_request("k", "v")).await.is_err() {
+            break;
+        }
+        used.push(kv);
+    }
+    assert!((60..64).contains(&used.len()), "{} more clients were served", used.len());
+    until("a probe is answered", || async { crate::common::http(address, "/livez").filter(|(code, _)| *code == 200) })
+        .await;
+    drop((idle, used));
     cluster.members[0].put_surely("k", "others come in again").await;
     assert!(cluster.members[0].is_running());
 }

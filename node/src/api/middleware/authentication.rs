@@ -147,18 +147,38 @@ pub(super) async fn admit_caller<A>(call: &Call<A>, rule: AccessRule, request: &
     }
 }
 
-/// Counts the connection against the calling user's share, and makes `client` charge memory to both the connection and that user. Fails
-/// if the user already has its share of the connections.
+/// Charges `client` to the user whose credentials the local state accepts, before the call is admitted.
+pub(super) fn charge_presented_user(port: &Call<()>, request: &Parts, client: &mut ClientContext) {
+    let credentials = RequestCredentials { authenticator: &port.options().authenticator, request };
+    let state = port.handle().overview();
+    let caller = match port.caller() {
+        Caller::System if request.extensions.get::<PlainHttp>().is_none() => Caller::System,
+        _ => credentials.caller(&state).unwrap_or(Caller::InvalidToken),
+    };
+    let rule = if credentials.is_participant(&state) { AccessRule::Participant } else { AccessRule::InHandler };
+    // The admission of the call repeats this, and reports the error.
+    let _ = charge_user(&port.acting_as(caller), rule, client);
+}
+
+/// Counts the connection against the calling user's share, and makes `client` charge memory to both the connection and
+/// that user. Fails if the user already has its share of the connections, or the port has room for no more.
 pub(super) fn charge_user<A>(call: &Call<A>, rule: AccessRule, client: &mut ClientContext) -> Result<(), Status> {
-    if matches!(call.caller(), Caller::Anonymous | Caller::System) && rule != AccessRule::Participant {
+    let (state, caller) = (call.handle().overview(), call.caller());
+    let needs_login = state.catalog().auth().is_enabled() && *caller != Caller::System;
+    let is_unchecked = matches!(rule, AccessRule::Open | AccessRule::InHandler | AccessRule::Identified);
+    if needs_login && is_unchecked && state.rights(caller).is_err() {
+        client.account = client.account.without_login();
         return Ok(());
     }
-    let state = call.handle().overview();
-    let account = call.tenants().account(&state, call.caller());
-    let is_identified = account.is_some() || rule == AccessRule::Participant || state.tenant(call.caller()).is_some();
+    let account = call.tenants().account(&state, caller);
+    let is_identified = account.is_some() || rule == AccessRule::Participant || state.tenant(caller).is_some();
     if let Some(owner) = client.owner.as_ref().filter(|_| is_identified) {
         let identified = owner.identify(account.as_ref().map(|account| &account.tenant));
         identified.map_err(|exceeded| Status::resource_exhausted(exceeded.to_string()).not_applied("OVERLOADED"))?;
+    }
+    if !client.account.identify() {
+        let why = "etcdserver: too many connections: use another member, or close unused connections";
+        return Err(Status::unavailable(why).not_applied("OVERLOADED"));
     }
     if let Some(account) = account {
         client.account = client.account.for_user(account.memory.clone());

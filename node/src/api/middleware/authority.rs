@@ -19,17 +19,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use crate::api::middleware::budgeted::ClientContext;
+use crate::api::middleware::buffers::MeteredStream;
 use crate::api::middleware::calls::CallCounts;
 use crate::api::middleware::write_coalescing::Gathered;
-use crate::system::memory::budget::Reservation;
 use crate::tls::Served;
 
 /// The HTTP/2 connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const FRAME_HEADER_BYTES: usize = 9;
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
 /// The largest frame that a client may send. This is the HTTP/2 default, and the server does not advertise a larger limit.
-const FRAME_BYTES_MAX: usize = 16 << 10;
-const HEADERS: u8 = 1;
+pub(super) const FRAME_BYTES_MAX: usize = 16 << 10;
+pub(super) const HEADERS: u8 = 1;
 const PADDED: u8 = 0x8;
 const WITH_PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
@@ -228,21 +228,21 @@ pub(crate) fn rewrite(bytes: &[u8], part_bytes: usize) -> (Vec<u8>, bool) {
 /// A client connection that rewrites invalid `:authority` headers and counts the bytes transferred.
 #[derive(Debug)]
 pub(crate) struct Tolerant {
-    stream: Gathered<Served>,
+    stream: MeteredStream<Gathered<Served>>,
     inbound: Inbound,
     calls: Arc<CallCounts>,
-    memory: Reservation,
 }
 
 impl Tolerant {
-    pub(crate) fn new(stream: Served, calls: Arc<CallCounts>, memory: Reservation) -> Tolerant {
-        Tolerant { stream: Gathered::new(stream), inbound: Inbound::default(), calls, memory }
+    pub(crate) fn new(stream: Served, calls: Arc<CallCounts>) -> Tolerant {
+        let account = stream.account().clone();
+        Tolerant { stream: MeteredStream::new(Gathered::new(stream), &account), inbound: Inbound::default(), calls }
     }
 }
 
 impl AsyncRead for Tolerant {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Tolerant { stream, inbound, calls, .. } = self.get_mut();
+        let Tolerant { stream, inbound, calls } = self.get_mut();
         let count = |bytes: usize| calls.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         while inbound.out.is_empty() {
             if inbound.stage == Stage::Through {
@@ -289,8 +289,8 @@ impl Connected for Tolerant {
     type ConnectInfo = ClientContext;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        let (served, account) = (self.stream.stream(), self.memory.account().clone());
-        let (rights, origin) = (served.connect_info(), served.origin.clone());
+        let served = self.stream.stream().stream();
+        let (rights, origin, account) = (served.connect_info(), served.origin.clone(), served.account().clone());
         ClientContext { rights, origin, account, response_encoding: None, wants_json: false, record: None, owner: None }
     }
 }

@@ -1,15 +1,13 @@
 //! Applies the memory budgets and the access rule to every call of a gRPC service.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_body::Body as _;
-use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -21,23 +19,16 @@ use super::direct::{DirectMethod, ResponseFuture};
 use super::inbound::MessageReader;
 use super::outbound::{CallMemory, OverBudget};
 use super::oversized::RequestLimits;
-use super::schema::{TYPES, can_expand};
 use crate::api::etcd::kv::KvApi;
 use crate::api::request::Call;
 use crate::api::request::record::OpenRecord;
 use crate::api::response::StreamedResponse;
-use crate::auth::rules::{AccessRule, rule_of};
+use crate::api::rpcs::{CallCost, Rpc};
 use crate::system::connection_shares::ConnectionOwner;
-use crate::system::memory::budget::{BudgetKind, ClientAccount};
+use crate::system::memory::budget::ClientAccount;
 use crate::tls::{CallRights, ConnectionOrigin};
 
-/// Unary methods that can wait indefinitely. The memory budgets treat them as streams.
-const WAITING: [&str; 2] = ["Lock", "Campaign"];
-/// Read-only unary methods whose responses are encoded by tonic and can be large.
-const READING: [&str; 9] =
-    ["LeaseLeases", "LeaseTimeToLive", "Leader", "Get", "List", "Read", "Sizes", "Top", "Holders"];
-/// Methods that occupy a thread and hold a view of the whole store. Each call is charged a fixed fraction of the member's memory.
-const WHOLE_STORE: [&str; 3] = ["Snapshot", "Hash", "HashKV"];
+/// A call that reads the whole store is charged this fraction of the member's memory.
 const WHOLE_STORE_MEMORY_PART: usize = 64;
 
 /// The request extension that describes the client. It is created for the connection, and the later middleware layers fill in the
@@ -69,53 +60,20 @@ pub(crate) fn expose_rights(mut request: Request<Body>) -> Request<Body> {
     request
 }
 
-pub(crate) fn is_open_ended(method: &MethodDescriptor) -> bool {
-    method.is_server_streaming() || WAITING.contains(&method.name())
-}
-
-pub(super) fn budget_of(method: &MethodDescriptor) -> BudgetKind {
-    if is_open_ended(method) { BudgetKind::Streams } else { BudgetKind::Requests }
-}
-
-struct MethodBudget {
-    rule: AccessRule,
-    kind: BudgetKind,
-    reads_whole_store: bool,
-    over_budget: OverBudget,
-    direct: Option<DirectMethod>,
-    expanding: Option<MessageDescriptor>,
-}
-
-impl MethodBudget {
-    fn admit(&self, account: &Arc<ClientAccount>, headers: &HeaderMap) -> Result<Arc<CallMemory>, Status> {
-        if !self.reads_whole_store {
-            return CallMemory::admit(account, self.kind, headers);
-        }
-        let call = CallMemory::admit(account, BudgetKind::Responses, headers)?;
+fn reserve_memory(rpc: &Rpc, account: &Arc<ClientAccount>, headers: &HeaderMap) -> Result<Arc<CallMemory>, Status> {
+    let call = CallMemory::admit(account, rpc.budget(), headers)?;
+    if rpc.cost == CallCost::Store {
         call.hold_request(account.budgets.memory_bytes() / WHOLE_STORE_MEMORY_PART)?;
-        Ok(call)
     }
+    Ok(call)
 }
 
-static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
-    let mut methods = HashMap::new();
-    for service in TYPES.services() {
-        for method in service.methods() {
-            let reads = method.is_server_streaming() || READING.contains(&method.name());
-            let path = format!("/{}/{}", service.full_name(), method.name());
-            let budget = MethodBudget {
-                rule: rule_of(service.full_name(), method.name()),
-                direct: DirectMethod::at(&path),
-                kind: budget_of(&method),
-                reads_whole_store: WHOLE_STORE.contains(&method.name()),
-                over_budget: if reads { OverBudget::Refuse } else { OverBudget::ReportExecuted },
-                expanding: Some(method.input()).filter(can_expand),
-            };
-            methods.insert(path, budget);
-        }
+fn over_budget(rpc: &Rpc) -> OverBudget {
+    match rpc.cost {
+        CallCost::Change | CallCost::Lengthy | CallCost::Queue => OverBudget::ReportExecuted,
+        CallCost::Query | CallCost::Pages | CallCost::Stream | CallCost::Feed | CallCost::Store => OverBudget::Refuse,
     }
-    methods
-});
+}
 
 /// Serves the API `A` through the generated server `S`.
 #[derive(Clone)]
@@ -169,7 +127,7 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
         let refuse = |status: Status| Box::pin(std::future::ready(Ok(status.into_http())));
-        let method = METHODS.get(parts.uri.path());
+        let method = Rpc::at(parts.uri.path());
         let admitted = method.and_then(|method| {
             Some(with_record_of(admit_caller_now(&self.port, method.rule, &parts)?, method.rule, &parts))
         });
@@ -180,7 +138,7 @@ where
         if let Some(Err(refused)) = admitted.as_ref().map(|api| charge_user(api, method.rule, client)) {
             return refuse(refused);
         }
-        let call = match method.admit(&client.account, &parts.headers) {
+        let call = match reserve_memory(method, &client.account, &parts.headers) {
             Ok(call) => call,
             Err(refused) => return refuse(refused),
         };
@@ -198,7 +156,7 @@ where
             limits: RequestLimits::of(self.port.options()),
             record: client.record.clone(),
         };
-        let (service, direct) = (self.service.clone(), self.direct.zip(method.direct));
+        let (service, direct) = (self.service.clone(), self.direct.zip(DirectMethod::at(parts.uri.path())));
         let serve = move |api: Call<A>, parts: Parts| -> ResponseFuture {
             if let Some((serve, method)) = direct.filter(|_| !has_encoding && !wants_json) {
                 return serve(method, api, parts, reader);
@@ -212,7 +170,7 @@ where
                 }
                 let streamed = if wants_json { None } else { StreamedResponse::take(response.extensions_mut()) };
                 let Some(chunks) = streamed else {
-                    return Ok(response.map(|body| call.meter(body, method.over_budget)));
+                    return Ok(response.map(|body| call.meter(body, over_budget(method))));
                 };
                 if let Some(encoding) = response_encoding {
                     response.headers_mut().insert(ENCODING, HeaderValue::from_static(encoding.name()));

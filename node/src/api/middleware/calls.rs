@@ -10,14 +10,14 @@ use std::time::Instant;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-use quorate_proto::admin::v1::admin_server;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::schema::TYPES;
 use crate::api::monitoring::page::Page;
 use crate::api::request::record::RecordGuard;
+use crate::api::rpcs::{CallCost, Rpc};
 use crate::system::durations::seconds;
+use crate::system::port::PortKind;
 
 const UNARY: &str = "unary";
 const FROM_SERVER: &str = "server_stream";
@@ -49,14 +49,6 @@ const CODES: [&str; 17] = [
 const FAILURES: [&str; 7] =
     ["Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable", "DataLoss", "DeadlineExceeded"];
 
-/// The methods that wait by design, by service. They have no latency histogram, because etcd's alert on slow requests would fire.
-const WAITING: [(&str, &[&str]); 4] = [
-    ("v3lockpb.Lock", &["Lock"]),
-    ("v3electionpb.Election", &["Campaign"]),
-    ("quorate.v1.Replica", &["Seed", "Demote", "Promote"]),
-    ("quorate.v1.Restore", &["Stage", "Install"]),
-];
-
 pub(crate) fn code_name(code: Code) -> &'static str {
     CODES[code as usize]
 }
@@ -69,6 +61,8 @@ struct Method {
     service: String,
     name: String,
     kind: &'static str,
+    /// False for calls that wait by design, because etcd's alert on slow requests would fire.
+    has_histogram: bool,
     began: AtomicU64,
     ended: [AtomicU64; CODES.len()],
     took: [AtomicU64; BUCKETS_MS.len()],
@@ -87,25 +81,25 @@ impl Default for CallCounts {
     /// Creates counters for a fixed set of methods, those of the client port. Labels that were taken from requests would have unbounded
     /// cardinality.
     fn default() -> CallCounts {
-        let is_counted = |name: &str| name != admin_server::SERVICE_NAME && !name.starts_with("grpc.reflection.");
+        let is_counted =
+            |rpc: &&Rpc| rpc.ports.contains(&PortKind::Client) && !rpc.operation.starts_with("grpc.reflection.");
         let mut methods = BTreeMap::new();
-        for service in TYPES.services().filter(|service| is_counted(service.full_name())) {
-            for described in service.methods() {
-                let method = Method {
-                    service: service.full_name().to_owned(),
-                    name: described.name().to_owned(),
-                    kind: match (described.is_client_streaming(), described.is_server_streaming()) {
-                        (true, _) => BOTH_WAYS,
-                        (false, true) => FROM_SERVER,
-                        (false, false) => UNARY,
-                    },
-                    began: AtomicU64::default(),
-                    ended: Default::default(),
-                    took: Default::default(),
-                    took_us: AtomicU64::default(),
-                };
-                methods.insert(format!("/{}/{}", method.service, method.name), Arc::new(method));
-            }
+        for rpc in Rpc::all().iter().filter(is_counted) {
+            let method = Method {
+                service: rpc.descriptor.parent_service().full_name().to_owned(),
+                name: rpc.descriptor.name().to_owned(),
+                kind: match (rpc.descriptor.is_client_streaming(), rpc.is_stream) {
+                    (true, _) => BOTH_WAYS,
+                    (false, true) => FROM_SERVER,
+                    (false, false) => UNARY,
+                },
+                has_histogram: !rpc.is_stream && !matches!(rpc.cost, CallCost::Queue | CallCost::Lengthy),
+                began: AtomicU64::default(),
+                ended: Default::default(),
+                took: Default::default(),
+                took_us: AtomicU64::default(),
+            };
+            methods.insert(format!("/{}", rpc.operation), Arc::new(method));
         }
         CallCounts { methods, received_bytes: AtomicU64::default(), sent_bytes: AtomicU64::default() }
     }
@@ -114,12 +108,6 @@ impl Default for CallCounts {
 impl Method {
     fn labels(&self) -> [(&str, &str); 3] {
         [("grpc_method", &self.name), ("grpc_service", &self.service), ("grpc_type", self.kind)]
-    }
-
-    fn has_histogram(&self) -> bool {
-        let waits =
-            WAITING.iter().any(|(service, names)| *service == self.service && names.contains(&self.name.as_str()));
-        self.kind == UNARY && !waits
     }
 }
 
@@ -151,7 +139,7 @@ impl CallCounts {
             "Latency of unary RPCs, except those that wait by design.",
             3,
         );
-        for method in self.methods.values().filter(|method| method.has_histogram() && of(&method.began) > 0) {
+        for method in self.methods.values().filter(|method| method.has_histogram && of(&method.began) > 0) {
             let buckets = BUCKETS_MS.iter().zip(&method.took).map(|(ms, count)| (seconds(ms * 1_000), of(count)));
             latency.add_buckets(
                 &method.labels(),
@@ -296,12 +284,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_waiting_method_exists_and_has_no_histogram() {
-        let counts = CallCounts::default();
-        for (service, name) in WAITING.iter().flat_map(|(service, names)| names.iter().map(move |name| (service, name)))
-        {
-            assert!(!counts.methods[&format!("/{service}/{name}")].has_histogram());
-        }
-        assert!(counts.methods["/v3lockpb.Lock/Unlock"].has_histogram());
+    fn calls_that_wait_by_design_have_no_histogram() {
+        let paths = ["/v3lockpb.Lock/Lock", "/quorate.v1.Restore/Install", "/v3lockpb.Lock/Unlock"];
+        assert_eq!(paths.map(|path| CallCounts::default().methods[path].has_histogram), [false, false, true]);
     }
 }

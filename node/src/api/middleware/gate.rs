@@ -9,10 +9,8 @@ use std::task::{Context, Poll};
 
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use axum::response::IntoResponse;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::future::Either;
-use http_body::Frame;
-use http_body_util::{BodyExt, Limited, StreamBody};
 use quorate_member::{ReadLevel, SessionToken};
 use quorate_proto::admin::v1::admin_server;
 use quorate_proto::etcdserverpb::kv_server::KvServer;
@@ -22,24 +20,20 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use crate::api::etcd::kv::KvApi;
-use crate::api::middleware::authentication::PlainHttp;
+use crate::api::middleware::authentication::{PlainHttp, charge_presented_user};
 use crate::api::middleware::budgeted::{Budgeted, ClientContext};
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, ObservedCall, code_in};
 use crate::api::middleware::direct::ResponseFuture;
 use crate::api::middleware::leader_loss::LeaderLoss;
-use crate::api::middleware::{catch_up, gateway, outdated_login, quarantine};
-use crate::api::request::record::{RecordGuard, RecordedMethod, Recorder, RequestRecord};
+use crate::api::middleware::{catch_up, gateway, outdated_login, plain, quarantine};
+use crate::api::request::record::{RecordGuard, Recorder, RequestRecord};
 use crate::api::request::{Call, headers, status};
-use crate::api::response::wire::PREFIX_BYTES;
+use crate::api::rpcs::{RequestClass, Rpc, header_flags};
 use crate::engine::handle::{Handle, Shared};
+use crate::system::port::PortKind;
 use crate::tls::CallRights;
 
-/// Services whose responses carry a session token. The lock services are included, because a new lock holder must see the previous
-/// holder's writes.
-const SEEN: [&str; 5] =
-    ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/", headers::EXECUTE];
-/// The size limit of a request to the admin service, equal to the limit of its decoder.
-const ADMIN_REQUEST_BYTES_MAX: usize = (4 << 20) + PREFIX_BYTES;
+const NO_API: &str = "the metrics port serves no API: use the port of --listen-client-urls";
 const ENCODING: &str = "grpc-encoding";
 const ENCODINGS_TAKEN: &str = "grpc-accept-encoding";
 
@@ -94,18 +88,41 @@ pub(crate) struct Gated {
     pub handle: Handle,
     pub gateway: Arc<gateway::GatewayOptions>,
     pub recorder: Arc<Recorder>,
-    pub is_admin_port: bool,
+    pub port: PortKind,
+    /// Identifies callers before their calls reach a service. Its caller is the system on the admin port.
+    pub port_call: Arc<Call<()>>,
 }
 
 impl Gated {
+    /// Returns the RPC at a gRPC path, if this port serves it.
+    fn rpc_at(&self, uri: &Uri) -> Option<&'static Rpc> {
+        Rpc::at(uri.path()).filter(|rpc| rpc.ports.contains(&self.port))
+    }
+
+    /// Moves an anonymous connection to the budgets of its port if `request` is a gRPC call with valid credentials.
+    pub(super) fn identify_connection(&self, request: Request<Body>) -> Request<Body> {
+        if judge(&request) != GateVerdict::Call || self.rpc_at(request.uri()).is_none() {
+            return request;
+        }
+        let (parts, body) = request.into_parts();
+        if let Ok(mut client) = ClientContext::of(&parts.extensions) {
+            charge_presented_user(&self.port_call, &parts, &mut client);
+        }
+        Request::from_parts(parts, body)
+    }
+
     /// Opens the audit record of a call to `method`, and makes the record available to the later middleware layers.
-    fn open_record(&self, method: Option<&'static RecordedMethod>, request: &mut Request<Body>) -> Option<RecordGuard> {
-        let actor = self.is_admin_port.then(|| request.headers().get("x-quorate-actor").cloned()).flatten();
-        let (method, extensions) = (method?, request.extensions());
+    fn open_record(&self, method: &'static Rpc, request: &mut Request<Body>) -> Option<RecordGuard> {
+        if method.class == RequestClass::Unlogged || self.port == PortKind::Metrics {
+            return None;
+        }
+        let is_admin_port = self.port == PortKind::Admin;
+        let actor = is_admin_port.then(|| request.headers().get("x-quorate-actor").cloned()).flatten();
+        let extensions = request.extensions();
         let protocol = extensions.get::<PlainHttp>().map_or("grpc", |plain| plain.protocol);
         let client = extensions.get::<ClientContext>()?;
         let mut record = RequestRecord::new(method, client.origin.clone());
-        (record.protocol, record.is_admin_port, record.actor) = (protocol, self.is_admin_port, actor);
+        (record.protocol, record.is_admin_port, record.actor) = (protocol, is_admin_port, actor);
         if let CallRights::Participant(name) = &client.rights {
             record.cluster = name.upgrade().map(|name| name.to_string());
         }
@@ -116,34 +133,11 @@ impl Gated {
 
     /// Records a call that is refused before it reaches its service.
     pub(super) fn record_refusal(&self, request: &mut Request<Body>, refusal: &Status) {
-        let method = RecordedMethod::at(gateway::method(request.uri()).unwrap_or(request.uri().path()));
-        if let Some(record) = self.open_record(method, request) {
+        let method = gateway::method(request.uri()).or_else(|| Rpc::at(request.uri().path()));
+        if let Some(record) = method.and_then(|method| self.open_record(method, request)) {
             record.refuse(refusal);
         }
     }
-}
-
-/// Adds an admin request to its audit record. The memory budget layer does this for the other services, but the admin service bypasses
-/// that layer.
-fn with_recorded_admin_request(request: Request<Body>, record: &RecordGuard) -> Request<Body> {
-    let open = record.open.clone();
-    {
-        let mut record = open.lock();
-        record.set_caller(&quorate_state::Caller::System);
-        record.is_privileged = true;
-    }
-    request.map(|body| {
-        let reading = async move {
-            let collected = Limited::new(body, ADMIN_REQUEST_BYTES_MAX).collect().await.map_err(Status::from_error)?;
-            let whole = collected.to_bytes();
-            let length = whole.get(1..PREFIX_BYTES).map_or(usize::MAX, |mut length| length.get_u32() as usize);
-            if let Some(message) = whole.get(PREFIX_BYTES..).and_then(|rest| rest.get(..length)) {
-                open.lock().add_request(whole.slice_ref(message));
-            }
-            Ok::<_, Status>(Frame::data(whole))
-        };
-        Body::new(StreamBody::new(futures::stream::once(reading)))
-    })
 }
 
 /// Returns a session token for the latest state of this member. The token covers any response that is sent now, because each state is
@@ -182,11 +176,7 @@ impl Service<Request<Body>> for Gated {
             return Box::pin(std::future::ready(Ok(refusal)));
         }
         match judge(&request) {
-            GateVerdict::Plain if let Some(method) = gateway::method(request.uri()) => {
-                let carrying = gateway::carry(self.clone(), method, request);
-                return Box::pin(async move { Ok(carrying.await) });
-            }
-            GateVerdict::Plain => return Box::pin(self.routes.call(request)),
+            GateVerdict::Plain => return self.serve_plain(request),
             GateVerdict::Refused(code, why) => {
                 tracing::debug!(path = request.uri().path(), "refused a request: {}", why.trim_end());
                 let refused = (code, why).into_response().map(Body::new);
@@ -194,29 +184,55 @@ impl Service<Request<Body>> for Gated {
             }
             GateVerdict::Call => {}
         }
-        let path = request.uri().path();
+        let Some(rpc) = self.rpc_at(request.uri()) else {
+            let refusal = match self.port {
+                PortKind::Metrics => Status::unimplemented(NO_API),
+                _ => unknown(request.uri(), &self.calls),
+            };
+            self.record_refusal(&mut request, &refusal);
+            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+        };
         if let Some(refusal) = outdated_login::refusal(&request)
-            .or_else(|| headers::refusal(path, request.headers()))
-            .or_else(|| quarantine::refusal(&self.handle.shared, path))
+            .or_else(|| headers::refusal(rpc, request.headers()))
+            .or_else(|| quarantine::refusal(&self.handle.shared, rpc))
         {
             self.record_refusal(&mut request, &refusal);
             return Box::pin(std::future::ready(Ok(refusal.into_http())));
         }
-        match catch_up::needed_read(&self.handle, path) {
-            Some(read) => Box::pin(self.clone().call_after(read, request)),
-            None => self.serve_call(request),
+        match catch_up::needed_read(&self.handle, rpc) {
+            Some(read) => Box::pin(self.clone().call_after(read, rpc, request)),
+            None => self.serve_call(rpc, request),
         }
     }
 }
 
 impl Gated {
+    fn serve_plain(&mut self, request: Request<Body>) -> ResponseFuture {
+        match gateway::method(request.uri()) {
+            Some(rpc) if rpc.ports.contains(&self.port) => {
+                let carrying = gateway::carry(self.clone(), rpc, request);
+                Box::pin(async move { Ok(carrying.await) })
+            }
+            Some(_) => {
+                let refusal = Status::not_found(NO_API);
+                Box::pin(std::future::ready(Ok(gateway::refusal(&refusal))))
+            }
+            None => plain::serve(self.routes.clone(), request),
+        }
+    }
+
     /// Completes `read`, and then checks the call again, because the new state can quarantine this member.
-    async fn call_after(mut self, read: ReadLevel, mut request: Request<Body>) -> Result<Response<Body>, Infallible> {
-        let (uri, headers) = (request.uri().clone(), request.headers().clone());
+    async fn call_after(
+        mut self,
+        read: ReadLevel,
+        rpc: &Rpc,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, Infallible> {
+        let headers = request.headers().clone();
         let shared = &self.handle.shared;
-        let leader_loss = LeaderLoss::of(uri.path(), &headers, shared.election_timeout);
+        let leader_loss = LeaderLoss::of(rpc, &headers, shared.election_timeout);
         let completed = tokio::select! {
-            completed = catch_up::complete(&self.handle, read, uri.path(), headers) => completed,
+            completed = catch_up::complete(&self.handle, read, rpc, headers) => completed,
             () = LeaderLoss::expires(leader_loss, shared) => Err(status::no_leader()),
         };
         if let Err(refusal) = completed {
@@ -226,22 +242,21 @@ impl Gated {
         self.call(request).await
     }
 
-    fn serve_call(&mut self, mut request: Request<Body>) -> ResponseFuture {
+    fn serve_call(&mut self, rpc: &'static Rpc, mut request: Request<Body>) -> ResponseFuture {
+        if let Some(refusal) = outdated_login::revocation(&self.handle.shared.state, &request) {
+            self.record_refusal(&mut request, &refusal);
+            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+        }
         // As in etcd, a response is compressed only if the request is compressed. `grpc-accept-encoding` does not show that the client
         // wants compression, because most libraries advertise every encoding that they support.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }
         let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.handle.shared.clone());
-        let record = self.open_record(RecordedMethod::at(uri.path()), &mut request);
-        if let Some(record) =
-            record.as_ref().filter(|_| self.is_admin_port && uri.path().starts_with("/quorate.admin."))
-        {
-            request = with_recorded_admin_request(request, record);
-        }
+        let record = self.open_record(rpc, &mut request);
         let mut call = ObservedCall { counted: calls.begin(uri.path()), record };
         let sent = request.headers().get(headers::SESSION).and_then(|token| token.to_str().ok()?.parse().ok());
-        let leader_loss = LeaderLoss::of(uri.path(), request.headers(), shared.election_timeout);
+        let leader_loss = LeaderLoss::of(rpc, request.headers(), shared.election_timeout);
         let answering = match self.kv.as_mut().filter(|_| uri.path().starts_with("/etcdserverpb.KV/")) {
             Some(kv) => Either::Left(kv.call(request)),
             None => Either::Right(self.routes.call(request)),
@@ -254,12 +269,12 @@ impl Gated {
             if let Some(known) = reworded(answer.headers(), &uri, &calls) {
                 answer = known.into_http();
             }
-            if SEEN.iter().any(|service| uri.path().starts_with(service))
+            if rpc.supports(header_flags::TOKEN)
                 && let Some(token) = session_token(&shared, sent)
             {
                 answer.headers_mut().insert(headers::SESSION, token);
             }
-            answer = quarantine::guard_stream(shared, uri.path(), answer);
+            answer = quarantine::guard_stream(shared, rpc, answer);
             if let Some(code) = code_in(answer.headers()) {
                 call.end(code, answer.headers());
                 return Ok(answer);

@@ -15,29 +15,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::request::{headers, status};
+use crate::api::rpcs::{Rpc, WithoutLeader};
 use crate::engine::handle::{CallError, Shared};
 use crate::features::member_refusals::REQUIRE_LEADER_HEADER;
-
-pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// Calls that change nothing.
-const READS: [&str; 6] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/v3electionpb.Election/Leader",
-];
-/// Calls that wait in a lock or election queue, and that leave the queue when they are cancelled.
-const QUEUED: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
-/// Streams that can be idle indefinitely. etcd's `Watch` is not listed, because a watch message can span several frames and must not be
-/// interrupted. That stream handles the loss of the leader itself.
-const IDLE_STREAMS: [&str; 4] = [
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/v3electionpb.Election/Observe",
-    "/quorate.v1.Transactions/Watch",
-    "/quorate.v1.Archive/ReadLog",
-];
 
 /// How long a call waits for a new leader if the call is cheap for the client to repeat.
 fn short_grace(election_timeout: Duration) -> Duration {
@@ -72,21 +52,20 @@ pub(super) struct LeaderLoss {
 
 impl LeaderLoss {
     /// Returns how the call is ended if the leader is lost, or `None` if the call keeps waiting for a leader.
-    pub(super) fn of(path: &str, metadata: &HeaderMap, election_timeout: Duration) -> Option<LeaderLoss> {
+    pub(super) fn of(rpc: &Rpc, metadata: &HeaderMap, election_timeout: Duration) -> Option<LeaderLoss> {
         let has_request_id = metadata.contains_key(headers::REQUEST_ID);
         if !has_request_id && !requires_leader(metadata) {
             return None;
         }
-        let (is_read, is_idle_stream) = (READS.contains(&path), IDLE_STREAMS.contains(&path));
-        let grace = match path {
-            WATCH => watch_grace(metadata, election_timeout)?,
-            _ if has_request_id || is_read => short_grace(election_timeout),
+        let grace = match rpc.without_leader {
+            WithoutLeader::Watch => watch_grace(metadata, election_timeout)?,
+            behavior if has_request_id || behavior == WithoutLeader::Fail => short_grace(election_timeout),
             _ => long_grace(election_timeout),
         };
         Some(LeaderLoss {
             grace,
-            may_have_effect: !(is_read || is_idle_stream || path == WATCH || QUEUED.contains(&path)),
-            is_idle_stream,
+            may_have_effect: rpc.without_leader == WithoutLeader::Doubt,
+            is_idle_stream: rpc.without_leader == WithoutLeader::End,
         })
     }
 
@@ -157,7 +136,7 @@ mod tests {
 
     #[test]
     fn leader_loss_ends_a_call_early_only_if_it_requires_a_leader_or_has_a_request_id() {
-        let (put, range, lock) = ("/etcdserverpb.KV/Put", READS[0], QUEUED[0]);
+        let (put, range, lock) = ("/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/v3lockpb.Lock/Lock");
         for (path, header, value, expected) in [
             (put, "user-agent", "true", None),
             (put, "hasleader", "false", None),
@@ -168,7 +147,7 @@ mod tests {
         ] {
             let mut metadata = HeaderMap::new();
             metadata.insert(header, HeaderValue::from_static(value));
-            let loss = LeaderLoss::of(path, &metadata, Duration::from_millis(150));
+            let loss = LeaderLoss::of(Rpc::at(path).unwrap(), &metadata, Duration::from_millis(150));
             assert_eq!(loss.map(|loss| (loss.grace.as_millis(), loss.may_have_effect)), expected, "{path} {header}");
         }
     }

@@ -3,6 +3,7 @@
 pub(crate) mod authentication;
 pub(crate) mod authority;
 pub(crate) mod budgeted;
+mod buffers;
 pub(crate) mod calls;
 mod catch_up;
 pub(crate) mod compression;
@@ -14,6 +15,7 @@ pub(crate) mod leader_loss;
 mod outbound;
 mod outdated_login;
 mod oversized;
+mod plain;
 pub(crate) mod quarantine;
 pub(crate) mod schema;
 pub(crate) mod server;

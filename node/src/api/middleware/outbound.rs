@@ -1,6 +1,7 @@
 //! Charges a call for its memory until the last byte of its response has left the HTTP layer.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -60,9 +61,9 @@ impl CallMemory {
         kind: BudgetKind,
         headers: &HeaderMap,
     ) -> Result<Arc<Self>, Status> {
-        let headers = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES);
-        let base_bytes = CALL_BYTES + headers.sum::<usize>();
+        let base_bytes = CALL_BYTES + header_bytes(headers);
         let (request, unsent) = (account.reserve(kind, base_bytes)?, account.open(BudgetKind::Responses));
+        account.connection.calls.fetch_add(1, Relaxed);
         Ok(Arc::new(CallMemory { base_bytes, request, unsent, sent: Notify::new() }))
     }
 
@@ -125,6 +126,17 @@ impl CallMemory {
             OverBudget::Refuse | OverBudget::Send => exhausted.into(),
         })
     }
+}
+
+impl Drop for CallMemory {
+    fn drop(&mut self) {
+        self.account().connection.calls.fetch_sub(1, Relaxed);
+    }
+}
+
+/// The memory of decoded headers.
+pub(super) fn header_bytes(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES).sum()
 }
 
 fn with_trailers(chunks: ResponseChunks) -> Body {

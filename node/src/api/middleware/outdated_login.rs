@@ -8,15 +8,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
-use quorate_state::StateReader;
+use quorate_state::auth::ROOT;
+use quorate_state::quota::tenant_name;
+use quorate_state::{AuthError, StateReader};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
-use super::leader_loss::WATCH;
+use super::budgeted::ClientContext;
 use crate::api::request::status;
 use crate::system::tasks;
 
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection with a replaced login is drained at this age, so that it picks up a new certificate before the login is deleted.
 const REPLACED_AGE_MAX: Duration = Duration::from_secs(10);
@@ -65,6 +68,17 @@ struct DeletedLogin;
 /// clients retry.
 pub(super) fn refusal<B>(request: &Request<B>) -> Option<Status> {
     request.extensions().get::<DeletedLogin>().map(|_| status::deleted_login())
+}
+
+/// Refuses the certificate of a login that the operator has deleted, after authentication was turned off. The operator
+/// creates root when it first enables authentication. Before that, applications may rely on a replaced certificate.
+pub(super) fn revocation<B>(state: &StateReader, request: &Request<B>) -> Option<Status> {
+    let certificate = request.extensions().get::<ClientContext>()?.origin.certificate.as_ref();
+    let login = certificate.filter(|login| tenant_name(login) != **login)?;
+    let overview = state.overview();
+    let users = overview.catalog().auth();
+    let is_revoked = !users.is_enabled() && users.user(ROOT).is_some() && users.user(login).is_none();
+    is_revoked.then(|| status::of_auth(AuthError::PermissionDenied))
 }
 
 impl ConnectionLogin {

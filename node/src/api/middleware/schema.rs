@@ -20,7 +20,7 @@ pub(crate) static TYPES: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 /// Whether a decoded message of this type can be much larger than its encoding.
-pub(super) fn can_expand(kind: &MessageDescriptor) -> bool {
+pub(crate) fn can_expand(kind: &MessageDescriptor) -> bool {
     kind.fields().any(|field| field.is_list() || field.kind().as_message().is_some())
 }
 

@@ -1,12 +1,15 @@
 //! Serves HTTP/1 and HTTP/2 on accepted connections. tonic's own server cannot upgrade a connection to WebSocket.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use bytes::Bytes;
+use futures::{StreamExt, TryFutureExt};
 use http::{Request, Response, Version};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -20,8 +23,11 @@ use tracing::Instrument;
 
 use super::authority::Tolerant;
 use super::budgeted::{ClientContext, expose_rights};
+use super::buffers::{ConsumedData, STREAM_BYTES, in_turns};
+use super::direct::ResponseFuture;
 use super::gate::{Gated, is_grpc};
 use super::gateway;
+use super::outbound::header_bytes;
 use super::outdated_login::LoginWatch;
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
@@ -60,8 +66,7 @@ pub(super) struct ShutdownGuard {
     exiting: watch::Receiver<bool>,
 }
 
-/// Serves connections until `leave` completes and the last connection is closed. `shares` is set on client ports, which refuse a
-/// connection that the memory budget cannot cover.
+/// Serves connections until `leave` completes and the last connection is closed. `shares` is set on client ports.
 pub(crate) async fn serve_on(
     incoming: AcceptedConnections,
     routes: Gated,
@@ -69,14 +74,12 @@ pub(crate) async fn serve_on(
     leave: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let shutdown = watch::Sender::new(());
-    let connection_bytes = shares.as_ref().map_or(0, |shares| shares.connection_bytes);
     let logins = shares.is_some().then(|| LoginWatch::start(routes.handle.shared.state.clone()));
     let mut incoming = Box::pin(incoming.take_until(leave));
     while let Some(accepted) = incoming.next().await {
         let owner = shares.as_ref().map(ConnectionShares::open);
-        let account = ClientAccount::new(routes.handle.memory().budgets().clone());
-        if let (Ok(stream), Ok(memory)) = (accepted, account.reserve(BudgetKind::Connections, connection_bytes)) {
-            let stream = Tolerant::new(stream, routes.calls.clone(), memory);
+        if let Ok(stream) = accepted {
+            let stream = Tolerant::new(stream, routes.calls.clone());
             tasks::spawn(serve_connection(
                 stream,
                 owner,
@@ -101,6 +104,7 @@ async fn serve_connection(
 ) {
     let client = ClientContext { owner: owner.clone(), ..stream.connect_info() };
     let ShutdownGuard { listener: mut shutdown, mut exiting } = guard.clone();
+    let account = client.account.clone();
     let state = routes.handle.shared.state.clone();
     let evicted = async {
         match &owner {
@@ -121,27 +125,12 @@ async fn serve_connection(
         if request.version() == Version::HTTP_11 {
             request.extensions_mut().insert(guard.clone());
         }
-        let span = tracing::debug_span!("request", path = request.uri().path());
         if let Some(login) = login {
             login.mark(&mut request);
         }
-        Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span))
+        begin(&routes, &client.account, request)
     });
-    let mut builder = Builder::new(TokioExecutor::new());
-    // The header read timeout also closes idle connections. With the default of 30 s, a connection could be closed just as a client
-    // that polls every 30 s sends its request.
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .keep_alive_interval(KEEPALIVE_EVERY)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .max_header_list_size(METADATA_BYTES_MAX)
-        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
-        .max_local_error_reset_streams(None);
+    let builder = builder();
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let served = async {
         tokio::select! {
@@ -160,13 +149,72 @@ async fn serve_connection(
         drop(exiting.wait_for(|is_exiting| *is_exiting).await);
         tokio::time::sleep(LAST_RESPONSES).await;
     };
+    let served = pin!(served);
     let ended = tokio::select! {
         biased;
-        ended = served => ended,
+        ended = in_turns(&account, served) => ended,
         () = exited => Ok(()),
+        () = account.evicted() => Ok(()),
     };
     if let Err(error) = ended {
         tracing::debug!("a connection failed: {error}");
+    }
+}
+
+fn builder() -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    // The header read timeout also closes idle connections. With the default of 30 s, a connection could be closed just as a client
+    // that polls every 30 s sends its request.
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
+    // Otherwise, the library copies each response to a buffer that no budget covers.
+    builder.http1().writev(true);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .keep_alive_interval(KEEPALIVE_EVERY)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .max_header_list_size(METADATA_BYTES_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(None);
+    builder
+}
+
+/// Reports the request data that the handler takes, which the connection's buffers then no longer hold.
+fn counting_consumed(body: Incoming, consumed: Arc<ConsumedData>) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        consumed.add(frame.data_ref().map_or(0, Bytes::len));
+        frame
+    }))
+}
+
+fn holding(body: Body, consumed: Arc<ConsumedData>) -> Body {
+    Body::new(body.map_err(move |error| {
+        let _held_by_the_body = &consumed;
+        error
+    }))
+}
+
+/// Does the work that must precede the next read from the connection, and returns the rest.
+fn begin(routes: &Gated, account: &Arc<ClientAccount>, request: Request<Incoming>) -> ResponseFuture {
+    let span = tracing::debug_span!("request", path = request.uri().path());
+    let consumed = ConsumedData::new(account);
+    let mut request = expose_rights(request.map(|body| counting_consumed(body, consumed.clone())));
+    if account.is_anonymous() {
+        request = routes.identify_connection(request);
+    }
+    // A request can wait before it is admitted, and the charge for its stream covers only small headers.
+    let bytes = header_bytes(request.headers()) + request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    let memory = (bytes > STREAM_BYTES / 2).then(|| account.without_login().reserve(BudgetKind::Requests, bytes));
+    match memory.transpose().map_err(Status::from) {
+        Ok(memory) => Box::pin(respond(routes.clone(), request).instrument(span).map_ok(|response| {
+            drop(memory);
+            response.map(|body| holding(body, consumed))
+        })),
+        Err(refused) if is_grpc(request.headers()) => Box::pin(ready(Ok(refused.into_http()))),
+        Err(refused) => Box::pin(ready(Ok(gateway::refusal(&refused)))),
     }
 }
 

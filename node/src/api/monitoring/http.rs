@@ -91,7 +91,7 @@ pub(crate) async fn unknown_path(uri: Uri, headers: HeaderMap) -> Response {
     let why = match uri.path().split('/').nth(1) {
         Some("v3" | "v3beta" | "v3alpha") => return gateway::no_such_call(&uri).into_response(),
         Some("v2") => "the v2 API is not supported: use the v3 API",
-        _ => "this port serves /health, /livez, /readyz, /metrics and /version, and gRPC for clients",
+        _ => "this port serves /health, /livez, /readyz, /metrics and /version",
     };
     (StatusCode::NOT_FOUND, format!("404: {} not found; {why}\n", uri.path())).into_response()
 }

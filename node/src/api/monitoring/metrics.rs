@@ -26,6 +26,7 @@ use crate::features::registers::Registers;
 use crate::features::transactions::unix_ms;
 use crate::system::clock;
 use crate::system::durations::seconds;
+use crate::system::port::PortKind;
 use crate::tls::ListenerGroup;
 use crate::transport::PeerTraffic;
 
@@ -357,7 +358,14 @@ fn peers(page: &mut Page, traffic: &[(MemberId, Arc<PeerTraffic>)]) {
 }
 
 fn client_memory(page: &mut Page, api: &Call<MonitoringApi>) {
-    let usage = api.handle().memory().budgets().usage();
+    let memory = api.handle().memory();
+    let anonymous = PortKind::ALL.map(|port| ([("port", port.name())], memory.budgets(port).anonymous_usage()));
+    let family = page.gauges("quorate_anonymous_memory_bytes", "Memory reserved for connections without a login.");
+    anonymous.iter().for_each(|(labels, (bytes, _))| family.add(labels, *bytes));
+    let help = "Connections without a login that were closed to make room for others.";
+    let family = page.counters("quorate_anonymous_evictions_total", help);
+    anonymous.iter().for_each(|(labels, (_, evictions))| family.add(labels, *evictions));
+    let usage = memory.budgets(PortKind::Client).usage();
     let family = page.gauges("quorate_client_memory_bytes", "Memory reserved for clients, by budget.");
     for (budget, bytes, _) in usage {
         family.add(&[("budget", budget)], bytes);

@@ -31,7 +31,8 @@ use quorate_proto::quorate::v1::SlowRequest;
 use tonic::Code;
 
 use super::page::Page;
-use crate::api::request::record::{RequestClass, RequestRecord};
+use crate::api::request::record::RequestRecord;
+use crate::api::rpcs::{KeyLayout, KeyUse, RequestClass};
 use crate::config::logging::{AuditLogLevel, LoggingArgs};
 use crate::features::transactions::unix_ms;
 use crate::system::bounded::push_bounded;
@@ -123,26 +124,22 @@ impl RequestLogPolicy {
             RequestClass::Write if record.is_admin_port => return Some(RecordQueue::Data),
             RequestClass::Write => AuditLogLevel::Writes,
             RequestClass::Read | RequestClass::Status => AuditLogLevel::All,
+            RequestClass::Unlogged => return None,
         };
         (self.level >= level && self.matches_prefixes(record)).then_some(RecordQueue::Data)
     }
 
-    /// Whether the request touches any of the audited key prefixes. A write without keys always matches, because it can affect any key.
-    /// For example, revoking a lease deletes its keys.
+    /// Whether the request can touch any of the audited key prefixes. A write without keys always matches.
     fn matches_prefixes(&self, record: &RequestRecord) -> bool {
-        if self.prefixes.is_empty() {
-            return true;
-        }
-        let (mut has_keys, mut overlaps) = (false, false);
-        record.visit_keys(&mut |used| {
-            has_keys = true;
-            overlaps |= self.prefixes.iter().any(|prefix| used.overlaps(prefix.as_bytes()));
-        });
-        overlaps || (!has_keys && record.method.class == RequestClass::Write)
+        let overlaps = |used: &KeyUse| self.prefixes.iter().any(|prefix| used.overlaps(prefix.as_bytes()));
+        self.prefixes.is_empty()
+            || record.method.keys == KeyLayout::Unnamed
+            || record.keys.iter().any(overlaps)
+            || (record.keys.is_empty() && record.method.class == RequestClass::Write)
     }
 
     fn is_slow(&self, record: &RequestRecord) -> bool {
-        self.is_slow_after(record.duration) && !record.method.is_open_ended
+        self.is_slow_after(record.duration) && !record.method.is_open_ended()
     }
 
     fn is_slow_after(&self, duration: Duration) -> bool {
@@ -163,10 +160,12 @@ struct RequestLogState {
     queues: [(Log, AtomicU64); QUEUES.len()],
     logins: [AtomicU64; LOGIN_RESULTS.len()],
     recent_slow: Mutex<VecDeque<SlowRequest>>,
+    /// The number of dropped audit records that a warning has reported.
+    reported_drops: AtomicU64,
 }
 
 fn slow_request(record: &RequestRecord) -> SlowRequest {
-    let (key, stages) = (record.main_key().map_or(&[][..], |main| main.key), record.stages.clone().unwrap_or_default());
+    let (key, stages) = (record.main_key().0, record.stages.clone().unwrap_or_default());
     SlowRequest {
         time_ms: unix_ms(),
         operation: record.method.operation.clone(),
@@ -200,6 +199,7 @@ impl RequestLogs {
             queues: QUEUES.map(queue),
             logins: Default::default(),
             recent_slow: Mutex::default(),
+            reported_drops: AtomicU64::new(0),
         }))
     }
 
@@ -230,15 +230,31 @@ impl RequestLogs {
         locked(&self.0.recent_slow).iter().cloned().collect()
     }
 
+    fn dropped(&self, is_slow_log: bool) -> u64 {
+        let (audit, slow) = self.0.queues.split_at(RecordQueue::Slow as usize);
+        if is_slow_log { slow } else { audit }.iter().map(|(log, _)| log.dropped()).sum()
+    }
+
+    /// Describes the audit records that were dropped since the last call, if there are any.
+    pub(crate) fn take_drop_report(&self) -> Option<String> {
+        let total = self.dropped(false);
+        let count = total.saturating_sub(self.0.reported_drops.swap(total, Ordering::Relaxed));
+        (count > 0).then(|| {
+            format!(
+                "the audit log is incomplete: {count} more records could not be written; check that each output of \
+                 --audit-log-outputs exists, has space and keeps up"
+            )
+        })
+    }
+
     fn enqueue(&self, queue: RecordQueue, record: &RequestRecord) {
         let is_slow_log = queue == RecordQueue::Slow;
-        let (audit, slow) = self.0.queues.split_at(RecordQueue::Slow as usize);
         let context = LineContext {
             time: SystemTime::now(),
             member: &self.0.member,
             is_slow_log,
             is_denial: is_denied(record) || queue == RecordQueue::Quota,
-            dropped: if is_slow_log { slow } else { audit }.iter().map(|(log, _)| log.dropped()).sum(),
+            dropped: self.dropped(is_slow_log),
         };
         let (log, records) = &self.0.queues[queue as usize];
         records.fetch_add(1, Ordering::Relaxed);

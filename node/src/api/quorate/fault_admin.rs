@@ -14,6 +14,8 @@ use tonic::{Request, Response, Status};
 use crate::api::VERSION;
 use crate::api::quorate::admin::NEVER_MS;
 use crate::system::connections::ConnectionSlots;
+use crate::system::memory::budget::ClientBudgets;
+use crate::system::port::PortKind;
 use crate::system::tasks;
 use crate::tls::{self, Listener, ListenerGroup, Mode};
 
@@ -61,8 +63,14 @@ async fn answer(
     }
     let served = async {
         let slots = Arc::new(ConnectionSlots::new(CONNECTIONS_MAX));
-        let incoming =
-            tls::incoming(socket, (group, mode), crate::api::KEEPALIVE_EVERY, tls::AcceptGate::open(), slots);
+        let incoming = tls::incoming(
+            socket,
+            (group, mode),
+            crate::api::KEEPALIVE_EVERY,
+            tls::AcceptGate::open(),
+            slots,
+            ClientBudgets::of(PortKind::Admin),
+        );
         let server = Server::builder().add_service(AdminServer::new(fault));
         server.serve_with_incoming_shutdown(incoming, async { drop(ended.await) }).await?;
         anyhow::Ok(())

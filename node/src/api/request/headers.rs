@@ -9,6 +9,8 @@ use axum::http::{HeaderMap, HeaderName};
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use crate::api::rpcs::{Rpc, header_flags};
+
 pub(crate) const PREFIX: &str = "quorate-";
 
 /// The consistency level of a read.
@@ -52,51 +54,21 @@ pub(crate) const ALLOW_COMMITTING: &str = "allow-committing";
 
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";
 
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-const PUT: &str = "/etcdserverpb.KV/Put";
-const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
-const TXN: &str = "/etcdserverpb.KV/Txn";
-const COMPACT: &str = "/etcdserverpb.KV/Compact";
-pub(crate) const EXECUTE: &str = "/quorate.v1.Transactions/Execute";
-const LOCK: &str = "/v3lockpb.Lock/Lock";
-const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
-const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
-const CHANGES: &str = "/quorate.v1.History/Changes";
-
-/// The calls that honor each header. The handler of a call then checks whether the header is valid for the specific request.
-const HONOURED_BY: &[(&str, &[&str])] = &[
-    (CONSISTENCY, &[RANGE, RANGE_STREAM, TXN, SNAPSHOT, CHANGES]),
-    (SESSION, &[RANGE, RANGE_STREAM, PUT, DELETE_RANGE, TXN, COMPACT, EXECUTE]),
-    (FENCE, &[PUT, DELETE_RANGE, TXN, EXECUTE]),
-    (REQUEST_ID, &[PUT, DELETE_RANGE, TXN]),
-    (ACK, &[PUT, DELETE_RANGE, TXN]),
-    (ACK_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),
-    (ON_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),
-    (LOCK_LIMIT, &[LOCK, CAMPAIGN]),
-    (LOCK_WAIT, &[LOCK, CAMPAIGN]),
-];
-
-/// Calls that change no keys, or the beginnings of their paths. They ignore the headers of a replication policy, so that a client can
-/// send those with every call. A later write with a policy also replicates the lease that it uses.
-const WITHOUT_POLICY: [&str; 13] = [
-    RANGE,
-    SNAPSHOT,
-    "/etcdserverpb.Auth/Authenticate",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Watch/",
-    "/grpc.health.",
-    "/v3electionpb.Election/Leader",
-    "/v3electionpb.Election/Observe",
+/// Each request header, with the flag of the calls that honor it. Their handlers check its value.
+const SUPPORTED: [(&str, header_flags::HeaderFlags); 9] = [
+    (CONSISTENCY, header_flags::LEVEL),
+    (SESSION, header_flags::SESSION),
+    (FENCE, header_flags::FENCE),
+    (REQUEST_ID, header_flags::ID),
+    (ACK, header_flags::ACK),
+    (ACK_TIMEOUT, header_flags::ACK),
+    (ON_TIMEOUT, header_flags::ACK),
+    (LOCK_LIMIT, header_flags::LOCK),
+    (LOCK_WAIT, header_flags::LOCK),
 ];
 
 /// The error for a call with an unknown, unsupported or repeated header.
-pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
+pub(crate) fn refusal(rpc: &Rpc, headers: &HeaderMap) -> Option<Status> {
     headers.keys().filter(|name| is_ours(name)).find_map(|name| {
         let is_doubled = headers.get_all(name).iter().nth(1).is_some();
         let doubled = || {
@@ -104,7 +76,7 @@ pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
                 "{name}: the header is given twice, so nothing was done: send the header only once"
             ))
         };
-        why_not_honoured(path, name.as_str()).or_else(|| is_doubled.then(doubled))
+        why_not_honoured(rpc, name.as_str()).or_else(|| is_doubled.then(doubled))
     })
 }
 
@@ -130,24 +102,23 @@ pub(crate) fn grpc_timeout(text: &str) -> Option<Duration> {
     Some(one * number)
 }
 
-fn why_not_honoured(path: &str, name: &str) -> Option<Status> {
-    let Some((_, calls)) = HONOURED_BY.iter().find(|(known, _)| *known == name) else {
-        let known: Vec<&str> = HONOURED_BY.iter().map(|(known, _)| *known).collect();
+fn why_not_honoured(rpc: &Rpc, name: &str) -> Option<Status> {
+    let Some((_, flag)) = SUPPORTED.iter().find(|(known, _)| *known == name) else {
+        let known: Vec<&str> = SUPPORTED.iter().map(|(known, _)| *known).collect();
         let known = known.join(", ");
         return Some(Status::invalid_argument(format!(
             "{name}: there is no such header; the supported headers are {known}"
         )));
     };
-    let is_ignored =
-        [ACK, ACK_TIMEOUT, ON_TIMEOUT].contains(&name) && WITHOUT_POLICY.iter().any(|call| path.starts_with(call));
-    if calls.contains(&path) || is_ignored {
+    if rpc.supports(*flag) || (*flag == header_flags::ACK && rpc.supports(header_flags::NO_ACK)) {
         return None;
     }
     let short = |path: &str| path.rsplit_once('.').map_or(path, |(_, short)| short).replace('/', ".");
-    let calls: Vec<String> = calls.iter().map(|path| short(path)).collect();
+    let calls: Vec<String> =
+        Rpc::all().iter().filter(|rpc| rpc.supports(*flag)).map(|rpc| short(&rpc.operation)).collect();
     Some(Status::invalid_argument(format!(
         "{name}: {} does not honour it, so nothing was done; {} do",
-        short(path),
+        short(&rpc.operation),
         calls.join(", ")
     )))
 }
@@ -174,6 +145,13 @@ pub(crate) fn take_ours(headers: &mut HeaderMap) -> HeaderMap {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const RANGE: &str = "/etcdserverpb.KV/Range";
+    const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+
+    fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
+        super::refusal(Rpc::at(path).unwrap(), headers)
+    }
 
     #[test]
     fn an_unsupported_header_is_rejected_by_name() {

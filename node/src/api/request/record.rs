@@ -1,11 +1,8 @@
 //! The record of one request, which feeds the audit log, the slow-request log and load accounting.
 //!
 //! The first middleware layer (`gate`) opens a record for each call, and the other layers and the handler add to it. The record is
-//! completed when the response ends or the call is cancelled. The record keeps the encoded request, and the keys are extracted from it
-//! only when they are needed.
+//! completed when the response ends or the call is cancelled.
 
-mod keys;
-mod methods;
 mod stages;
 
 use std::fmt;
@@ -15,24 +12,22 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use prost::Message;
-use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::AlarmRequest;
 use quorate_state::{Caller, KeyRange};
 use tonic::{Code, Status};
 
-use super::wire_fields::{WireValue, fields};
 use crate::api::RequestLogs;
 #[cfg(feature = "spans")]
 use crate::api::monitoring::spans::{SpanWriter, TraceParent};
+use crate::api::rpcs::{KeyAction, KeyLayout, KeyUse, RequestClass, Rpc};
 use crate::features::load::{LoadSample, LoadService};
 use crate::tls::ConnectionOrigin;
-pub(crate) use keys::{KeyLayout, KeyUse};
-pub(crate) use methods::{RecordedMethod, RequestClass};
 pub(crate) use stages::RequestStages;
 
 /// What is known about one request. This type does not implement `Debug`, because the request message can contain values and passwords.
 #[derive(Clone)]
 pub(crate) struct RequestRecord {
-    pub method: &'static RecordedMethod,
+    pub method: &'static Rpc,
     pub origin: Arc<ConnectionOrigin>,
     /// `grpc`, `json` or `websocket`.
     pub protocol: &'static str,
@@ -47,6 +42,10 @@ pub(crate) struct RequestRecord {
     pub is_privileged: bool,
     /// The encoded request. It is empty if the call was refused before the request was read.
     pub message: Bytes,
+    /// The keys that the decoded request names.
+    pub keys: Vec<KeyUse>,
+    /// The ID of the cross-cluster transaction that the request began.
+    pub transaction: Option<String>,
     /// Whether this record describes only the start of a stream or a watcher, and not its completion.
     pub is_start: bool,
     pub code: Code,
@@ -78,7 +77,7 @@ pub(crate) struct RequestRecord {
 }
 
 impl RequestRecord {
-    pub(crate) fn new(method: &'static RecordedMethod, origin: Arc<ConnectionOrigin>) -> RequestRecord {
+    pub(crate) fn new(method: &'static Rpc, origin: Arc<ConnectionOrigin>) -> RequestRecord {
         RequestRecord {
             method,
             origin,
@@ -89,6 +88,8 @@ impl RequestRecord {
             cluster: None,
             is_privileged: false,
             message: Bytes::new(),
+            keys: Vec::new(),
+            transaction: None,
             is_start: false,
             code: Code::Ok,
             reason: None,
@@ -115,41 +116,32 @@ impl RequestRecord {
         match self.method.class {
             RequestClass::Write if self.is_foreign_lease => RequestClass::Admin,
             RequestClass::Write if self.method.keys == KeyLayout::Txn => {
-                let mut writes = false;
-                self.visit_keys(&mut |used| writes |= used.action.writes());
+                let writes = self.keys.iter().any(|used| used.action.writes());
                 if writes || self.message.is_empty() { RequestClass::Write } else { RequestClass::Read }
             }
             RequestClass::Admin if self.method.operation == "etcdserverpb.Maintenance/Alarm" => {
-                let mut actions = fields(&self.message).filter(|(number, _)| *number == 1);
-                let only_lists = actions.all(|(_, action)| matches!(action, WireValue::Number(0)));
+                let only_lists = AlarmRequest::decode(&self.message[..]).is_ok_and(|request| request.action == 0);
                 if only_lists { RequestClass::Status } else { RequestClass::Admin }
             }
             class => class,
         }
     }
 
-    pub(crate) fn visit_keys<'a>(&'a self, visit: &mut dyn FnMut(KeyUse<'a>)) {
-        if !self.message.is_empty() {
-            self.method.keys.visit(&self.message, KeyUse::NONE, visit);
-        }
-    }
-
     /// Whether `used` is a write that may have been executed. Returns false for a write in a branch that the `Txn` is known to have
     /// skipped.
-    pub(crate) fn may_write(&self, used: &KeyUse<'_>) -> bool {
+    pub(crate) fn may_write(&self, used: &KeyUse) -> bool {
         let skipped = self.succeeded.map(|succeeded| if succeeded { "failure" } else { "success" });
         used.action.writes() && Some(used.branch) != skipped
     }
 
-    /// Returns the first key that the request writes. If it writes no key, returns the first key that it names.
-    pub(crate) fn main_key(&self) -> Option<KeyUse<'_>> {
-        let mut main: Option<KeyUse<'_>> = None;
-        self.visit_keys(&mut |used| {
-            if main.is_none_or(|main| self.may_write(&used) && !self.may_write(&main)) {
-                main = Some(used);
-            }
-        });
-        main
+    /// Returns the first key that the request writes, or else the first that it names, with the end of its range. For
+    /// a lock or an election, returns its name.
+    pub(crate) fn main_key(&self) -> (&[u8], &[u8]) {
+        match self.keys.iter().find(|used| self.may_write(used)).or(self.keys.first()) {
+            Some(main) if self.method.keys.is_queue() => (main.key.strip_suffix(b"/").unwrap_or_default(), &[]),
+            Some(main) => (&main.key, &main.range_end),
+            None => (&[], &[]),
+        }
     }
 
     pub(crate) fn has_reason(&self, reason: &str) -> bool {
@@ -178,10 +170,13 @@ impl RequestRecord {
             // Keep only the first message of a unary call, even if it is empty, because the decoder uses only that message.
             Some(_) if self.has_message => {}
             // Copy the message, because a slice would keep the connection's buffer alive for the whole call.
-            Some(_) if self.method.is_open_ended => self.message = Bytes::copy_from_slice(&message),
+            Some(_) if self.method.is_open_ended() => self.message = Bytes::copy_from_slice(&message),
             Some(_) => self.message = message,
         }
-        self.has_message = true;
+        if !std::mem::replace(&mut self.has_message, true) {
+            // A request that cannot be decoded never reaches its handler.
+            self.keys = self.method.keys.decode(self.message.clone()).unwrap_or_default();
+        }
     }
 
     fn set_status(&mut self, code: Code, trailers: &HeaderMap) {
@@ -228,8 +223,8 @@ impl Recorder {
 
     fn account(&self, record: &mut RequestRecord, keys_visited: u64) {
         let (requests, bytes) = std::mem::take(&mut record.unaccounted);
-        if record.method.is_load && self.load.is_enabled() && (requests, bytes, keys_visited) != (0, 0, 0) {
-            let KeyUse { key, range_end, .. } = record.main_key().unwrap_or(KeyUse::NONE);
+        if record.method.is_load() && self.load.is_enabled() && (requests, bytes, keys_visited) != (0, 0, 0) {
+            let (key, range_end) = record.main_key();
             self.load.record(&LoadSample { requests, bytes, keys_visited, ..record.sample(key, range_end) });
         }
     }
@@ -307,7 +302,7 @@ impl RecordGuard {
             spans.write(parent, &record);
         }
         // Release the message now, because a task of the handler may keep the record alive.
-        record.message = Bytes::new();
+        (record.message, record.keys) = Default::default();
     }
 
     pub(crate) fn refuse(mut self, status: &Status) {
@@ -354,9 +349,9 @@ impl Requester {
     /// Records a watcher of the current stream as a separate request, with its start revision or its error.
     pub(crate) fn record_watcher(&self, range: &KeyRange, result: Result<i64, &Status>) {
         let Some(open) = &self.record else { return };
-        let request = RangeRequest { key: range.key.clone(), range_end: range.range_end.clone(), ..Default::default() };
-        let (message, revision) = (request.encode_to_vec().into(), result.unwrap_or_default());
-        let mut record = RequestRecord { message, revision, is_start: result.is_ok(), ..open.lock().clone() };
+        let keys = vec![KeyUse::range(KeyAction::Get, range.key.clone(), range.range_end.clone())];
+        let revision = result.unwrap_or_default();
+        let mut record = RequestRecord { keys, revision, is_start: result.is_ok(), ..open.lock().clone() };
         if let Err(status) = result {
             record.set_status(status.code(), status.metadata().as_ref());
         }

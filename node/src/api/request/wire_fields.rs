@@ -9,10 +9,16 @@ pub(crate) enum WireValue<'a> {
 }
 
 /// The number and value of each field, up to the first malformed field.
-pub(crate) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>)> {
+pub(crate) fn fields(message: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>)> {
+    encoded_fields(message).map(|(number, value, _)| (number, value))
+}
+
+/// Like [`fields`], with the whole encoding of each field.
+pub(crate) fn encoded_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>, &[u8])> {
     std::iter::from_fn(move || {
         // Check for the end of the input first, because `decode_key` would allocate an error value at the end of the input.
         message.first()?;
+        let whole = message;
         let (number, wire_type) = decode_key(&mut message).ok()?;
         let start = message;
         skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?;
@@ -28,7 +34,7 @@ pub(crate) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, WireValue
                 WireValue::Number(encoded.iter().take(8).rev().fold(0, |number, byte| (number << 8) | u64::from(*byte)))
             }
         };
-        Some((number, value))
+        Some((number, value, &whole[..whole.len() - message.len()]))
     })
 }
 

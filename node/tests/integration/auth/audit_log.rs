@@ -9,10 +9,11 @@ use super::rpc::{b64, key, next};
 use super::{PASSWORD, Secured, secured};
 
 /// Waits for a record that has all of these fields, and returns it.
-fn record(member: &TestbedMember, fields: &Value) -> Value {
+pub(super) fn record(member: &TestbedMember, fields: &Value) -> Value {
     wait_for(&format!("a record with {fields}"), || {
         let log = member.log();
-        let mut records = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let lines = log.lines().filter(|line| line.contains(fields["operation"].as_str().unwrap_or_default()));
+        let mut records = lines.filter_map(|line| serde_json::from_str::<Value>(line).ok());
         records.find(|record| fields.as_object().unwrap().iter().all(|(name, value)| record[name] == *value))
     })
 }
@@ -90,4 +91,18 @@ async fn every_kind_of_call_is_recorded_with_its_user_and_result() {
     for line in [r#"quorate_logins_total{result="success"} 2"#, r#"quorate_logins_total{result="failure"} 2"#] {
         assert!(metrics.contains(line), "{line} is missing");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn records_that_cannot_be_written_are_counted_and_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let output = format!("--audit-log-outputs={}/audit.log", dir.path().display());
+    let Secured { bed, app, .. } = secured(1, &["--audit-log-level=writes", &output]).await;
+    // The member can create the file again while the directory is being removed.
+    wait_for("the directory is removed", || std::fs::remove_dir_all(&dir).ok());
+    app.ok("KV/Put", key("app/1")).await;
+    let (member, count) = (&bed.members[0], r#"quorate_request_log_dropped_total{queue="data"} 1"#);
+    wait_for("the record is counted", || member.get("/metrics").unwrap().contains(count).then_some(()));
+    wait_for("a warning", || member.log().contains("the audit log is incomplete").then_some(()));
 }

@@ -129,14 +129,7 @@ async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
     let bed = Testbed::start_tls(1, &test_ca, &["--bcrypt-cost=4"]);
     let admin = RpcCaller::to(&bed.members[0].admin_url);
     enable(&admin).await;
-    let [root, app, unknown] = ["root", "app", "unknown"].map(|name| {
-        let files = test_ca.issue(name);
-        let [ca, cert, key] = [test_ca.ca(), files.cert, files.key].map(|path| std::fs::read(path).unwrap());
-        let tls =
-            ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)).identity(Identity::from_pem(cert, key));
-        let endpoint = Endpoint::from_shared(bed.members[0].client_url.clone()).unwrap().tls_config(tls).unwrap();
-        RpcCaller { channel: endpoint.connect_lazy(), headers: Vec::new() }
-    });
+    let [root, app, unknown] = ["root", "app", "unknown"].map(|name| with_certificate(&bed, &test_ca, name));
     root.ok("KV/Put", key("no/k")).await;
     app.ok("KV/Put", key("app/k")).await;
     unknown.ok("Maintenance/Status", json!({})).await;
@@ -153,6 +146,31 @@ async fn a_certificate_common_name_identifies_a_user_only_over_grpc() {
     }
     admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
     assert_eq!(app.error("KV/Put", key("app/k")).await, DENIED);
+}
+
+fn with_certificate(bed: &Testbed, test_ca: &TempCa, name: &str) -> RpcCaller {
+    let files = test_ca.issue(name);
+    let [ca, cert, key] = [test_ca.ca(), files.cert, files.key].map(|path| std::fs::read(path).unwrap());
+    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)).identity(Identity::from_pem(cert, key));
+    let endpoint = Endpoint::from_shared(bed.members[0].client_url.clone()).unwrap().tls_config(tls).unwrap();
+    RpcCaller { channel: endpoint.connect_lazy(), headers: Vec::new() }
+}
+
+#[tokio::test]
+async fn a_revoked_login_stays_revoked_when_authentication_is_turned_off() {
+    let test_ca = TempCa::generate();
+    let bed = Testbed::start_tls(1, &test_ca, &["--bcrypt-cost=4"]);
+    let admin = RpcCaller::to(&bed.members[0].admin_url);
+    let [revoked, current, shared] =
+        ["k8s_app_0000000a", "k8s_app_0000000b", "client"].map(|name| with_certificate(&bed, &test_ca, name));
+    revoked.ok("KV/Put", key("k")).await;
+    enable(&admin).await;
+    admin.ok("Auth/UserAdd", json!({"name": "k8s_app_0000000b", "options": {"no_password": true}})).await;
+    admin.ok("Auth/AuthDisable", json!({})).await;
+    assert_eq!(revoked.error("KV/Put", key("k")).await, DENIED);
+    assert!(post(&revoked, "/v3/kv/range", key("k")).await.contains("permission denied"));
+    current.ok("KV/Put", key("k")).await;
+    shared.ok("KV/Put", key("k")).await;
 }
 
 /// kube-apiserver reads its certificate only when it connects.

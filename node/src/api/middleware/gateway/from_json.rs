@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn unknown_json_fields_are_skipped_and_the_last_value_of_a_duplicate_field_wins() {
-        let kind = crate::api::middleware::gateway::described("etcdserverpb.KV/Put").unwrap().input();
+        let kind = crate::api::rpcs::Rpc::at("etcdserverpb.KV/Put").unwrap().descriptor.input();
         let encode = |json: &str| message(&kind, json.as_bytes()).unwrap().slice(PREFIX_BYTES..);
         let odd = r#"{ "lease" : 5 , "x":[{"key":"}\"\\"},-1e3,true], "key":"Yg==", "k\u0065y":"YQ==", "prevKv":true,"prev_kv":null }"#;
         assert_eq!(encode(odd), &b"\x0a\x01a\x18\x05"[..]);

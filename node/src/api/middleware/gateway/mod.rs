@@ -27,86 +27,25 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::{Code, Status};
 
-use crate::api::middleware::authentication::PlainHttp;
-use crate::api::middleware::budgeted::{ClientContext, budget_of};
+use crate::api::middleware::authentication::{PlainHttp, charge_presented_user};
+use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::gate::Gated;
 use crate::api::middleware::outbound::{CallMemory, OverBudget};
-use crate::api::middleware::schema::TYPES;
 use crate::api::request::{headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::wire::PREFIX_BYTES;
+use crate::api::rpcs::Rpc;
 use crate::engine::handle::{CallError, Shared};
 use crate::tls::IdleExemption;
 
-/// Maps each path under `/v3/` to its gRPC method.
-pub(crate) const CALLS: &[(&str, &str)] = &[
-    ("kv/range", "etcdserverpb.KV/Range"),
-    ("kv/put", "etcdserverpb.KV/Put"),
-    ("kv/deleterange", "etcdserverpb.KV/DeleteRange"),
-    ("kv/txn", "etcdserverpb.KV/Txn"),
-    ("kv/compaction", "etcdserverpb.KV/Compact"),
-    ("watch", "etcdserverpb.Watch/Watch"),
-    ("lease/grant", "etcdserverpb.Lease/LeaseGrant"),
-    ("lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
-    ("kv/lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
-    ("lease/keepalive", "etcdserverpb.Lease/LeaseKeepAlive"),
-    ("lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
-    ("kv/lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
-    ("lease/leases", "etcdserverpb.Lease/LeaseLeases"),
-    ("kv/lease/leases", "etcdserverpb.Lease/LeaseLeases"),
-    ("cluster/member/add", "etcdserverpb.Cluster/MemberAdd"),
-    ("cluster/member/remove", "etcdserverpb.Cluster/MemberRemove"),
-    ("cluster/member/update", "etcdserverpb.Cluster/MemberUpdate"),
-    ("cluster/member/list", "etcdserverpb.Cluster/MemberList"),
-    ("cluster/member/promote", "etcdserverpb.Cluster/MemberPromote"),
-    ("maintenance/alarm", "etcdserverpb.Maintenance/Alarm"),
-    ("maintenance/status", "etcdserverpb.Maintenance/Status"),
-    ("maintenance/defragment", "etcdserverpb.Maintenance/Defragment"),
-    ("maintenance/hash", "etcdserverpb.Maintenance/Hash"),
-    ("maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
-    ("maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
-    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),
-    ("maintenance/downgrade", "etcdserverpb.Maintenance/Downgrade"),
-    ("auth/status", "etcdserverpb.Auth/AuthStatus"),
-    ("auth/authenticate", "etcdserverpb.Auth/Authenticate"),
-    ("auth/enable", "etcdserverpb.Auth/AuthEnable"),
-    ("auth/disable", "etcdserverpb.Auth/AuthDisable"),
-    ("auth/user/add", "etcdserverpb.Auth/UserAdd"),
-    ("auth/user/get", "etcdserverpb.Auth/UserGet"),
-    ("auth/user/list", "etcdserverpb.Auth/UserList"),
-    ("auth/user/delete", "etcdserverpb.Auth/UserDelete"),
-    ("auth/user/changepw", "etcdserverpb.Auth/UserChangePassword"),
-    ("auth/user/grant", "etcdserverpb.Auth/UserGrantRole"),
-    ("auth/user/revoke", "etcdserverpb.Auth/UserRevokeRole"),
-    ("auth/role/add", "etcdserverpb.Auth/RoleAdd"),
-    ("auth/role/get", "etcdserverpb.Auth/RoleGet"),
-    ("auth/role/list", "etcdserverpb.Auth/RoleList"),
-    ("auth/role/delete", "etcdserverpb.Auth/RoleDelete"),
-    ("auth/role/grant", "etcdserverpb.Auth/RoleGrantPermission"),
-    ("auth/role/revoke", "etcdserverpb.Auth/RoleRevokePermission"),
-    ("lock/lock", "v3lockpb.Lock/Lock"),
-    ("lock/unlock", "v3lockpb.Lock/Unlock"),
-    ("election/campaign", "v3electionpb.Election/Campaign"),
-    ("election/proclaim", "v3electionpb.Election/Proclaim"),
-    ("election/leader", "v3electionpb.Election/Leader"),
-    ("election/observe", "v3electionpb.Election/Observe"),
-    ("election/resign", "v3electionpb.Election/Resign"),
-    ("register/read", "quorate.v1.Register/Read"),
-    ("register/write", "quorate.v1.Register/Write"),
-    ("transactions/execute", "quorate.v1.Transactions/Execute"),
-    ("transactions/get", "quorate.v1.Transactions/Get"),
-    ("transactions/list", "quorate.v1.Transactions/List"),
-    ("transactions/watch", "quorate.v1.Transactions/Watch"),
-    ("transactions/resolve", "quorate.v1.Transactions/Resolve"),
-];
 /// The grpc-gateway prefix for HTTP headers that are forwarded as gRPC metadata.
 const OF_CALL: &str = "grpc-metadata-";
 
 /// The gRPC method for a request path.
-pub(crate) fn method(uri: &Uri) -> Option<&'static str> {
+pub(crate) fn method(uri: &Uri) -> Option<&'static Rpc> {
     // Some clients still use the prefixes of older etcd releases.
     let path = ["/v3/", "/v3beta/", "/v3alpha/"].iter().find_map(|prefix| uri.path().strip_prefix(prefix))?;
-    CALLS.iter().find(|(known, _)| *known == path).map(|(_, method)| *method)
+    Rpc::json_routes().find(|(known, _)| *known == path).map(|(_, rpc)| rpc)
 }
 
 #[derive(Debug)]
@@ -117,7 +56,7 @@ pub(crate) struct GatewayOptions {
 }
 
 /// Executes a call and answers it in JSON.
-pub(crate) async fn carry(gated: Gated, method: &'static str, mut request: Request<Body>) -> Response<Body> {
+pub(crate) async fn carry(gated: Gated, method: &'static Rpc, mut request: Request<Body>) -> Response<Body> {
     let is_websocket = websocket::is_requested(request.headers());
     let trust = match origin::check(&gated.gateway.allowed_origins, request.headers(), is_websocket) {
         Ok(trust) => trust,
@@ -141,7 +80,7 @@ pub(crate) async fn carry(gated: Gated, method: &'static str, mut request: Reque
     response
 }
 
-async fn post(gated: Gated, method: &str, request: Request<Body>) -> Result<Response<Body>, Status> {
+async fn post(gated: Gated, method: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
     let call = GatewayCall::admit(gated, method, parts)?;
     let requests =
@@ -170,15 +109,15 @@ struct GatewayCall {
 }
 
 impl GatewayCall {
-    fn admit(gated: Gated, name: &str, mut parts: Parts) -> Result<GatewayCall, Status> {
-        let method = described(name)?;
-        let client =
-            ClientContext { wants_json: !method.is_server_streaming(), ..ClientContext::of(&parts.extensions)? };
-        let memory = CallMemory::admit(&client.account, budget_of(&method), &parts.headers)?;
-        parts.extensions.insert(client);
-        parts.uri = Uri::try_from(format!("/{name}")).map_err(|error| Status::internal(error.to_string()))?;
+    fn admit(gated: Gated, rpc: &Rpc, mut parts: Parts) -> Result<GatewayCall, Status> {
+        parts.uri =
+            Uri::try_from(format!("/{}", rpc.operation)).map_err(|error| Status::internal(error.to_string()))?;
         (parts.method, parts.version, parts.headers) = (Method::POST, Version::HTTP_2, headers_of_call(&parts.headers));
-        Ok(GatewayCall { gated, method, parts, memory })
+        let mut client = ClientContext { wants_json: !rpc.is_stream, ..ClientContext::of(&parts.extensions)? };
+        charge_presented_user(&gated.port_call, &parts, &mut client);
+        let memory = CallMemory::admit(&client.account, rpc.budget(), &parts.headers)?;
+        parts.extensions.insert(client);
+        Ok(GatewayCall { gated, method: rpc.descriptor.clone(), parts, memory })
     }
 
     async fn send(self, requests: Body) -> Result<Response<Body>, Status> {
@@ -259,13 +198,6 @@ async fn unary_response(
     Ok(response)
 }
 
-pub(crate) fn described(method: &str) -> Result<MethodDescriptor, Status> {
-    let found = method
-        .split_once('/')
-        .and_then(|(service, name)| TYPES.get_service_by_name(service)?.methods().find(|method| method.name() == name));
-    found.ok_or_else(|| Status::unimplemented(format!("unknown method {method}")))
-}
-
 /// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and headers with the grpc-gateway
 /// prefix.
 fn headers_of_call(given: &HeaderMap) -> HeaderMap {
@@ -341,19 +273,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_route_has_a_method_and_every_public_method_has_a_route() {
-        for (path, method) in CALLS {
-            assert!(described(method).is_ok(), "{path}: {method}");
-        }
-        let is_public =
-            |name: &str| name.contains("pb.") || name.ends_with(".Register") || name.ends_with(".Transactions");
-        for service in TYPES.services().filter(|service| is_public(service.full_name())) {
-            for method in service.methods().filter(|method| method.name() != "RangeStream") {
-                let name = format!("{}/{}", service.full_name(), method.name());
-                assert!(CALLS.iter().any(|(_, routed)| *routed == name), "{name} has no route");
-            }
-        }
-        assert_eq!(method(&Uri::from_static("/v3/kv/put")), Some("etcdserverpb.KV/Put"));
-        assert_eq!(method(&Uri::from_static("/v3/kv")), None);
+    fn only_a_complete_route_selects_a_method() {
+        let operation = |path| method(&Uri::from_static(path)).map(|rpc| rpc.operation.as_str());
+        assert_eq!(["/v3/kv/put", "/v3/kv"].map(operation), [Some("etcdserverpb.KV/Put"), None]);
     }
 }

@@ -185,12 +185,12 @@ mod tests {
     use prost::Message;
     use quorate_proto::{etcdserverpb as pb, mvccpb};
 
-    use super::super::described;
     use super::*;
+    use crate::api::rpcs::Rpc;
 
     #[test]
     fn converting_a_message_to_json_in_parts_equals_converting_it_at_once() {
-        let kind = described("etcdserverpb.KV/Range").expect("the method exists").output();
+        let kind = Rpc::at("etcdserverpb.KV/Range").expect("the method exists").descriptor.output();
         let kv = |key: &'static str| mvccpb::KeyValue { key: key.into(), version: 7, ..Default::default() };
         let header = Some(pb::ResponseHeader { revision: 5, ..Default::default() });
         for kvs in [vec![], vec![kv("a")], vec![kv("a"), kv(""), kv("c")]] {

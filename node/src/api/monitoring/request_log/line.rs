@@ -17,7 +17,8 @@ use tonic::Code;
 
 use super::parameters;
 use crate::api::middleware::calls::code_name;
-use crate::api::request::record::{KeyUse, RequestClass, RequestRecord};
+use crate::api::request::record::RequestRecord;
+use crate::api::rpcs::RequestClass;
 use crate::system::clock::{push_digits, push_utc};
 
 /// Keys and names longer than this are truncated, so that a single request cannot fill a queue.
@@ -89,9 +90,9 @@ impl JsonLine {
         push_digits(&mut self.0, micros % 1_000, 3);
     }
 
-    fn range(&mut self, used: &KeyUse<'_>) {
-        self.bytes("key", used.key);
-        self.bytes("range_end", used.range_end);
+    fn range(&mut self, (key, range_end): (&[u8], &[u8])) {
+        self.bytes("key", key);
+        self.bytes("range_end", range_end);
     }
 
     /// Lists the keys of a transaction. Written keys come first, so that the size limit drops the keys of reads and skipped operations
@@ -100,22 +101,19 @@ impl JsonLine {
         self.field("keys").push(b'[');
         let mut omitted = 0;
         for writes in [true, false] {
-            record.visit_keys(&mut |used| {
-                if record.may_write(&used) != writes {
-                    return;
-                }
+            for used in record.keys.iter().filter(|used| record.may_write(used) == writes) {
                 if self.0.len() >= bytes_max {
                     omitted += 1;
-                    return;
+                    continue;
                 }
                 let opening: &[u8] = if self.0.last() == Some(&b'[') { b"{" } else { b",{" };
                 self.0.extend_from_slice(opening);
                 self.plain("action", used.action.name());
-                self.range(&used);
+                self.range((&used.key, &used.range_end));
                 self.bytes("branch", used.branch.as_bytes());
-                self.bytes("participant", used.participant);
+                self.bytes("participant", &used.participant);
                 self.0.push(b'}');
-            });
+            }
         }
         self.0.push(b']');
         if omitted > 0 {
@@ -175,7 +173,7 @@ pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u
         RequestClass::Admin => "admin",
         RequestClass::Write => "write",
         RequestClass::Read => "read",
-        RequestClass::Status => "status",
+        RequestClass::Status | RequestClass::Unlogged => "status",
     };
     line.plain("class", class_name);
     line.caller(record);
@@ -183,8 +181,8 @@ pub(super) fn format(record: &RequestRecord, context: &LineContext<'_>) -> Vec<u
     if record.method.is_stream {
         line.plain("stage", if record.is_start { "started" } else { "ended" });
     }
-    if let Some(main) = record.main_key() {
-        line.range(&main);
+    if !record.keys.is_empty() {
+        line.range(record.main_key());
         if record.method.keys.has_many() {
             line.transaction_keys(record, if context.is_denial { DENIED_LISTED_BYTES_MAX } else { LISTED_BYTES_MAX });
         }

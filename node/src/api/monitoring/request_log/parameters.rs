@@ -3,12 +3,14 @@
 //! Numbers, Booleans and enums are always safe. Text and bytes can be values, passwords or tokens, so they are logged only if their
 //! field is listed in this module. A new RPC therefore leaks nothing by default.
 
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use prost::Message;
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
 
 use super::line::TEXT_BYTES_MAX;
-use crate::api::request::record::{KeyLayout, RequestClass, RequestRecord};
-use crate::api::request::wire_fields::{WireValue, bytes_of, fields};
+use crate::api::request::record::RequestRecord;
+use crate::api::request::wire_fields::{WireValue, bytes_of, encoded_fields, fields};
+use crate::api::rpcs::RequestClass;
 
 #[rustfmt::skip]
 const SAFE_TEXT: &[&str] = &[
@@ -25,15 +27,26 @@ pub(super) fn of(record: &RequestRecord) -> Option<Value> {
     // Do not log the fields of a login, because the user name may be a password entered in the wrong field. The login handler adds the
     // name to the record if such a user exists.
     let kind = record.method.input.as_ref().filter(|_| record.method.class != RequestClass::Login)?;
-    // Keys are not repeated here, because the log line has separate fields for them.
-    let has_keys = record.method.keys != KeyLayout::None;
-    // Most writes consist only of keys and values, so their fields are not examined through protobuf reflection. A cross-cluster
-    // transaction is the exception, because its ID is logged.
-    let may_have_id = matches!(record.method.keys, KeyLayout::Shares(_));
-    if has_keys && !may_have_id && fields(&record.message).all(|(_, value)| matches!(value, WireValue::Bytes(_))) {
-        return None;
+    // Keys have their own fields in the log line. Values and lists of user data are too large to decode again.
+    let is_wanted = |number, value| match (value, kind.get_field(number)) {
+        (_, None) => false,
+        (WireValue::Number(_), _) => true,
+        (_, Some(field)) if record.method.keys.is_in_request() => field.name() == "id",
+        (_, Some(field)) => {
+            !field.is_list() || field.kind().as_message().is_none() || SAFE_LISTS.contains(&field.name())
+        }
+    };
+    let mut wanted = Vec::new();
+    for (_, _, encoded) in encoded_fields(&record.message).filter(|(number, value, _)| is_wanted(*number, *value)) {
+        wanted.extend_from_slice(encoded);
     }
-    Some(object(kind, &record.message, has_keys, 0)).filter(|object| !object.is_empty()).map(Value::Object)
+    // Decoding resolves repeated fields, oneofs and oversized numbers as it does for the handler.
+    let mut object = object(kind, &DynamicMessage::decode(kind.clone(), &wanted[..]).ok()?.encode_to_vec(), 0);
+    if let Some(Value::Array(names)) = object.get_mut("settings") {
+        names.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+    }
+    object.extend(record.transaction.clone().map(|id| ("id".to_owned(), id.into())));
+    (!object.is_empty()).then_some(Value::Object(object))
 }
 
 /// Returns the lease that the request created or names. `parameters` is the result of [`of`].
@@ -43,7 +56,7 @@ pub(super) fn lease(record: &RequestRecord, parameters: Option<&Value>) -> Optio
     Some(record.lease).filter(|id| *id != 0).or_else(named).filter(|id| *id != 0)
 }
 
-fn object(kind: &MessageDescriptor, message: &[u8], has_keys: bool, depth: usize) -> Map<String, Value> {
+fn object(kind: &MessageDescriptor, message: &[u8], depth: usize) -> Map<String, Value> {
     let mut object = Map::new();
     for (number, value) in fields(message) {
         let Some(field) = kind.get_field(number) else { continue };
@@ -53,14 +66,11 @@ fn object(kind: &MessageDescriptor, message: &[u8], has_keys: bool, depth: usize
         }
         let value = match value {
             WireValue::Number(number) => scalar(&field.kind(), number),
-            WireValue::Bytes(_) if has_keys && field.name() != "id" => None,
             WireValue::Bytes(bytes) => text_or_message(&field, bytes, depth),
         };
         match (value, object.get_mut(field.name())) {
             (None, _) => {}
             (Some(value), Some(Value::Array(items))) => items.push(value),
-            // Merge repeated occurrences of a nested message, as the protobuf decoder does.
-            (Some(Value::Object(more)), Some(Value::Object(known))) => known.extend(more),
             (Some(value), _) => {
                 _ = object.insert(field.name().to_owned(), if is_list { vec![value].into() } else { value })
             }
@@ -90,7 +100,7 @@ fn text_or_message(field: &FieldDescriptor, bytes: &[u8], depth: usize) -> Optio
         // Only the names of settings are logged, because some values are secrets.
         Kind::Message(_) if field.is_map() => (field.name() == "settings").then(|| text(bytes_of(bytes, 1))),
         Kind::Message(nested) if depth < DEPTH_MAX && (!field.is_list() || SAFE_LISTS.contains(&field.name())) => {
-            Some(Value::Object(object(&nested, bytes, false, depth + 1)))
+            Some(Value::Object(object(&nested, bytes, depth + 1)))
         }
         // A URL with credentials is refused, but the refusal is logged too.
         Kind::String if URLS.contains(&field.name()) => bytes.rsplit(|byte| *byte == b'@').next().map(text),

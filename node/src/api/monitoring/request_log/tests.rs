@@ -5,7 +5,7 @@ use prost_reflect::DynamicMessage;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::api::request::record::RecordedMethod;
+use crate::api::rpcs::Rpc;
 use crate::tls::{ClientAddress, ConnectionOrigin};
 
 const PUT: &str = "etcdserverpb.KV/Put";
@@ -17,7 +17,7 @@ fn base64(text: &str) -> String {
 }
 
 fn record(operation: &str, request: &Value) -> RequestRecord {
-    let method = RecordedMethod::at(operation).unwrap();
+    let method = Rpc::at(operation).unwrap();
     let origin = ConnectionOrigin::new(ClientAddress::Tcp(([192, 0, 2, 7], 4711).into()), None);
     let mut record = RequestRecord::new(method, origin);
     let message = DynamicMessage::deserialize(method.input.clone().unwrap(), request).unwrap();
@@ -167,4 +167,11 @@ fn polling_the_raft_log_is_audited_once_a_minute_per_user_and_on_every_error() {
         (record.user, record.code) = (Bytes::from(user), code);
         assert_eq!(!polls.covers(&record, || start + Duration::from_secs(second)), is_recorded, "at {second} s");
     }
+}
+
+#[test]
+fn parameters_show_only_the_alternative_that_the_decoder_keeps() {
+    let mut promote = record("quorate.v1.Replica/Promote", &json!({}));
+    promote.message = Bytes::from_static(b"\x10\x05\x18\x07");
+    assert_eq!(line_of(&promote)["parameters"], json!({"failover_revision": 7}));
 }

@@ -96,6 +96,10 @@ impl DiagnosticsApi {
         };
         push_bounded(&mut locked(&self.history).samples, sample, SAMPLES_MAX);
         *before = now;
+        if let Some(report) = self.admin.options().request_logs.take_drop_report() {
+            tracing::warn!("{report}");
+            locked(&self.history).add_event(unix_ms(), "AuditRecordsDropped", report, true);
+        }
     }
 
     /// Never returns.

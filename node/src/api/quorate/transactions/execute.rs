@@ -195,6 +195,7 @@ impl Call<TransactionsApi> {
         partial: PartialCommit,
     ) -> Result<pb::Transaction, Status> {
         let id = overview.catalog().transaction_id(self.transactions.cluster(), number);
+        self.note(|record| record.transaction = Some(id.to_string()));
         let record = self.outcome(id, partial.report_by).await?;
         if record.decision() == Some(false)
             && record.cause.as_ref().is_none_or(|cause| aborts::may_follow_a_restore(cause.kind))

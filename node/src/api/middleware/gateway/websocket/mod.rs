@@ -27,6 +27,7 @@ use crate::api::KEEPALIVE_EVERY;
 use crate::api::middleware::gate::Gated;
 use crate::api::middleware::server::ShutdownGuard;
 use crate::api::request::status;
+use crate::api::rpcs::Rpc;
 use crate::engine::handle::CallError;
 use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 use crate::system::tasks;
@@ -38,7 +39,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Answers the handshake, and serves the call in a new task.
 pub(super) fn upgrade(
     gated: Gated,
-    method: &str,
+    method: &Rpc,
     mut request: Request<Body>,
     trust: OriginTrust,
 ) -> Result<Response<Body>, Status> {
@@ -46,10 +47,13 @@ pub(super) fn upgrade(
     let (connection, guard) = (hyper::upgrade::on(&mut request), request.extensions_mut().remove::<ShutdownGuard>());
     let call = GatewayCall::admit(gated, method, request.into_parts().0)?;
     let buffers = call.memory.account().reserve(BudgetKind::Streams, socket::BUFFER_BYTES)?;
+    let evicted = buffers.account().evicted();
     tasks::spawn(async move {
         if let Ok(mut connection) = connection.await.map(TokioIo::new) {
-            serve(&mut connection, call, buffers).await;
-            let _ = timeout(CLOSE_TIMEOUT, disconnect(connection)).await;
+            tokio::select! {
+                () = evicted => {}
+                () = serve(&mut connection, call, buffers) => drop(timeout(CLOSE_TIMEOUT, disconnect(connection)).await),
+            }
         }
         drop(guard);
     });

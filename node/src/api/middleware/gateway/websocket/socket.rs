@@ -11,8 +11,8 @@ use futures::{Sink, SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::frame::{Frame, FrameHeader};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::io::{ReaderStream, StreamReader};
@@ -36,6 +36,30 @@ pub(super) struct SocketWriter<'a> {
     is_inside_message: bool,
 }
 
+/// Follows the frame headers of the input, because the library allocates a whole frame as soon as it reads the length.
+#[derive(Default)]
+struct FrameLengths {
+    header: Vec<u8>,
+    payload_left: usize,
+}
+
+impl FrameLengths {
+    /// Returns how many bytes of the current frame are still to come after `chunk`.
+    fn outstanding_after(&mut self, mut chunk: &[u8]) -> usize {
+        while let Some([byte, rest @ ..]) = chunk.get(self.payload_left..) {
+            self.header.push(*byte);
+            (chunk, self.payload_left) = (rest, 0);
+            if let Some(parsed) = FrameHeader::parse(&mut io::Cursor::new(&self.header)).transpose() {
+                // The library closes the socket after an invalid header.
+                self.payload_left = parsed.map_or(0, |(_, length)| usize::try_from(length).unwrap_or(usize::MAX));
+                self.header.clear();
+            }
+        }
+        self.payload_left -= chunk.len();
+        self.payload_left
+    }
+}
+
 /// Opens the socket. The WebSocket library's buffer grows to the size of the largest message received, so the reservation `memory`
 /// grows with it.
 pub(super) async fn open(
@@ -45,10 +69,13 @@ pub(super) async fn open(
 ) -> (SocketMessages<'_>, SocketWriter<'_>) {
     let (reader, writer) = tokio::io::split(connection);
     let buffered = Arc::new(AtomicUsize::new(0));
-    let received = buffered.clone();
+    let (received, mut frames) = (buffered.clone(), FrameLengths::default());
     let reader = StreamReader::new(ReaderStream::with_capacity(reader, READ_BYTES).map(move |chunk| {
         let chunk = chunk?;
-        memory.grow_to(2 * (received.fetch_add(chunk.len(), Relaxed) + chunk.len())).map_err(io::Error::other)?;
+        let announced = frames.outstanding_after(&chunk).min(message_bytes_max);
+        memory
+            .grow_to(2 * (received.fetch_add(chunk.len(), Relaxed) + chunk.len()) + announced)
+            .map_err(io::Error::other)?;
         Ok::<_, io::Error>(chunk)
     }));
     let config = WebSocketConfig::default()

@@ -1,0 +1,48 @@
+//! Applies the memory budgets to health probes, metrics scrapes and other plain HTTP requests.
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use tokio::sync::Mutex;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tower::ServiceExt;
+
+use super::budgeted::ClientContext;
+use super::direct::ResponseFuture;
+use super::gateway;
+use super::outbound::CallMemory;
+use crate::system::memory::budget::BudgetKind;
+use crate::system::port::PortKind;
+
+/// The memory for each byte of the query string, once it is split into parameters.
+const QUERY_FACTOR: usize = 32;
+
+/// Each port renders one metrics page at a time, so that a flood of scrapes delays other tasks by only one page.
+static RENDERING: [Mutex<()>; PortKind::ALL.len()] = [const { Mutex::const_new(()) }; _];
+
+pub(super) fn serve(routes: Routes, request: Request<Body>) -> ResponseFuture {
+    // No route reads a body.
+    let request = request.map(|_| Body::empty());
+    Box::pin(async move { Ok(respond(routes, request).await.unwrap_or_else(|refused| gateway::refusal(&refused))) })
+}
+
+async fn respond(routes: Routes, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let account = ClientContext::of(request.extensions())?.account.without_login();
+    let call = CallMemory::admit(&account, BudgetKind::Requests, request.headers())?;
+    call.hold_request(request.uri().query().map_or(0, str::len) * QUERY_FACTOR)?;
+    let turn = match request.uri().path() {
+        "/metrics" => Some(RENDERING[account.budgets.port as usize].lock().await),
+        _ => None,
+    };
+    if turn.is_some() {
+        tokio::task::yield_now().await;
+    }
+    let Ok(response) = routes.oneshot(request).await;
+    let (parts, body) = response.into_parts();
+    // A copy has no spare capacity.
+    let page = Bytes::copy_from_slice(&body.collect().await?.to_bytes());
+    account.reserve(BudgetKind::Responses, page.len())?;
+    Ok(Response::from_parts(parts, Body::new(Full::new(call.charge(page)))))
+}

@@ -1,0 +1,197 @@
+//! Silent, slow, unread and half-finished requests on every port of a member that is sized for 128 MiB.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_testbed::{Testbed, TestbedMember};
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+
+use super::enable;
+use super::rpc::{RpcCaller, b64, key};
+
+/// What remains of 128 MiB beside a full store and an idle member.
+const GROWTH_KIB_MAX: u64 = 48 << 10;
+/// A member may stop reading, so a flood ends when it has written what it can in this time.
+const WRITE_TIME: Duration = Duration::from_secs(3);
+const GRPC: (&str, &str) = ("content-type", "application/grpc");
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+fn header_block(method: &str, path: &str, more: &[(&str, &str)]) -> Vec<u8> {
+    let text = |text: &str| {
+        let mut encoded = vec![u8::try_from(text.len().min(127)).unwrap()];
+        if let Some(rest) = text.len().checked_sub(127) {
+            prost::encoding::encode_varint(rest as u64, &mut encoded);
+        }
+        [&encoded, text.as_bytes()].concat()
+    };
+    let pseudo = [(":method", method), (":scheme", "http"), (":path", path), (":authority", "x")];
+    pseudo.iter().chain(more).flat_map(|(name, value)| [vec![0], text(name), text(value)].concat()).collect()
+}
+
+/// The input of an HTTP/2 connection with `count` streams. Its window is zero, so it receives no response body.
+fn http2(count: u32, stream: impl Fn(u32) -> Vec<u8>) -> Vec<u8> {
+    let opening =
+        [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]), &frame(4, 1, 0, &[])];
+    [opening.concat(), Vec::from_iter((0..count).map(|number| stream(2 * number + 1))).concat()].concat()
+}
+
+/// The name of a flood, its number of connections, and what each sends.
+type Flood = (&'static str, usize, Vec<u8>);
+
+fn anonymous_floods() -> Vec<Flood> {
+    let (scrape, json) = (header_block("GET", "/metrics", &[]), header_block("POST", "/v3/kv/put", &[]));
+    let login = header_block("POST", "/etcdserverpb.Auth/Authenticate", &[GRPC]);
+    let half_login = |id| {
+        [frame(1, 4, id, &login), frame(0, 0, id, &[0, 0, 16, 0, 0]), frame(0, 0, id, &[0; 16_000]).repeat(40)].concat()
+    };
+    let socket = "GET /v3/kv/put HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+                  Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+    let long = |start: &[u8]| [start, &vec![b'a'; 390_000]].concat();
+    vec![
+        ("silence", 450, Vec::new()),
+        ("half a TLS record", 450, vec![0x16, 3]),
+        ("idle HTTP/2", 450, http2(0, |_| Vec::new())),
+        ("half HTTP/1 headers", 200, long(b"GET /livez HTTP/1.1\r\nx: ")),
+        (
+            "half a JSON body",
+            60,
+            long(b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 900000\r\n\r\n{\"key\":\""),
+        ),
+        ("half a WebSocket message", 100, long(&[socket.as_bytes(), b"\x81\xff\0\0\0\0\0\x10\0\0\0\0\0\0"].concat())),
+        ("a WebSocket length", 150, [socket.as_bytes(), b"\x81\xff\0\0\0\0\0\x20\0\0\0\0\0\0"].concat()),
+        ("unread HTTP/1 pages", 20, b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n".repeat(5)),
+        ("unread HTTP/2 pages", 2, http2(1_300, |id| frame(1, 5, id, &scrape))),
+        ("JSON calls without a body", 30, http2(150, |id| frame(1, 4, id, &json))),
+        ("half logins", 30, http2(4, half_login)),
+        ("half HTTP/2 headers", 60, http2(1, |id| frame(1, 0, id, &[0x8f; 16_000]))),
+        ("resets", 2, http2(2_000, |id| [frame(1, 4, id, &login), frame(3, 0, id, &[0, 0, 0, 8])].concat())),
+    ]
+}
+
+struct Flooded {
+    bed: Testbed,
+    metrics_port: u16,
+    app: RpcCaller,
+    idle_kib: u64,
+}
+
+fn anonymous_kib(member: &TestbedMember) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", member.pid().unwrap())).unwrap();
+    let kib =
+        |name| status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok());
+    kib("VmHWM:").expect("the member is running") - kib("RssFile:").unwrap()
+}
+
+async fn status_line(port: u16, method: &str, path: &str) -> String {
+    let (mut stream, mut text) = (TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap(), String::new());
+    stream
+        .write_all(format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    stream.read_to_string(&mut text).await.unwrap();
+    text.lines().next().unwrap_or_default().to_owned()
+}
+
+impl Flooded {
+    async fn start() -> Flooded {
+        let mut bed = Testbed::configure(1, "http", &["--bcrypt-cost=4"]);
+        let metrics_port = bed.members[0].ports.metrics.unwrap();
+        bed.members[0].wrapper = ["sh", "-c", r#"ulimit -d 262144 && exec "$0" "$@""#].map(String::from).into();
+        let bed = bed.launch();
+        enable(&RpcCaller::to(&bed.members[0].admin_url)).await;
+        let app = RpcCaller::to(&bed.members[0].client_url).log_in("app").await;
+        app.ok("KV/Put", key("app/k")).await;
+        Flooded { idle_kib: anonymous_kib(&bed.members[0]), bed, metrics_port, app }
+    }
+
+    /// Checks that the member serves users and probes while the connections of a flood are open.
+    async fn withstands(&self, port: u16, (name, connections, bytes): &Flood) {
+        let member = &self.bed.members[0];
+        println!("port {port}: {name}, after a growth of {} KiB", anonymous_kib(member).saturating_sub(self.idle_kib));
+        let open = async || {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+            socket.set_recv_buffer_size(4096).unwrap();
+            let mut stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await.ok()?;
+            let _may_be_refused = tokio::time::timeout(WRITE_TIME, stream.write_all(bytes)).await;
+            Some(stream)
+        };
+        let _open = join_all((0..*connections).map(|_| open())).await;
+        for port in [member.ports.client, self.metrics_port] {
+            assert_eq!(status_line(port, "GET", "/version").await, "HTTP/1.1 200 OK", "{name}");
+            assert_eq!(status_line(port, "GET", "/metrics").await, "HTTP/1.1 200 OK", "{name}");
+        }
+        let root = RpcCaller::to(&member.client_url).log_in("root").await;
+        root.at(&member.client_url).ok("KV/Range", json!({"key": b64(&"k".repeat(600_000))})).await;
+        self.app.ok("KV/Put", key("app/k")).await;
+        RpcCaller::to(&member.admin_url).ok("Admin/Status", json!({})).await;
+        let growth = anonymous_kib(member).saturating_sub(self.idle_kib);
+        assert!(growth < GROWTH_KIB_MAX, "{name}: the member grew by {growth} KiB");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_metrics_port_serves_no_api() {
+    let Flooded { bed: _bed, metrics_port, app, .. } = Flooded::start().await;
+    assert_eq!(status_line(metrics_port, "POST", "/v3/auth/status").await, "HTTP/1.1 404 Not Found");
+    let refused = app.at(&format!("http://127.0.0.1:{metrics_port}")).error("KV/Range", key("app/k")).await;
+    assert!(refused.starts_with("Unimplemented: the metrics port serves no API"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_burst_of_calls_on_a_new_connection_is_charged_to_its_user() {
+    let Flooded { bed, app, .. } = Flooded::start().await;
+    let (member, call) = (&bed.members[0], header_block("POST", "/v3/kv/put", &[("authorization", app.token())]));
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, member.ports.client)).await.unwrap();
+    stream.write_all(&http2(1_200, |id| frame(1, 4, id, &call))).await.unwrap();
+    quorate_testbed::wait_for("the calls fill the user's share", || {
+        let page = member.get("/metrics").unwrap();
+        let used =
+            page.lines().find_map(|line| line.strip_prefix(r#"quorate_client_memory_bytes{budget="requests"} "#));
+        used?.parse::<u64>().ok().filter(|bytes| *bytes > 20 << 20)
+    });
+    app.ok("Auth/AuthStatus", json!({})).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn no_flood_takes_what_users_and_probes_need() {
+    // The floods run in turn, so that they need fewer than 1,024 descriptors.
+    for at in 0..3 {
+        let flooded = Flooded::start().await;
+        let ports = &flooded.bed.members[0].ports;
+        // Every gRPC call on the admin port has root's rights, so only its other floods are anonymous.
+        let (port, count) = [(ports.client, usize::MAX), (flooded.metrics_port, usize::MAX), (ports.admin, 10)][at];
+        for flood in anonymous_floods().iter().take(count) {
+            flooded.withstands(port, flood).await;
+        }
+    }
+    let flooded = Flooded::start().await;
+    let ports = &flooded.bed.members[0].ports;
+    let huge_hello = [&(40_u32 << 20).to_le_bytes()[..], &vec![1; 30 << 20]].concat();
+    for flood in [("silence", 450, Vec::new()), ("half a hello", 8, huge_hello)] {
+        flooded.withstands(ports.peer, &flood).await;
+    }
+    let watch = header_block("POST", "/etcdserverpb.Watch/Watch", &[GRPC, ("token", flooded.app.token())]);
+    let (progress, missing) = ([0, 0, 0, 0, 2, 0x1a, 0].repeat(2_000), header_block("GET", "/a.B/C", &[]));
+    let after_login = |count, stream: &dyn Fn(u32) -> Vec<u8>| {
+        http2(count, |id| if id == 1 { frame(1, 4, id, &watch) } else { stream(id) })
+    };
+    for flood in [
+        (
+            "a user's unread data",
+            20,
+            http2(7, |id| [frame(1, 4, id, &watch), frame(0, 0, id, &progress).repeat(70)].concat()),
+        ),
+        ("a user's unread refusals", 4, after_login(30_000, &|id| frame(1, 5, id, &missing))),
+    ] {
+        flooded.withstands(ports.client, &flood).await;
+    }
+}
