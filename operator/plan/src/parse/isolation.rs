@@ -23,7 +23,7 @@ pub(crate) fn isolation_warnings(cluster: &ValidatedCluster, observed: &Observat
     let mut warnings = Vec::new();
     if cluster.has_revoked_logins && observed.authentication.is_some_and(|report| !report.enabled) {
         warnings.push(
-            "warning: revoking a user has no effect while authentication is disabled; give each application a \
+            "warning: revoking a user may have no effect while authentication is disabled; give each application a \
              ConsistentUser, then set spec.authentication.enabled to true"
                 .to_owned(),
         );

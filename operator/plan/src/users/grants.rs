@@ -10,6 +10,7 @@ use quorate_api::user::{ConsistentUser, DeclaredAccess, DeclaredPermission, Name
 use super::catalog::{CatalogChange, UserCatalog, user_of};
 use super::names::{PREFIX, namespace_of, qualified, role_name};
 use super::spec::{RoleGrants, UserProblem, ValidatedUser, combined, grants};
+use crate::model::defaults::Defaults;
 use crate::model::intent::{CertificateSource, ClusterKey, ValidatedCluster};
 use crate::parse::quota::{QuotaLimits, writes_under};
 
@@ -135,7 +136,7 @@ impl ClusterUsers {
         }
         let selectors = resource.spec.permissions.iter().flat_map(|one| one.prefix.iter().chain(&one.key));
         let bytes: usize = selectors.map(String::len).sum();
-        if bytes > PERMISSION_BYTES_MAX {
+        if bytes > PERMISSION_BYTES_MAX && cluster.defaults >= Defaults::V6 {
             return Err(UserProblem::InvalidSpec(format!(
                 "the keys and prefixes in spec.permissions have {bytes} bytes; shorten them to {PERMISSION_BYTES_MAX}"
             )));

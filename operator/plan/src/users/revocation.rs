@@ -99,7 +99,7 @@ impl UserCatalog {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RevocationEffect {
     Enforced,
-    /// The logins are deleted, but the members do not check logins.
+    /// The logins are deleted, but a client needs none.
     AuthenticationDisabled,
     /// The operator could not change the cluster's logins.
     NotApplied,
@@ -127,7 +127,7 @@ impl RevocationEffect {
             None => ("UserRevoked", format!("{login} is revoked because {cause}")),
             Some(until) => (
                 REVOCATION_PENDING,
-                format!("{login} is deleted because {cause}, but this has no effect until {until}"),
+                format!("{login} is deleted because {cause}, but this may have no effect until {until}"),
             ),
         }
     }

@@ -242,10 +242,11 @@ fn a_limit_on_bytes_also_limits_history_in_a_new_cluster_and_causes_a_warning_in
 fn long_permissions_cannot_fill_the_space_for_roles() {
     let cluster = granting(&json!({"namespace": "shop", "permissions": writing(&[""])}));
     let long: Value = (0..64).map(|n| json!({"prefix": format!("{n:01024}"), "access": "Read"})).collect();
-    assert!(matches!(
-        only(&cluster, user("shop", "app", json!({"permissions": long}))),
-        Err(UserProblem::InvalidSpec(_))
-    ));
+    for (defaults, is_refused) in [(Defaults::V5, false), (Defaults::V6, true)] {
+        let cluster = cluster.clone().with_defaults(&created_with(defaults));
+        let result = only(&cluster, user("shop", "app", json!({"permissions": long})));
+        assert_eq!(matches!(result, Err(UserProblem::InvalidSpec(_))), is_refused);
+    }
 }
 
 #[test]
@@ -269,6 +270,6 @@ fn the_owner_is_warned_while_revocations_have_no_effect() {
     for enabled in [false, true] {
         let authentication = Some(AuthenticationReport { enabled, revision: 1 });
         let notes = notes(&cluster, &Observation { authentication, ..Observation::default() });
-        assert_eq!(notes.contains("revoking a user has no effect"), !enabled);
+        assert_eq!(notes.contains("revoking a user may have no effect"), !enabled);
     }
 }
