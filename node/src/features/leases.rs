@@ -170,6 +170,12 @@ impl LeaseService {
         if addresses.len() >= ADDRESSES_MAX {
             let kept = self.with_locks(&addresses);
             *addresses = kept.into_iter().take(ADDRESSES_MAX / 2).collect();
+        } else if addresses.len() == addresses.capacity() {
+            // Forget the leases that have ended. The space that is then reserved keeps such passes rare.
+            let overview = self.0.manager.handle.overview();
+            addresses.retain(|id, _| overview.leases().get(*id).is_some());
+            let live = addresses.len();
+            addresses.reserve(live);
         }
         addresses.insert(id, address.to_owned());
     }
