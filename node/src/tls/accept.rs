@@ -197,7 +197,7 @@ pub(crate) fn incoming(
                 }
             };
             let Some(slot) = slots.admit(&budgets, address.ip(), mode != Mode::Disabled).await else { continue };
-            let (is_beyond, evicted) = (!budgets.has_room_for_connection(slots.most), slot.account().evicted());
+            let (is_beyond, evicted) = (!budgets.can_identify_another(slots.most), slot.account().evicted());
             let (group, ready, accept_gate, slots) = (group.clone(), ready.clone(), accept_gate.clone(), slots.clone());
             let handshake = async move {
                 if is_beyond

@@ -151,7 +151,7 @@ impl ClientBudgets {
     }
 
     /// Whether one more connection can be identified, if the descriptors allow `connections_max`.
-    pub(crate) fn has_room_for_connection(&self, connections_max: usize) -> bool {
+    pub(crate) fn can_identify_another(&self, connections_max: usize) -> bool {
         let demand = BudgetDemand {
             connection: CONNECTION_BYTES,
             budget: self.used[BudgetKind::Connections as usize].load(Relaxed) + CONNECTION_BYTES,
@@ -250,7 +250,7 @@ impl ClientAccount {
     /// for no more connections, or has evicted this one.
     pub(crate) fn identify(&self) -> bool {
         let Some((mut pool, id)) = self.anonymous_entry() else { return true };
-        if !self.budgets.has_room_for_connection(self.connection.connections_max) || pool.remove(id).is_none() {
+        if !self.budgets.can_identify_another(self.connection.connections_max) || pool.remove(id).is_none() {
             return false;
         }
         for (total, own) in self.budgets.used.iter().zip(&self.connection.used) {
