@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::request::Parts;
-use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
+use http::{Extensions, HeaderValue, Request, Response};
 use http_body::Body as _;
 use tonic::Status;
 use tonic::body::Body;
@@ -60,19 +60,30 @@ pub(crate) fn expose_rights(mut request: Request<Body>) -> Request<Body> {
     request
 }
 
-fn reserve_memory(rpc: &Rpc, account: &Arc<ClientAccount>, headers: &HeaderMap) -> Result<Arc<CallMemory>, Status> {
-    let call = CallMemory::admit(account, rpc.budget(), headers)?;
-    if rpc.cost == CallCost::Store {
-        call.hold_request(account.budgets.memory_bytes() / WHOLE_STORE_MEMORY_PART)?;
-    }
-    Ok(call)
-}
-
 fn over_budget(rpc: &Rpc) -> OverBudget {
     match rpc.cost {
         CallCost::Change | CallCost::Lengthy | CallCost::Queue => OverBudget::ReportExecuted,
         CallCost::Query | CallCost::Pages | CallCost::Stream | CallCost::Feed | CallCost::Store => OverBudget::Refuse,
     }
+}
+
+/// Charges the body of a response to its call.
+fn metered(
+    mut response: Response<Body>,
+    call: Arc<CallMemory>,
+    rpc: &Rpc,
+    encoding: Option<MessageEncoding>,
+    wants_json: bool,
+) -> Response<Body> {
+    if response.body().is_end_stream() {
+        return response;
+    }
+    let streamed = if wants_json { None } else { StreamedResponse::take(response.extensions_mut()) };
+    let Some(chunks) = streamed else { return response.map(|body| call.meter(body, over_budget(rpc))) };
+    if let Some(encoding) = encoding {
+        response.headers_mut().insert(ENCODING, HeaderValue::from_static(encoding.name()));
+    }
+    response.map(|_| call.meter_chunks(chunks))
 }
 
 /// Serves the API `A` through the generated server `S`.
@@ -138,7 +149,7 @@ where
         if let Some(Err(refused)) = admitted.as_ref().map(|api| charge_user(api, method.rule, client)) {
             return refuse(refused);
         }
-        let call = match reserve_memory(method, &client.account, &parts.headers) {
+        let call = match CallMemory::admit(&client.account, method.budget(), &parts.headers) {
             Ok(call) => call,
             Err(refused) => return refuse(refused),
         };
@@ -162,21 +173,14 @@ where
                 return serve(method, api, parts, reader);
             }
             let call = reader.call.clone();
+            // Only an admitted caller may take this much, and any other must get its denial.
+            if method.cost == CallCost::Store
+                && let Err(refused) = call.hold_request(call.account().budgets.memory_bytes() / WHOLE_STORE_MEMORY_PART)
+            {
+                return refuse(refused);
+            }
             let responding = service(api).call(Request::from_parts(parts, reader.into_body()));
-            Box::pin(async move {
-                let mut response = responding.await?;
-                if response.body().is_end_stream() {
-                    return Ok(response);
-                }
-                let streamed = if wants_json { None } else { StreamedResponse::take(response.extensions_mut()) };
-                let Some(chunks) = streamed else {
-                    return Ok(response.map(|body| call.meter(body, over_budget(method))));
-                };
-                if let Some(encoding) = response_encoding {
-                    response.headers_mut().insert(ENCODING, HeaderValue::from_static(encoding.name()));
-                }
-                Ok(response.map(|_| call.meter_chunks(chunks)))
-            })
+            Box::pin(async move { Ok(metered(responding.await?, call, method, response_encoding, wants_json)) })
         };
         if let Some(api) = admitted {
             return serve(api, parts);
