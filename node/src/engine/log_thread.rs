@@ -74,6 +74,7 @@ pub(crate) fn run<D: Disk>(
         quiet: QUIET,
         measured: Time(0),
         measured_segments: 0,
+        measure_at_bytes: 0,
     };
     if let Err(error) = thread.serve(batches, inbox) {
         // If the files are gone, report that cause instead of the operation that failed because of it.
@@ -92,6 +93,8 @@ struct LogThread<'a, D> {
     quiet: Duration,
     measured: Time,
     measured_segments: usize,
+    /// The value of [`Log::consumed_bytes`] at which the next measurement is due.
+    measure_at_bytes: u64,
 }
 
 impl<D: Disk> LogThread<'_, D> {
@@ -154,14 +157,17 @@ impl<D: Disk> LogThread<'_, D> {
     }
 
     fn measure_if_due(&mut self) -> Result<(), LogError> {
-        // A small volume can fill within the interval, so each new segment counts too.
-        let is_due =
-            clock::now().since(self.measured) >= MEASURE_EVERY_US || self.log.segment_count() != self.measured_segments;
+        // A small volume can fill within the interval, so progress in the log counts too. Puts must stop before they
+        // need the reserve file, or no space would remain for the checkpoint that follows a deletion.
+        let is_due = clock::now().since(self.measured) >= MEASURE_EVERY_US
+            || self.log.segment_count() != self.measured_segments
+            || self.log.consumed_bytes() >= self.measure_at_bytes;
         if is_due { self.measure() } else { Ok(()) }
     }
 
     fn measure(&mut self) -> Result<(), LogError> {
         (self.measured, self.measured_segments) = (clock::now(), self.log.segment_count());
+        self.measure_at_bytes = self.log.consumed_bytes() + self.shared.disk.volume().segment_bytes / 8;
         self.log.check_files()?;
         self.log.lend_space(self.shared.checkpoints.wanted_bytes.load(Ordering::Relaxed))?;
         if self.sizes_segments {
