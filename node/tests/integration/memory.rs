@@ -113,6 +113,9 @@ async fn automatic_compaction_removes_history_after_the_retention_period() {
 #[ignore = "slow: `cargo xtask test slow`"]
 async fn a_restart_neither_reads_whole_log_files_nor_keeps_the_replayed_entries() {
     let mut cluster = Cluster::start(1, &["--log-segment-bytes=160MiB", "--snapshot-catchup-entries=1"]);
+    let allocated = |member: &Member| metric(member, "quorate_allocator_bytes{kind=\"allocated\"} ");
+    cluster.members[0].put_surely("large", "").await;
+    let empty_bytes = until("the member reports its memory", || async { allocated(&cluster.members[0]) }).await;
     for _ in 0..14 {
         cluster.members[0].put_surely("large", &"x".repeat(1_000_000)).await;
     }
@@ -124,9 +127,8 @@ async fn a_restart_neither_reads_whole_log_files_nor_keeps_the_replayed_entries(
         status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<i64>().ok());
     assert!(peak_kib.is_some_and(|kib| kib << 10 < 160 * MIB), "{peak_kib:?} KiB");
     compact(member, member.put("large", "").await.expect("writes")).await;
-    let allocated =
-        || async { metric(member, "quorate_allocator_bytes{kind=\"allocated\"} ").filter(|bytes| *bytes < 14 * MIB) };
-    until("the entries are freed", allocated).await;
+    until("the entries are freed", || async { allocated(member).filter(|bytes| *bytes < empty_bytes + 10 * MIB) })
+        .await;
 }
 
 #[tokio::test]

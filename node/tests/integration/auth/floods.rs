@@ -42,6 +42,15 @@ fn http2(count: u32, stream: impl Fn(u32) -> Vec<u8>) -> Vec<u8> {
     [opening.concat(), Vec::from_iter((0..count).map(|number| stream(2 * number + 1))).concat()].concat()
 }
 
+/// An HTTP/2 client first waits for the server's settings and window, or its data would be a protocol error.
+async fn send(stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<()> {
+    let opening = http2(0, |_| Vec::new());
+    let Some(rest) = bytes.strip_prefix(&opening[..]) else { return stream.write_all(bytes).await };
+    stream.write_all(&opening).await?;
+    stream.read_exact(&mut [0; 55]).await?;
+    stream.write_all(rest).await
+}
+
 /// The name of a flood, its number of connections, and what each sends.
 type Flood = (&'static str, usize, Vec<u8>);
 
@@ -120,7 +129,7 @@ impl Flooded {
             socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
             socket.set_recv_buffer_size(4096).unwrap();
             let mut stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await.ok()?;
-            let _may_be_refused = tokio::time::timeout(WRITE_TIME, stream.write_all(bytes)).await;
+            let _may_be_refused = tokio::time::timeout(WRITE_TIME, send(&mut stream, bytes)).await;
             Some(stream)
         };
         let _open = join_all((0..*connections).map(|_| open())).await;
