@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::api::RequestLogs;
 #[cfg(feature = "spans")]
 use crate::api::monitoring::spans::{SpanWriter, TraceParent};
-use crate::api::rpcs::{KeyAction, KeyLayout, KeyUse, RequestClass, Rpc};
+use crate::api::rpcs::{CallCost, KeyAction, KeyLayout, KeyUse, RequestClass, Rpc};
 use crate::features::load::{LoadSample, LoadService};
 use crate::tls::ConnectionOrigin;
 pub(crate) use stages::RequestStages;
@@ -266,11 +266,12 @@ pub(crate) struct RecordGuard {
 }
 
 impl RecordGuard {
-    /// Records that the response has begun. An administrative stream, such as a backup, is logged at this point, because it may never
-    /// end.
+    /// Records that the response has begun. An administrative stream, such as a backup, and a stream of new data are
+    /// logged at this point, because they may never end.
     pub(crate) fn begin_response(&self) {
         let mut record = self.open.lock();
-        if record.method.is_stream && record.method.class == RequestClass::Admin {
+        let is_feed = record.method.cost == CallCost::Feed && record.method.keys != KeyLayout::Watchers;
+        if is_feed || (record.method.is_stream && record.method.class == RequestClass::Admin) {
             let duration = self.open.began.elapsed();
             self.open.recorder.logs.write(&RequestRecord { is_start: true, duration, ..record.clone() });
         }

@@ -117,6 +117,7 @@ async fn check_every_rpc(prefix_flags: &[&str]) {
             with_keys.extend(used.first().map(|_| name));
         }
     }
+    record(member, &json!({"operation": "v3electionpb.Election/Observe", "stage": "started"}));
     assert_eq!(with_keys.len(), 18, "{with_keys:?}");
     assert!(covers(&record(member, &json!({"operation": "quorate.v1.Participant/Prepare", "result": "OK"})), "app/2"));
 }
