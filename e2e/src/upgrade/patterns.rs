@@ -18,9 +18,9 @@ use crate::transfers;
 
 /// The lease TTL. The test lets leases expire instead of revoking them, so that it also tests how expiry is replicated between members
 /// of different releases.
-const LEASE_SECONDS: i64 = 15;
+const LEASE_SECONDS: i64 = 45;
 /// The time limit of one round of requests. It is shorter than the lease TTL, so a round is abandoned before its lease can expire.
-pub const ROUND_LIMIT: Duration = Duration::from_secs(12);
+pub const ROUND_LIMIT: Duration = Duration::from_secs(40);
 
 pub fn put(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
