@@ -1,6 +1,8 @@
 # Health check of the five Quorate kinds for Argo CD:
 #
 #   kubectl patch configmap argocd-cm -n argocd --patch-file examples/argocd-health.yaml
+#
+# Argo CD runs this script without Lua's string library.
 data:
   resource.customizations.health.quorate.dev_ConsistentCluster: &check |
     local status = obj.status or {}
@@ -11,12 +13,13 @@ data:
     local ready, stalled = conditions.Ready, conditions.Stalled
     -- A finished backup or recovery is never updated again, and earlier releases gave recoveries no conditions.
     if status.phase == "Failed" then
-      return {status = "Degraded", message = status.message or ready.message}
+      return {status = "Degraded", message = status.message or (ready and ready.message)}
     end
     if status.phase == "Completed" and obj.kind == "ConsistentRecovery" then
       return {status = "Healthy", message = status.message}
     end
-    if ready == nil or status.observedGeneration ~= obj.metadata.generation then
+    -- A ConsistentBackup has observedGeneration only in its conditions.
+    if ready == nil or (status.observedGeneration or ready.observedGeneration) ~= obj.metadata.generation then
       return {status = "Progressing", message = "waiting for the operator"}
     end
     if stalled ~= nil and stalled.status == "True" then
@@ -29,15 +32,14 @@ data:
       Paused = "Suspended", MemberFenced = "Suspended", WaitingForApproval = "Suspended",
       Unavailable = "Degraded", WritesRefused = "Degraded", ReconcileFailed = "Degraded", NotFollowing = "Degraded",
       AwaitingApproval = "Suspended", NodeNotReady = "Degraded", DNSFailure = "Degraded",
-      InvalidSpec = "Degraded", SecretConflict = "Degraded", ClusterTooOld = "Degraded",
+      InvalidSpec = "Degraded", SecretConflict = "Degraded", ClusterTooOld = "Degraded", RevocationPending = "Degraded",
+      ClusterStopped = "Suspended", Expired = "Healthy", InProgress = "Progressing",
+      -- A backup that is created together with its cluster must not fail the sync.
+      ClusterNotFound = "Progressing", ClusterUnavailable = "Progressing",
     }
-    if ready.reason == "Expired" then
-      return {status = "Healthy", message = ready.message}
-    end
-    if obj.kind:find("Backup") and ready.status == "False" and ready.reason ~= "InProgress" then
-      return {status = ready.reason == "ClusterStopped" and "Suspended" or "Degraded", message = ready.message}
-    end
-    return {status = byReason[ready.reason] or "Progressing", message = ready.message}
+    local isBackup = obj.kind == "ConsistentBackup" or obj.kind == "ConsistentScheduledBackup"
+    local otherwise = (isBackup and ready.status == "False") and "Degraded" or "Progressing"
+    return {status = byReason[ready.reason] or otherwise, message = ready.message}
   resource.customizations.health.quorate.dev_ConsistentUser: *check
   resource.customizations.health.quorate.dev_ConsistentRecovery: *check
   resource.customizations.health.quorate.dev_ConsistentBackup: *check
