@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use crate::common::{Cluster, Member};
+use crate::common::{Cluster, Member, with_headers};
 
 struct Collector(mpsc::UnboundedSender<ExportTraceServiceRequest>);
 
@@ -64,4 +64,11 @@ async fn the_stages_of_a_sampled_write_continue_the_trace_of_the_caller() {
         time = stage.end_time_unix_nano;
     }
     assert!(request.start_time_unix_nano < time && time <= request.end_time_unix_nano);
+
+    let future = pb::RangeRequest { key: "k".into(), revision: 1 << 40, ..Default::default() };
+    let header = format!("00-{}-{}-01", "03".repeat(16), "07".repeat(8));
+    member.kv().range(with_headers(future, &[("traceparent", &header)])).await.unwrap_err();
+    let export = tokio::time::timeout(std::time::Duration::from_secs(30), exports.recv()).await.unwrap().unwrap();
+    let status = export.resource_spans[0].scope_spans[0].spans[0].status.clone().unwrap_or_default();
+    assert_eq!(status.code, 0, "a mistake of the caller does not fail the span");
 }

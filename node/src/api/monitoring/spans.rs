@@ -65,6 +65,19 @@ fn sample(headers: &HeaderMap, per_million: u32) -> Option<TraceParent> {
     (per_million > 0 && rand::random_range(0..MILLION) < per_million).then(SpanContext::empty_context)
 }
 
+/// Whether a span with this code counts as failed, as in etcd and OpenTelemetry's conventions for gRPC servers.
+fn is_server_error(code: Code) -> bool {
+    matches!(
+        code,
+        Code::Unknown
+            | Code::DeadlineExceeded
+            | Code::Unimplemented
+            | Code::Internal
+            | Code::Unavailable
+            | Code::DataLoss
+    )
+}
+
 impl SpanWriter {
     /// Must be called in the async runtime. The collector does not have to be reachable, and spans are dropped while it is not.
     pub(crate) fn start(flags: &TracingArgs, member: &str) -> Result<Option<SpanWriter>> {
@@ -112,7 +125,7 @@ impl SpanWriter {
             .with_start_time(time)
             .with_attributes(attributes)
             .start_with_context(&self.tracer, &Context::new().with_remote_span_context(parent.clone()));
-        if !matches!(record.code, Code::Ok | Code::Cancelled) {
+        if is_server_error(record.code) {
             request.set_status(Status::error(code_name(record.code)));
         }
         if let Some(stages) = &record.stages {
@@ -131,6 +144,12 @@ impl SpanWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_six_codes_of_server_errors_fail_a_span() {
+        let failed = (0..=16).filter(|code| is_server_error(Code::from_i32(*code)));
+        assert_eq!(Vec::from_iter(failed), [2, 4, 12, 13, 14, 15]);
+    }
 
     #[test]
     fn the_caller_decides_before_the_sampling_rate() {
