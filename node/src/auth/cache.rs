@@ -6,8 +6,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::{TokenClaims, TokenRefusal};
 
 const TOKENS_MAX: usize = 16_384;
-/// Expired tokens are removed whenever the size of the cache is a multiple of this.
-const SWEEP_EVERY: usize = 256;
 
 pub(super) struct TokenCache {
     tokens: Mutex<HashMap<Box<[u8]>, TokenClaims>>,
@@ -35,8 +33,11 @@ impl TokenCache {
             let mut expiries: Vec<u64> = tokens.values().map(|claims| claims.expires_ms).collect();
             let cutoff_ms = now_ms.max(*expiries.select_nth_unstable(TOKENS_MAX / 4).1);
             tokens.retain(|_, claims| claims.expires_ms > cutoff_ms);
-        } else if tokens.len().is_multiple_of(SWEEP_EVERY) {
+        } else if tokens.len() == tokens.capacity() {
+            // Forget the expired tokens. The space that is then reserved keeps such passes rare.
             tokens.retain(|_, claims| claims.expires_ms > now_ms);
+            let live = tokens.len();
+            tokens.reserve(live.min(TOKENS_MAX - live));
         }
         tokens.insert(token.into(), claims.clone());
         Ok(claims)
@@ -75,7 +76,20 @@ mod tests {
     fn expired_tokens_do_not_accumulate() {
         let cache = TokenCache::new(0);
         assert!((0..5_000_u64).all(|now_ms| accepts(&cache, &now_ms.to_le_bytes(), now_ms + 10, now_ms)));
-        assert!(cache.lock().len() <= SWEEP_EVERY);
+        assert!(cache.lock().len() <= 256);
+    }
+
+    #[test]
+    fn sweeps_are_rare_if_one_token_expires_for_each_login() {
+        for live in [224, 256, 448, 512] {
+            let cache = TokenCache::new(0);
+            let sweeps = (0..5_000_u64).filter(|now_ms| {
+                let before = cache.lock().len();
+                assert!(accepts(&cache, &now_ms.to_le_bytes(), now_ms + live, *now_ms));
+                cache.lock().len() <= before
+            });
+            assert!(sweeps.count() < 50, "{live} tokens");
+        }
     }
 
     #[test]
