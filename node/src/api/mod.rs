@@ -45,6 +45,7 @@ pub(crate) use etcd::cluster::add_voter;
 use middleware::gate::Gated;
 use middleware::gateway::GatewayOptions;
 use middleware::server::serve_on;
+use middleware::spreading::ClientSpreader;
 use monitoring::health;
 pub(crate) use monitoring::request_log::RequestLogs;
 pub(crate) use quorate::fault_admin::FaultAdmin;
@@ -93,6 +94,9 @@ pub struct Options {
     /// Whether the operator appears to have started this member. That is assumed if the member runs in a pod and has
     /// `--await-activation` or `--join-urls`.
     pub has_operator: bool,
+    /// Whether the program runs as `etcd`. Tools such as kubeadm then use `/readyz` as a startup probe, and kill a
+    /// member that keeps failing it, so slowness alone must not fail it.
+    pub is_named_etcd: bool,
     pub(crate) request_logs: RequestLogs,
     #[cfg(feature = "spans")]
     spans: Option<Arc<monitoring::spans::SpanWriter>>,
@@ -114,6 +118,7 @@ impl Options {
             learners_max: args.max_learners,
             authenticator: Arc::new(Authenticator::open(&args.auth)?),
             has_operator: args.has_operator(),
+            is_named_etcd: args.is_named_etcd,
         })
     }
 
@@ -153,7 +158,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let connections = listeners.connections;
     let wiring = Wiring::new(handle, services, options, tls.clone(), connections.clone());
     let Wiring { handle, options, monitoring, transactions, load, .. } = &wiring;
-    let probing = tasks::spawn(health::probe(handle.clone(), monitoring.readiness.clone()));
+    let probing = tasks::spawn(health::probe(handle.clone(), monitoring.readiness.clone(), options.is_named_etcd));
     let (opener, accept_gate) = AcceptGate::closed();
     tasks::spawn(open(handle.clone(), options.clone(), opener));
     tasks::spawn(wiring.diagnostics.clone().run());
@@ -169,6 +174,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     let metrics = wiring.with_http(Routes::default());
     let budgets = |port| shared.memory.budgets(port).clone();
     let shares = ConnectionShares::new(connections.clients.clone(), budgets(PortKind::Client), CONNECTION_BYTES);
+    let spreader = options.has_operator.then(|| ClientSpreader::start(handle.clone(), shares.clone()));
     let (mut clients, mut others) = (Vec::new(), Vec::new());
     for (what, port, routes, group, sockets, slots) in [
         ("clients", PortKind::Client, client, &tls.client, listeners.client, &connections.clients),
@@ -196,11 +202,15 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
                 budgets(port),
             );
             if is_for_clients {
-                clients.push(tasks::spawn(serve_on(incoming, routes, Some(shares.clone()), async move {
-                    shared.left().await
-                })));
+                clients.push(tasks::spawn(serve_on(
+                    incoming,
+                    routes,
+                    Some(shares.clone()),
+                    spreader.clone(),
+                    async move { shared.left().await },
+                )));
             } else {
-                others.push(tasks::spawn(serve_on(incoming, routes, None, std::future::pending())));
+                others.push(tasks::spawn(serve_on(incoming, routes, None, None, std::future::pending())));
             }
         }
     }

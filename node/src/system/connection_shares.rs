@@ -89,6 +89,10 @@ impl ConnectionShares {
         self.slots.most.min(self.budgets.budget_bytes() / self.connection_bytes)
     }
 
+    pub(crate) fn is_half_free(&self) -> bool {
+        2 * self.slots.taken() < self.capacity()
+    }
+
     fn counts(&self) -> MutexGuard<'_, ConnectionCounts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }

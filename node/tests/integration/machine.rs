@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use crate::common::{Cluster, Member, http, until};
+use crate::common::{Cluster, Member, STEADY_ELECTION_MS, http, until};
 use quorate_proto::etcdserverpb::PutRequest;
 
 async fn stops_well(cluster: &mut Cluster, what: &str) {
@@ -192,12 +192,50 @@ async fn a_follower_that_keeps_being_stopped_fails_readiness_but_still_serves() 
         .await;
 }
 
+fn run_as_etcd(cluster: &mut Cluster) {
+    let name = cluster.data_dir(0).with_file_name("etcd");
+    std::os::unix::fs::symlink(quorate_testbed::program("quorate-node"), &name).expect("a link");
+    for at in 0..cluster.members.len() {
+        cluster.run_under(at, "new", &format!("exec {} \"$@\"", name.display()), Stdio::null());
+    }
+}
+
+/// The startup and liveness probes of current and earlier versions of kubeadm.
+const KUBEADM_PROBES: [&str; 5] =
+    ["/readyz", "/livez", "/health?serializable=false", "/health?exclude=NOSPACE&serializable=true", "/health"];
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn a_slow_member_that_runs_as_etcd_passes_the_probes_of_kubeadm() {
+    let mut cluster = Cluster::unstarted(3, &[]);
+    cluster.election_timeout = STEADY_ELECTION_MS;
+    run_as_etcd(&mut cluster);
+    let leader = cluster.leader().await;
+    let slow = &cluster.members[(leader + 1) % 3];
+    let probe = |path, expected| http(slow.client_address(), path).filter(|(code, _)| *code == expected);
+    until("all probes pass while the member is slow", || async {
+        slow.freeze();
+        tokio::time::sleep(std::time::Duration::from_millis(900)).await;
+        slow.resume();
+        for _ in 0..5 {
+            slow.put_surely("k", "v").await;
+        }
+        probe("/readyz/not_slow", 503)?;
+        KUBEADM_PROBES.into_iter().try_for_each(|path| probe(path, 200).map(drop))?;
+        probe("/readyz/not_slow", 503)
+    })
+    .await;
+    cluster.members[leader].freeze();
+    cluster.members[(leader + 2) % 3].freeze();
+    let (_, body) = until("it is not ready without a quorum", || async { probe("/readyz", 503) }).await;
+    assert!(body.contains("a linearizable read failed"), "a read that is only slow must not fail the probe: {body}");
+    assert!(probe("/livez", 200).is_some());
+}
+
 #[tokio::test]
 async fn a_member_that_runs_as_etcd_marks_its_directory() {
     let mut cluster = Cluster::unstarted(1, &[]);
-    let name = cluster.data_dir(0).with_file_name("etcd");
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate-node"), &name).expect("a link");
-    cluster.run_under(0, "new", &format!("exec {} \"$@\"", name.display()), Stdio::null());
+    run_as_etcd(&mut cluster);
     cluster.members[0].put_surely("k", "v").await;
     stops_well(&mut cluster, "as etcd").await;
     assert!(cluster.data_dir(0).join("proxy").is_file(), "the file that etcd refuses is missing");

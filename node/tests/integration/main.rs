@@ -32,6 +32,7 @@ mod restarts;
 mod salvage;
 mod small_volumes;
 mod spans;
+mod spreading;
 mod tls;
 mod tooling;
 mod transactions;

@@ -163,9 +163,15 @@ pub(super) fn charge_presented_user(port: &Call<()>, request: &Parts, client: &m
 /// Counts the connection against the calling user's share, and makes `client` charge memory to both the connection and
 /// that user. Fails if the user already has its share of the connections, or the port has room for no more.
 pub(super) fn charge_user<A>(call: &Call<A>, rule: AccessRule, client: &mut ClientContext) -> Result<(), Status> {
-    let (state, caller) = (call.handle().overview(), call.caller());
-    let needs_login = state.catalog().auth().is_enabled() && *caller != Caller::System;
+    let caller = call.caller();
     let is_unchecked = matches!(rule, AccessRule::Open | AccessRule::InHandler | AccessRule::Identified);
+    // The other rules admit an anonymous caller only while authentication is disabled.
+    let has_no_user = *caller == Caller::System || (*caller == Caller::Anonymous && !is_unchecked);
+    if has_no_user && rule != AccessRule::Participant && !client.account.is_anonymous() {
+        return Ok(());
+    }
+    let state = call.handle().overview();
+    let needs_login = state.catalog().auth().is_enabled() && *caller != Caller::System;
     if needs_login && is_unchecked && state.rights(caller).is_err() {
         client.account = client.account.without_login();
         return Ok(());

@@ -291,7 +291,17 @@ impl Connected for Tolerant {
     fn connect_info(&self) -> Self::ConnectInfo {
         let served = self.stream.stream().stream();
         let (rights, origin, account) = (served.connect_info(), served.origin.clone(), served.account().clone());
-        ClientContext { rights, origin, account, response_encoding: None, wants_json: false, record: None, owner: None }
+        ClientContext {
+            rights,
+            origin,
+            account,
+            rpc: None,
+            header_bytes: 0,
+            response_encoding: None,
+            wants_json: false,
+            record: None,
+            owner: None,
+        }
     }
 }
 

@@ -38,6 +38,9 @@ pub(crate) struct ClientContext {
     pub rights: CallRights,
     pub origin: Arc<ConnectionOrigin>,
     pub account: Arc<ClientAccount>,
+    pub rpc: Option<&'static Rpc>,
+    /// The memory of the request's headers.
+    pub header_bytes: usize,
     pub response_encoding: Option<MessageEncoding>,
     /// Whether the call came through the JSON gateway, which consumes a [`StreamedResponse`] directly.
     pub wants_json: bool,
@@ -138,7 +141,7 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
         let refuse = |status: Status| Box::pin(std::future::ready(Ok(status.into_http())));
-        let method = Rpc::at(parts.uri.path());
+        let method = parts.extensions.get::<ClientContext>().and_then(|client| client.rpc);
         let admitted = method.and_then(|method| {
             Some(with_record_of(admit_caller_now(&self.port, method.rule, &parts)?, method.rule, &parts))
         });
@@ -149,7 +152,7 @@ where
         if let Some(Err(refused)) = admitted.as_ref().map(|api| charge_user(api, method.rule, client)) {
             return refuse(refused);
         }
-        let call = match CallMemory::admit(&client.account, method.budget(), &parts.headers) {
+        let call = match CallMemory::admit(&client.account, method.budget(), client.header_bytes) {
             Ok(call) => call,
             Err(refused) => return refuse(refused),
         };

@@ -189,15 +189,13 @@ impl Service<Request<Body>> for Gated {
                 PortKind::Metrics => Status::unimplemented(NO_API),
                 _ => unknown(request.uri(), &self.calls),
             };
-            self.record_refusal(&mut request, &refusal);
-            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+            return self.refuse(request, refusal);
         };
         if let Some(refusal) = outdated_login::refusal(&request)
             .or_else(|| headers::refusal(rpc, request.headers()))
             .or_else(|| quarantine::refusal(&self.handle.shared, rpc))
         {
-            self.record_refusal(&mut request, &refusal);
-            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+            return self.refuse(request, refusal);
         }
         match catch_up::needed_read(&self.handle, rpc) {
             Some(read) => Box::pin(self.clone().call_after(read, rpc, request)),
@@ -207,6 +205,12 @@ impl Service<Request<Body>> for Gated {
 }
 
 impl Gated {
+    /// Records and answers a gRPC call that does not reach its service.
+    fn refuse(&self, mut request: Request<Body>, refusal: Status) -> ResponseFuture {
+        self.record_refusal(&mut request, &refusal);
+        Box::pin(std::future::ready(Ok(refusal.into_http())))
+    }
+
     fn serve_plain(&mut self, request: Request<Body>) -> ResponseFuture {
         match gateway::method(request.uri()) {
             Some(rpc) if rpc.ports.contains(&self.port) => {
@@ -226,7 +230,7 @@ impl Gated {
         mut self,
         read: ReadLevel,
         rpc: &Rpc,
-        mut request: Request<Body>,
+        request: Request<Body>,
     ) -> Result<Response<Body>, Infallible> {
         let headers = request.headers().clone();
         let shared = &self.handle.shared;
@@ -236,16 +240,14 @@ impl Gated {
             () = LeaderLoss::expires(leader_loss, shared) => Err(status::no_leader()),
         };
         if let Err(refusal) = completed {
-            self.record_refusal(&mut request, &refusal);
-            return Ok(refusal.into_http());
+            return self.refuse(request, refusal).await;
         }
         self.call(request).await
     }
 
     fn serve_call(&mut self, rpc: &'static Rpc, mut request: Request<Body>) -> ResponseFuture {
         if let Some(refusal) = outdated_login::revocation(&self.handle.shared.state, &request) {
-            self.record_refusal(&mut request, &refusal);
-            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+            return self.refuse(request, refusal);
         }
         // As in etcd, a response is compressed only if the request is compressed. `grpc-accept-encoding` does not show that the client
         // wants compression, because most libraries advertise every encoding that they support.
@@ -253,6 +255,9 @@ impl Gated {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }
         let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.handle.shared.clone());
+        if let Some(client) = request.extensions_mut().get_mut::<ClientContext>() {
+            client.rpc = Some(rpc);
+        }
         let record = self.open_record(rpc, &mut request);
         let mut call = ObservedCall { counted: calls.begin(uri.path()), record };
         let sent = request.headers().get(headers::SESSION).and_then(|token| token.to_str().ok()?.parse().ok());

@@ -19,4 +19,5 @@ mod plain;
 pub(crate) mod quarantine;
 pub(crate) mod schema;
 pub(crate) mod server;
+pub(crate) mod spreading;
 pub(crate) mod write_coalescing;

@@ -59,9 +59,9 @@ impl CallMemory {
     pub(super) fn admit(
         account: &Arc<ClientAccount>,
         kind: BudgetKind,
-        headers: &HeaderMap,
+        header_bytes: usize,
     ) -> Result<Arc<Self>, Status> {
-        let base_bytes = CALL_BYTES + header_bytes(headers);
+        let base_bytes = CALL_BYTES + header_bytes;
         let (request, unsent) = (account.reserve(kind, base_bytes)?, account.open(BudgetKind::Responses));
         account.connection.calls.fetch_add(1, Relaxed);
         Ok(Arc::new(CallMemory { base_bytes, request, unsent, sent: Notify::new() }))

@@ -29,8 +29,9 @@ pub(super) fn serve(routes: Routes, request: Request<Body>) -> ResponseFuture {
 }
 
 async fn respond(routes: Routes, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let account = ClientContext::of(request.extensions())?.account.without_login();
-    let call = CallMemory::admit(&account, BudgetKind::Requests, request.headers())?;
+    let client = ClientContext::of(request.extensions())?;
+    let account = client.account.without_login();
+    let call = CallMemory::admit(&account, BudgetKind::Requests, client.header_bytes)?;
     call.hold_request(request.uri().query().map_or(0, str::len) * QUERY_FACTOR)?;
     let turn = match request.uri().path() {
         "/metrics" => Some(RENDERING[account.budgets.port as usize].lock().await),

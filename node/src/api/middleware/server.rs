@@ -2,13 +2,16 @@
 
 use std::convert::Infallible;
 use std::future::ready;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryFutureExt};
 use http::{Request, Response, Version};
+use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -24,15 +27,15 @@ use tracing::Instrument;
 use super::authority::Tolerant;
 use super::budgeted::{ClientContext, expose_rights};
 use super::buffers::{ConsumedData, STREAM_BYTES, in_turns};
-use super::direct::ResponseFuture;
 use super::gate::{Gated, is_grpc};
 use super::gateway;
 use super::outbound::header_bytes;
 use super::outdated_login::LoginWatch;
+use super::spreading::{ClientSpreader, MovableConnection};
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::request::headers;
 use crate::system::connection_shares::{ConnectionOwner, ConnectionShares};
-use crate::system::memory::budget::{BudgetKind, ClientAccount};
+use crate::system::memory::budget::BudgetKind;
 use crate::system::tasks;
 use crate::tls::{AcceptedConnections, SILENCE_MAX};
 
@@ -71,6 +74,7 @@ pub(crate) async fn serve_on(
     incoming: AcceptedConnections,
     routes: Gated,
     shares: Option<Arc<ConnectionShares>>,
+    spreader: Option<Arc<ClientSpreader>>,
     leave: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let shutdown = watch::Sender::new(());
@@ -84,6 +88,7 @@ pub(crate) async fn serve_on(
                 stream,
                 owner,
                 logins.clone(),
+                spreader.as_deref().map(ClientSpreader::open).unwrap_or_default(),
                 routes.clone(),
                 ShutdownGuard { listener: shutdown.subscribe(), exiting: routes.handle.shared.exiting.subscribe() },
             ));
@@ -99,6 +104,7 @@ async fn serve_connection(
     stream: Tolerant,
     owner: Option<Arc<ConnectionOwner>>,
     logins: Option<LoginWatch>,
+    movable: Arc<MovableConnection>,
     routes: Gated,
     guard: ShutdownGuard,
 ) {
@@ -113,7 +119,7 @@ async fn serve_connection(
         }
     };
     let login = logins.zip(client.origin.certificate.clone()).map(|(logins, login)| logins.of_connection(login));
-    let login = login.as_ref();
+    let (login, movable) = (login.as_ref(), &*movable);
     let drained = async {
         match login {
             Some(login) => tokio::select! { _ = shutdown.changed() => {}, () = login.outdated() => {} },
@@ -121,20 +127,24 @@ async fn serve_connection(
         }
     };
     let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(client.clone());
+        movable.note(&request);
         if request.version() == Version::HTTP_11 {
             request.extensions_mut().insert(guard.clone());
         }
         if let Some(login) = login {
             login.mark(&mut request);
         }
-        begin(&routes, &client.account, request)
+        begin(&routes, &client, request)
     });
     let builder = builder();
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let served = async {
         tokio::select! {
-            ended = &mut connection => ended,
+            ended = async {
+                tokio::select! { biased; ended = &mut connection => return ended, () = movable.asked() => {} }
+                connection.as_mut().graceful_shutdown();
+                connection.as_mut().await
+            } => ended,
             () = drained => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
@@ -190,15 +200,37 @@ fn counting_consumed(body: Incoming, consumed: Arc<ConsumedData>) -> Body {
     }))
 }
 
-fn holding(body: Body, consumed: Arc<ConsumedData>) -> Body {
-    Body::new(body.map_err(move |error| {
-        let _held_by_the_body = &consumed;
-        error
-    }))
+/// A response body that keeps the count of its request's data until the response is complete.
+struct HoldingBody {
+    body: Body,
+    _consumed: Arc<ConsumedData>,
+}
+
+impl http_body::Body for HoldingBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
 }
 
 /// Does the work that must precede the next read from the connection, and returns the rest.
-fn begin(routes: &Gated, account: &Arc<ClientAccount>, request: Request<Incoming>) -> ResponseFuture {
+fn begin(
+    routes: &Gated,
+    client: &ClientContext,
+    mut request: Request<Incoming>,
+) -> BoxFuture<'static, Result<Response<HoldingBody>, Infallible>> {
+    let (account, header_bytes) = (&client.account, header_bytes(request.headers()));
+    request.extensions_mut().insert(ClientContext { header_bytes, ..client.clone() });
     let span = tracing::debug_span!("request", path = request.uri().path());
     let consumed = ConsumedData::new(account);
     let mut request = expose_rights(request.map(|body| counting_consumed(body, consumed.clone())));
@@ -206,15 +238,16 @@ fn begin(routes: &Gated, account: &Arc<ClientAccount>, request: Request<Incoming
         request = routes.identify_connection(request);
     }
     // A request can wait before it is admitted, and the charge for its stream covers only small headers.
-    let bytes = header_bytes(request.headers()) + request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    let bytes = header_bytes + request.uri().path_and_query().map_or(0, |path| path.as_str().len());
     let memory = (bytes > STREAM_BYTES / 2).then(|| account.without_login().reserve(BudgetKind::Requests, bytes));
+    let holding = |body| HoldingBody { body, _consumed: consumed };
     match memory.transpose().map_err(Status::from) {
         Ok(memory) => Box::pin(respond(routes.clone(), request).instrument(span).map_ok(|response| {
             drop(memory);
-            response.map(|body| holding(body, consumed))
+            response.map(holding)
         })),
-        Err(refused) if is_grpc(request.headers()) => Box::pin(ready(Ok(refused.into_http()))),
-        Err(refused) => Box::pin(ready(Ok(gateway::refusal(&refused)))),
+        Err(refused) if is_grpc(request.headers()) => Box::pin(ready(Ok(refused.into_http().map(holding)))),
+        Err(refused) => Box::pin(ready(Ok(gateway::refusal(&refused).map(holding)))),
     }
 }
 

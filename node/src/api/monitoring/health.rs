@@ -87,17 +87,18 @@ pub(crate) fn why_avoided(status: &NodeStatus) -> Option<String> {
     Some(format!("is slow: {}", mark.finding))
 }
 
-/// Probes readiness periodically until the process ends.
-pub(crate) async fn probe(handle: Handle, readiness: Arc<Readiness>) {
+/// Probes readiness periodically until the process ends. With `allows_slow_reads`, only the request timeout applies.
+pub(crate) async fn probe(handle: Handle, readiness: Arc<Readiness>, allows_slow_reads: bool) {
+    let limit = if allows_slow_reads { Duration::MAX } else { PROBE_LIMIT };
     loop {
-        let found = why_not_ready(&handle).await.map(Arc::from);
+        let found = why_not_ready(&handle, limit).await.map(Arc::from);
         let pause = if found.is_none() { handle.probe_every() } else { PROBE_EVERY_NOT_READY };
         readiness.set(found);
         tokio::time::sleep(pause).await;
     }
 }
 
-async fn why_not_ready(handle: &Handle) -> Option<String> {
+async fn why_not_ready(handle: &Handle, limit: Duration) -> Option<String> {
     let status = handle.status();
     if let Some(reason) = why_not_live(&status, clock::now().0) {
         return Some(reason);
@@ -108,10 +109,10 @@ async fn why_not_ready(handle: &Handle) -> Option<String> {
     if quarantine::applies(&handle.shared) {
         return Some(quarantine::REASON.to_owned());
     }
-    match tokio::time::timeout(PROBE_LIMIT, handle.linearizable_overview()).await {
+    match tokio::time::timeout(limit, handle.linearizable_overview()).await {
         Ok(Ok(_)) => None,
         Ok(Err(error)) => Some(format!("a linearizable read failed: {error}")),
-        Err(_) => Some(format!("a linearizable read took more than {} ms", PROBE_LIMIT.as_millis())),
+        Err(_) => Some(format!("a linearizable read took more than {} ms", limit.as_millis())),
     }
 }
 

@@ -144,7 +144,9 @@ async fn livez(State(api): State<Call<MonitoringApi>>, parameters: Parameters) -
 }
 
 async fn readyz(State(api): State<Call<MonitoringApi>>, parameters: Parameters) -> Response {
-    answer(&api, "readyz", &parameters, &readyz_checks(&api))
+    let mut checks = readyz_checks(&api);
+    checks.retain(|(name, _)| *name != "not_slow" || !api.options().is_named_etcd);
+    answer(&api, "readyz", &parameters, &checks)
 }
 
 async fn one_of_livez(

@@ -30,7 +30,7 @@ use tonic::{Code, Status};
 use crate::api::middleware::authentication::{PlainHttp, charge_presented_user};
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::gate::Gated;
-use crate::api::middleware::outbound::{CallMemory, OverBudget};
+use crate::api::middleware::outbound::{CallMemory, OverBudget, header_bytes};
 use crate::api::request::{headers, status};
 use crate::api::response::StreamedResponse;
 use crate::api::response::wire::PREFIX_BYTES;
@@ -114,8 +114,9 @@ impl GatewayCall {
             Uri::try_from(format!("/{}", rpc.operation)).map_err(|error| Status::internal(error.to_string()))?;
         (parts.method, parts.version, parts.headers) = (Method::POST, Version::HTTP_2, headers_of_call(&parts.headers));
         let mut client = ClientContext { wants_json: !rpc.is_stream, ..ClientContext::of(&parts.extensions)? };
+        client.header_bytes = header_bytes(&parts.headers);
         charge_presented_user(&gated.port_call, &parts, &mut client);
-        let memory = CallMemory::admit(&client.account, rpc.budget(), &parts.headers)?;
+        let memory = CallMemory::admit(&client.account, rpc.budget(), client.header_bytes)?;
         parts.extensions.insert(client);
         Ok(GatewayCall { gated, method: rpc.descriptor.clone(), parts, memory })
     }
