@@ -5,10 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::{Cluster, Member, until};
+use hyper_util::rt::TokioIo;
 use quorate_proto::admin::v1::ActivateRequest;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest};
+use tokio::net::TcpStream;
 use tonic::Code;
+use tonic::transport::Endpoint;
 
 #[tokio::test]
 async fn acknowledged_writes_survive_losing_the_leader_and_then_all_members() {
@@ -301,9 +304,13 @@ async fn a_member_without_a_quorum_reports_no_leader_and_keeps_its_connections()
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;
+    // A channel would reconnect unnoticed, so give it only one socket.
+    let mut socket = TcpStream::connect(cluster.members[2].client_address()).await.ok().map(TokioIo::new);
+    let connector = tower::service_fn(move |_| std::future::ready(socket.take().ok_or("the connection was closed")));
+    let channel = Endpoint::from_static("http://127.0.0.1").connect_with_connector(connector).await;
+    let mut kv = pb::kv_client::KvClient::new(channel.expect("the member listens"));
     cluster.members[0].kill();
     cluster.members[1].kill();
-    let mut kv = cluster.members[2].kv();
     let request = pb::RangeRequest { key: "k".into(), ..Default::default() };
     let refused = until("the member knows there is no leader", || {
         let (mut kv, request) = (kv.clone(), request.clone());

@@ -102,17 +102,15 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     cluster.run(2, "new");
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
-    std::fs::remove_dir_all(&original).expect("removable");
-    std::fs::rename(&copy, &original).expect("renamable");
-    cluster.run(2, "new");
-    until("the second one is told", || async { cluster.log(2).contains("has halted permanently").then_some(()) }).await;
-    // The member stays halted after a restart from either of the two data directories.
-    cluster.members[2].kill();
-    cluster.run(2, "new");
-    until("it is told again", || async {
-        (cluster.log(2).matches("has halted permanently").count() > 1).then_some(())
-    })
-    .await;
+    // The peers accepted the original, and refuse it only after they have met the copy.
+    for directory in [copy, original] {
+        let offset = cluster.members[2].log_bytes();
+        cluster.members[2].data_dir.clone_from(&directory);
+        cluster.run(2, "new");
+        let has_halted = || cluster.members[2].log_since(offset).contains("has halted permanently");
+        until(&format!("{} halts", directory.display()), || async { has_halted().then_some(()) }).await;
+        cluster.members[2].kill();
+    }
     cluster.members[0].put_surely("k2", "the others go on").await;
 }
 

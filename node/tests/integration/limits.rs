@@ -105,9 +105,11 @@ fn assert_exhausted<T>(result: Result<T, Status>, words: &str) {
 async fn the_store_and_the_registers_fit_within_the_memory_limit_of_the_process() {
     let cluster = member_under("ulimit -c 0; ulimit -d 524288").await;
     let (_, page) = http(cluster.members[0].client_address(), "/metrics").unwrap();
-    for (name, bytes_max) in [("quorate_quota_bytes ", 86 << 20), ("quorate_registers_size_bytes_max ", 16 << 20)] {
+    // Half of the limit can hold data. The store gets a third of that, and the registers a sixteenth.
+    for (name, expected) in [("quorate_quota_bytes ", (256 << 20) / 3), ("quorate_registers_size_bytes_max ", 16 << 20)]
+    {
         let bytes: u64 = page.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
-        assert!(bytes <= bytes_max, "{name}is {bytes}");
+        assert_eq!(bytes, expected, "{name}");
     }
 }
 
