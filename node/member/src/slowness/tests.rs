@@ -74,3 +74,47 @@ fn timeouts_grow_only_if_a_majority_has_no_fast_disks() {
         assert_eq!(slowness.timeout_extension_us(Time(5 * SECOND_US), 3, has_leader), expected_us);
     }
 }
+
+#[test]
+fn a_successor_is_more_than_twice_as_fast_and_has_not_just_handed_over() {
+    let (fast, disk) = (DelayReport::default(), |delay_us| report(SlowCause::Disk, delay_us));
+    for (peer, is_stalled, is_fit) in [
+        (disk(99_999), false, true),
+        (disk(100_000), false, false),
+        (disk(100_001), true, false),
+        (DelayReport { is_slow: true, ..fast }, true, false),
+        (DelayReport { has_yielded: true, ..fast }, false, false),
+        (DelayReport { has_yielded: true, ..fast }, true, true),
+    ] {
+        let found =
+            slow_member(SlowCause::Disk, [peer, fast]).successors(Time(5 * SECOND_US), SlowCause::Disk, is_stalled);
+        assert_eq!(found, [1, 3].map(MemberId)[usize::from(!is_fit)..], "{peer:?}, stalled: {is_stalled}");
+    }
+}
+
+#[test]
+fn a_peer_without_a_current_report_is_no_successor() {
+    let mut slowness = slow_member(SlowCause::Disk, [DelayReport::default(); 2]);
+    for (age_us, count) in [(REPORT_VALID_US - 1, 2), (REPORT_VALID_US, 0)] {
+        assert_eq!(slowness.successors(Time(5 * SECOND_US + age_us), SlowCause::Disk, false).len(), count);
+    }
+}
+
+#[test]
+fn a_member_that_has_just_handed_over_does_so_again_only_if_its_disk_stalls() {
+    for (cause, was_overworked) in [(SlowCause::Disk, false), (SlowCause::Cpu, true)] {
+        let (mut slowness, now) = (slow_member(cause, [DelayReport::default(); 2]), Time(5 * SECOND_US));
+        slowness.yielding = Some(cause);
+        slowness.note_stepped_down(now);
+        assert_eq!((slowness.report.has_yielded, slowness.report.was_overworked), (true, was_overworked));
+        assert_eq!([false, true].map(|is_stalled| slowness.successors(now, cause, is_stalled).len()), [0, 2]);
+    }
+}
+
+#[test]
+fn a_leader_with_a_slow_disk_hands_over_even_after_an_overworked_predecessor() {
+    let predecessor = DelayReport { has_yielded: true, was_overworked: true, ..DelayReport::default() };
+    let mut slowness = slow_member(SlowCause::Disk, [predecessor, DelayReport::default()]);
+    assert_eq!(slowness.successors(Time(5 * SECOND_US), SlowCause::Cpu, false), []);
+    assert_eq!(slowness.successors(Time(5 * SECOND_US), SlowCause::Disk, false), [MemberId(3)]);
+}

@@ -5,3 +5,4 @@ mod replication;
 mod requests;
 mod resting;
 mod sizing_table;
+mod slowness;
