@@ -17,7 +17,7 @@ use crate::changes::text::printable;
 use crate::invocation::Invocation;
 use crate::members;
 use crate::usage::UsageError;
-use verdicts::{Holder, Verdict};
+use verdicts::{CertificateVerdict, Holder};
 
 const HELP: &str = "\
 Checks the CA files, --cert, and the certificates that all members present on their client and peer ports. Members do not
@@ -54,7 +54,7 @@ struct Checks {
     servers: TrustStore,
     peers: TrustStore,
     /// The kind of certificate, its source and the verdict.
-    results: Vec<(&'static str, String, Verdict)>,
+    results: Vec<(&'static str, String, CertificateVerdict)>,
 }
 
 impl CertificateArgs {
@@ -103,20 +103,24 @@ impl CertificateArgs {
 }
 
 impl Checks {
-    fn verdict(&self, chain: &[CertificateDer<'_>], holder: Holder) -> Verdict {
+    fn verdict(&self, chain: &[CertificateDer<'_>], holder: Holder) -> CertificateVerdict {
         let trusted = match holder {
             Holder::Client => &self.clients,
             Holder::Server => &self.servers,
             Holder::Peer => &self.peers,
         };
-        Verdict::of_chain(chain, holder, trusted, UnixTime::now())
+        CertificateVerdict::of_chain(chain, holder, trusted, UnixTime::now())
     }
 
     fn check_trusted(&mut self, pem: Option<Pem>) -> Result<Option<TrustStore>> {
         let Some((source, certificates)) = pem.map(read).transpose()? else { return Ok(None) };
         let store = TrustStore::new(certificates).with_context(|| format!("{source} has an invalid CA certificate"))?;
         for (number, effect) in (1..).zip(store.review(UnixTime::now())) {
-            self.results.push(("ca", format!("{source}, certificate {number}"), Verdict::of_trusted(effect)));
+            self.results.push((
+                "ca",
+                format!("{source}, certificate {number}"),
+                CertificateVerdict::of_trusted(effect),
+            ));
         }
         Ok(Some(store))
     }
@@ -131,9 +135,11 @@ impl Checks {
                     ports.extend(member.peer_ur_ls.into_iter().map(|url| (Holder::Peer, url)));
                 }
             }
-            Err(error) => {
-                self.results.push(("peer", "the list of members".into(), Verdict::Unchecked(format!("{error:#}"))))
-            }
+            Err(error) => self.results.push((
+                "peer",
+                "the list of members".into(),
+                CertificateVerdict::Unchecked(format!("{error:#}")),
+            )),
         }
         ports.retain(|(_, url)| !url.starts_with("unix://"));
         ports.sort_by_key(|(holder, url)| (*holder == Holder::Peer, url.clone()));
@@ -150,9 +156,11 @@ impl Checks {
             let verdict = match chain? {
                 Ok(chain) => self.verdict(&chain, holder),
                 Err(error) if url.starts_with("http://") && is_plain(error.kind()) => {
-                    Verdict::Note("the port does not use TLS".into())
+                    CertificateVerdict::Note("the port does not use TLS".into())
                 }
-                Err(error) => Verdict::Unchecked(format!("{error}: check the member's files with --offline")),
+                Err(error) => {
+                    CertificateVerdict::Unchecked(format!("{error}: check the member's files with --offline"))
+                }
             };
             self.results.push((holder.name(), url, verdict));
         }

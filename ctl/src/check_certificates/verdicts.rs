@@ -23,40 +23,49 @@ impl Holder {
 }
 
 #[derive(Debug)]
-pub(super) enum Verdict {
+pub(super) enum CertificateVerdict {
     Accepted,
     Note(String),
     Failed(String),
     Unchecked(String),
 }
 
-impl Verdict {
+impl CertificateVerdict {
     pub fn passes(&self) -> bool {
-        matches!(self, Verdict::Accepted | Verdict::Note(_))
+        matches!(self, CertificateVerdict::Accepted | CertificateVerdict::Note(_))
     }
 
     pub fn name_and_message(&self) -> (&'static str, &str) {
         match self {
-            Verdict::Accepted => ("ok", ""),
-            Verdict::Note(message) => ("note", message),
-            Verdict::Failed(message) => ("failed", message),
-            Verdict::Unchecked(message) => ("unchecked", message),
+            CertificateVerdict::Accepted => ("ok", ""),
+            CertificateVerdict::Note(message) => ("note", message),
+            CertificateVerdict::Failed(message) => ("failed", message),
+            CertificateVerdict::Unchecked(message) => ("unchecked", message),
         }
     }
 
-    pub fn of_trusted(effect: TrustEffect) -> Verdict {
+    pub fn of_trusted(effect: TrustEffect) -> CertificateVerdict {
         match effect {
-            TrustEffect::Issuer => Verdict::Accepted,
-            TrustEffect::Individual(fault) => Verdict::Note(format!("trusted only for its holder; {fault}")),
-            TrustEffect::Superseded(fault) => {
-                Verdict::Note(format!("the file has a valid CA of the same name; {fault}"))
+            TrustEffect::Issuer => CertificateVerdict::Accepted,
+            TrustEffect::Individual(fault) => CertificateVerdict::Note(format!("trusted only for its holder; {fault}")),
+            TrustEffect::Superseded(_) => CertificateVerdict::Note(
+                "has no effect, and the file has a valid CA of the same name: remove this certificate".into(),
+            ),
+            TrustEffect::Unusable(fault) => {
+                CertificateVerdict::Failed(format!("{fault}, or remove it if it is not in use"))
             }
-            TrustEffect::Unusable(fault) => Verdict::Failed(format!("{fault}, or remove it if it is not in use")),
         }
     }
 
-    pub fn of_chain(chain: &[CertificateDer<'_>], holder: Holder, trusted: &TrustStore, now: UnixTime) -> Verdict {
-        let Some((leaf, intermediates)) = chain.split_first() else { return Verdict::Failed("no certificate".into()) };
+    pub fn of_chain(
+        chain: &[CertificateDer<'_>],
+        holder: Holder,
+        trusted: &TrustStore,
+        now: UnixTime,
+    ) -> CertificateVerdict {
+        let Some((leaf, intermediates)) = chain.split_first() else {
+            return CertificateVerdict::Failed("no certificate".into());
+        };
         let (purposes, flag): (&[Purpose], _) = match holder {
             Holder::Client => (&[Purpose::Client], "--client-cacert"),
             Holder::Server => (&[Purpose::Server], "--cacert"),
@@ -65,15 +74,15 @@ impl Verdict {
         let [before, after] = [former_common_name(leaf), common_name(leaf)].map(Option::unwrap_or_default);
         match purposes.iter().try_for_each(|purpose| trusted.verify(leaf, intermediates, *purpose, now)) {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
-                Verdict::Failed(format!("no trusted CA has signed the certificate: name its CA with {flag}"))
+                CertificateVerdict::Failed(format!("no trusted CA has signed the certificate: name its CA with {flag}"))
             }
-            Err(error) => {
-                Verdict::Failed(ChainFault::of(&error).map_or_else(|| error.to_string(), ToString::to_string))
-            }
-            Ok(()) if holder != Holder::Server && before != after => Verdict::Failed(format!(
+            Err(error) => CertificateVerdict::Failed(
+                ChainFault::of(&error).map_or_else(|| error.to_string(), ToString::to_string),
+            ),
+            Ok(()) if holder != Holder::Server && before != after => CertificateVerdict::Failed(format!(
                 "the name is {after:?}, but {before:?} in releases before 0.6: reissue it with one common name in UTF-8"
             )),
-            Ok(()) => Verdict::Accepted,
+            Ok(()) => CertificateVerdict::Accepted,
         }
     }
 }

@@ -61,6 +61,7 @@ fn the_command_finds_each_certificate_that_stops_working() {
     check("--offline --cacert expired.crt --peer-cert 0.crt 2.crt", 1, "2 of 4 checks");
     check("--offline --cacert renewed.crt --client-cert two.crt", 1, "is \"root\", but \"alice\"");
     check("--offline --cacert 0.crt --server-cert 0.crt -w json", 0, "only for its holder");
+    check("--offline --cacert renewed.crt --peer-cert 2.crt", 0, "same name: remove this certificate");
     check("--offline --cacert 0.key", 2, "0.key: expected");
     check("--offline", 2, "nothing to check");
     bed.members[2].kill();
