@@ -1,8 +1,8 @@
-//! Runs cargo-mutants over the permission checks and backup retention. `.cargo/mutants.toml` selects the mutants.
+//! Runs cargo-mutants over the code that guards access, data and availability. `.cargo/mutants.toml` lists the files.
 //!
-//! Each package has one test program without servers that must detect its mutants. A mutant that
-//! makes a test hang counts as detected. The part fails if a mutant survives, and leaves each
-//! mutant's diff and log in `target/reports/mutants-PACKAGE`.
+//! Each group of mutants has a few tests without servers that must detect them. A mutant that makes a test hang counts
+//! as detected. The part fails if a mutant survives, and leaves each mutant's diff and log in
+//! `target/reports/mutants-GROUP`.
 //!
 //! cargo-mutants replaces operators, match guards and whole function bodies, but it does not delete
 //! a single call. When you add a check, also add a case that only this check refuses. Token
@@ -21,19 +21,54 @@ const VERSION: &str = "27.1.0";
 /// hang.
 const COMPLETE: [i32; 3] = [0, 2, 3];
 
-/// Each package, and the test program that must detect its mutants. None of these programs starts a server.
-const TARGETS: [(&str, &str); 4] = [
-    ("quorate-state", "--test=permissions"),
-    ("quorate-backup", "--test=directory"),
-    ("quorate-archive", "--test=retention"),
-    ("quorate-repository", "--lib"),
+/// Mutants of one package, and the tests that must detect them.
+struct MutantGroup {
+    name: &'static str,
+    package: &'static str,
+    /// A regular expression for the names of the mutants, which contain the file and the function.
+    mutants: &'static str,
+    programs: &'static [&'static str],
+    /// Only tests whose names contain one of these run. An empty list selects all tests.
+    tests: &'static [&'static str],
+}
+
+const fn whole(name: &'static str, package: &'static str, programs: &'static [&'static str]) -> MutantGroup {
+    MutantGroup { name, package, mutants: ".", programs, tests: &[] }
+}
+
+const GROUPS: [MutantGroup; 7] = [
+    whole("permissions", "quorate-state", &["--test=permissions"]),
+    whole("backup", "quorate-backup", &["--test=directory"]),
+    whole("archive", "quorate-archive", &["--test=retention"]),
+    whole("repository", "quorate-repository", &["--lib"]),
+    MutantGroup {
+        name: "grants",
+        package: "quorate-plan",
+        mutants: "/users/grants",
+        programs: &["--test=integration"],
+        tests: &["grants::"],
+    },
+    MutantGroup {
+        name: "edits",
+        package: "quorate-plan",
+        mutants: "/edits/",
+        programs: &["--test=integration"],
+        tests: &["edits::", "scripts::"],
+    },
+    MutantGroup {
+        name: "successor",
+        package: "quorate-member",
+        mutants: r"::(successors|yield_if_slow|note_stepped_down|responding)\b",
+        programs: &["--lib", "--test=integration"],
+        tests: &["slowness::"],
+    },
 ];
 
 pub fn run() -> Result<()> {
     let program = tools::cargo_tool("cargo-mutants", VERSION)?;
     let mut survivors = String::new();
-    for (package, target) in TARGETS {
-        survivors += &survivors_in(&program, package, target)?;
+    for group in &GROUPS {
+        survivors += &survivors_in(&program, group)?;
     }
     ensure!(
         survivors.is_empty(),
@@ -42,9 +77,10 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-/// Mutates one package in a temporary copy of the tree. Returns one line for each survivor.
-fn survivors_in(program: &Path, package: &str, target: &str) -> Result<String> {
-    let report = cmd::report_path(&format!("mutants-{package}"))?;
+/// Tests one group in a temporary copy of the tree. Returns one line for each survivor.
+fn survivors_in(program: &Path, group: &MutantGroup) -> Result<String> {
+    let MutantGroup { name, package, mutants, programs, tests } = *group;
+    let report = cmd::report_path(&format!("mutants-{name}"))?;
     let mut command = Command::new(program);
     for (name, value) in cmd::cargo().get_envs() {
         match value {
@@ -56,11 +92,14 @@ fn survivors_in(program: &Path, package: &str, target: &str) -> Result<String> {
     // separately for each compiler wrapper, so set a harmless wrapper that no other build uses. Parallel jobs are disabled, because
     // they would overwrite each other's artifacts.
     command.env("RUSTC_WORKSPACE_WRAPPER", "nice").env_remove("CARGO_MUTANTS_JOBS").current_dir(cmd::root());
-    command.args(["mutants", "--package", package, &format!("--cargo-arg={target}"), "--output"]).arg(&report);
+    command.args(["mutants", "--package", package, "--re", mutants, "--output"]).arg(&report);
+    command.args(programs.iter().map(|program| format!("--cargo-arg={program}")));
+    // The first separator ends the arguments of cargo-mutants, and the second those of `cargo test`.
+    command.args(["--", "--"]).args(tests);
     let status = command.status().with_context(|| format!("cannot start {}", program.display()))?;
     ensure!(
         status.code().is_some_and(|code| COMPLETE.contains(&code)),
-        "cargo-mutants ended with {status} for {package}: see {}",
+        "cargo-mutants ended with {status} for {name}: see {}",
         report.display()
     );
     let read = |name: &str| {
@@ -70,7 +109,7 @@ fn survivors_in(program: &Path, package: &str, target: &str) -> Result<String> {
     let survivors = read("missed.txt")?;
     ensure!(
         !survivors.is_empty() || !read("caught.txt")?.is_empty(),
-        "no mutant of {package} was tested: update the paths in .cargo/mutants.toml"
+        "no mutant of {name} was tested: update the paths in .cargo/mutants.toml"
     );
     Ok(survivors)
 }
@@ -84,9 +123,10 @@ mod tests {
     fn the_mutants_configuration_names_only_existing_files() {
         let config = fs::read_to_string(cmd::root().join(".cargo/mutants.toml")).unwrap();
         let files: Vec<_> = config.split('"').filter(|text| text.ends_with(".rs")).collect();
-        assert!(files.len() >= TARGETS.len(), "{files:?}");
+        assert!(files.len() >= GROUPS.len(), "{files:?}");
         for file in files {
-            assert!(cmd::root().join(file).is_file(), "{file} does not exist: update .cargo/mutants.toml");
+            let path = cmd::root().join(file.trim_end_matches("/*.rs"));
+            assert!(path.exists(), "{file} does not exist: update .cargo/mutants.toml");
         }
     }
 }

@@ -6,7 +6,7 @@ use quorate_api::ConsistentCluster;
 use quorate_api::user::{ANNOTATION_REVOKED, ConsistentUser, DeclaredAccess};
 use quorate_plan::users::{
     CatalogChange, ClusterUsers, ObservedQuota, QuotaLimits, RoleGrants, UserCatalog, UserProblem, ValidatedUser,
-    exceeds_grant, login_name, user_status,
+    cluster_of, exceeds_grant, is_foreign, login_name, user_status,
 };
 use quorate_plan::{AuthenticationReport, Defaults, Intent, Observation, ValidatedCluster, plan};
 use serde_json::{Value, from_value, json};
@@ -15,7 +15,7 @@ const KEYS: [&str; 7] = ["a", "a/", "a/b", "a/b/c", "a0", "ab", "b/"];
 
 fn cluster_with(spec: &Value, last_valid: Option<&ValidatedCluster>) -> ValidatedCluster {
     let mut cluster = ConsistentCluster::new("orders", from_value(spec.clone()).unwrap());
-    cluster.status.get_or_insert_default().last_valid_spec = last_valid.map(|last| last.json.clone());
+    cluster.status.get_or_insert_default().last_valid_spec = last_valid.map(|last| last.json.to_string());
     let Intent::Run(cluster) = Intent::of(&cluster) else { panic!("{spec} is refused") };
     cluster
 }
@@ -272,4 +272,77 @@ fn the_owner_is_warned_while_revocations_have_no_effect() {
         let notes = notes(&cluster, &Observation { authentication, ..Observation::default() });
         assert_eq!(notes.contains("revoking a user may have no effect"), !enabled);
     }
+}
+
+#[test]
+fn only_a_user_outside_the_namespace_of_its_cluster_needs_a_grant() {
+    let cluster = granting(&json!({"namespace": "shop", "permissions": []}));
+    for (own, named, needs_grant) in
+        [("data", None, false), ("data", Some("data"), false), ("stock", Some("data"), true)]
+    {
+        let mut app = user(own, "app", json!({}));
+        app.spec.cluster_namespace = named.map(str::to_owned);
+        let key = cluster_of(&app);
+        assert_eq!((&*key.namespace, &*key.name, is_foreign(&app)), ("data", "orders", needs_grant));
+        assert_eq!(only(&cluster, app).is_err(), needs_grant);
+    }
+}
+
+#[test]
+fn a_name_and_permissions_may_reach_their_limits_but_not_exceed_them() {
+    let cluster = granting(&json!({"namespace": "shop", "permissions": writing(&[""])}))
+        .with_defaults(&created_with(Defaults::V6));
+    for excess in 0..3 {
+        let mut long: Vec<_> = (0..16).map(|n| json!({"prefix": format!("{n:01024}"), "access": "Read"})).collect();
+        long.extend((0..excess).map(|n| json!({"key": n.to_string(), "access": "Read"})));
+        for app in [user("shop", &"a".repeat(44 + excess), json!({})), user("shop", "a", json!({"permissions": long}))]
+        {
+            assert_eq!(only(&cluster, app).is_ok(), excess == 0, "{excess} bytes over the limit");
+        }
+    }
+}
+
+#[test]
+fn each_namespace_has_its_own_number_of_users_and_its_own_quota() {
+    let grants = json!([
+        {"namespace": "shop", "permissions": writing(&["shop/"]), "maxUsers": 1, "quota": {"bytes": "1Mi"}},
+        {"namespace": "stock", "permissions": [], "maxUsers": 1},
+    ]);
+    let cluster = cluster_with(&json!({"authentication": {"enabled": true, "grants": grants}}), None);
+    let invalid = user("stock", "c", json!({"secretName": "_"}));
+    let mut listed =
+        ClusterUsers::of(&cluster, vec![user("shop", "a", json!({})), user("shop", "b", json!({})), invalid]);
+    let refused = listed.take_refused().into_iter().map(|(resource, _)| resource.metadata.name.unwrap());
+    assert_eq!(Vec::from_iter(refused), ["b"]);
+    assert_eq!(Vec::from_iter(listed.users.iter().map(|(_, name, _)| name)), ["shop..a", "stock..c"]);
+    let quotas = ["shop..a", "stock..c", "a"].map(|name| listed.shared_quota_of(name));
+    assert_eq!(quotas, [Some("k8s_shop..".to_owned()), None, None]);
+    assert!(!listed.has_unlisted());
+    assert!(!listed.is_unused_shared_quota("k8s_shop..", &UserCatalog::default(), cluster.grants()));
+}
+
+#[test]
+fn a_shared_quota_without_users_is_kept_only_for_logins_whose_grant_has_a_quota() {
+    for (namespace, quota, login, is_unused) in [
+        ("shop", json!({"leases": 5}), "shop..app", false),
+        ("shop", json!({"leases": 5}), "stock..app", true),
+        ("shop", Value::Null, "shop..app", true),
+        ("stock", json!({"leases": 5}), "shop..app", true),
+    ] {
+        let cluster = granting(&json!({"namespace": namespace, "permissions": writing(&["a/"]), "quota": quota}));
+        let catalog = UserCatalog { logins: [(login_name(login, 1), [].into())].into(), ..UserCatalog::default() };
+        let found = ClusterUsers::default().is_unused_shared_quota("k8s_shop..", &catalog, cluster.grants());
+        assert_eq!(found, is_unused, "{namespace} {quota} {login}");
+    }
+}
+
+#[test]
+fn grants_confine_neither_the_users_of_the_clusters_namespace_nor_participants() {
+    let all = ValidatedUser::of(&user("data", "app", json!({"permissions": writing(&[""])}))).unwrap().grants;
+    let mut catalog = UserCatalog {
+        roles: ["k8s_app", "k8s_shop..app@payer", "shop..app"].map(|role| (role.to_owned(), all.clone())).into(),
+        logins: [(login_name("app", 1), ["k8s_namespace_other".to_owned()].into())].into(),
+        ..UserCatalog::default()
+    };
+    assert_eq!(catalog.confine(&[]), []);
 }
