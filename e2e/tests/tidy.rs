@@ -235,17 +235,21 @@ fn imports_are_found_in_use_groups_and_path_expressions() {
 
 #[test]
 fn every_test_script_is_in_a_directory_that_a_test_reads() {
+    let read = |file: &PathBuf| std::fs::read_to_string(file).expect("source files are text");
+    let mut scripts = 0;
     for (_, dir) in PURE {
-        let scripts = root().join(dir).join("tests/scripts");
-        if !scripts.exists() {
-            continue;
+        let tests = root().join(dir).join("tests");
+        let has_runner = rust_files(&tests).iter().map(read).any(|text| {
+            let code: String = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+            code.contains(r#".join("tests/scripts")"#) && code.contains("read_dir(")
+        });
+        for script in files_with_extension(&tests, "txt") {
+            let is_listed = has_runner && script.parent() == Some(&tests.join("scripts"));
+            assert!(is_listed, "no test lists the directory of {}", script.display());
+            scripts += 1;
         }
-        let tests: String = rust_files(&root().join(dir).join("tests"))
-            .iter()
-            .map(|f| std::fs::read_to_string(f).expect("source files are text"))
-            .collect();
-        assert!(tests.contains("scripts"), "{dir}/tests/scripts has no test that reads the folder");
     }
+    assert!(scripts > 200, "only {scripts} scripts were found, so this test searches the wrong place");
 }
 
 #[test]
@@ -429,13 +433,17 @@ fn defined_type(line: &str) -> Option<&str> {
 }
 
 fn rust_files(dir: &Path) -> Vec<PathBuf> {
+    files_with_extension(dir, "rs")
+}
+
+fn files_with_extension(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let mut files = Vec::new();
     for entry in entries {
         let path = entry.expect("readable").path();
         if path.is_dir() {
-            files.extend(rust_files(&path));
-        } else if path.extension().is_some_and(|e| e == "rs") {
+            files.extend(files_with_extension(&path, extension));
+        } else if path.extension().is_some_and(|e| e == extension) {
             files.push(path);
         }
     }
