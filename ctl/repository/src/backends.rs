@@ -44,7 +44,8 @@ impl RepositoryOptions {
         })?;
         let (store, extras) = build(self, &location, timeout)?;
         let directory = if let StorageLocation::Directory(path) = location { Some(path) } else { None };
-        Ok(Repository::new(store, directory, prefix, keys, timeout).with_extras(extras))
+        let (_, root) = RepositoryOptions { prefix: None, ..self.clone() }.location()?;
+        Ok(Repository::new(store, directory, root, keys, timeout).with_extras(extras).with_prefix(prefix))
     }
 }
 

@@ -231,7 +231,7 @@ impl Repository {
         match self.find("absent").await {
             Err(error) if error.reason == StorageUnreachable => error,
             Ok(None) | Err(RepositoryError { reason: AccessDenied, .. }) => {
-                NoBackup.error("the repository has no backup")
+                NoBackup.error(self.describe_empty_folder().await)
             }
             _ => {
                 InvalidConfiguration.error("the endpoint does not behave like object storage: check --storage-endpoint")

@@ -10,6 +10,7 @@ mod common_cut;
 mod connector;
 mod envelope;
 mod error;
+mod folders;
 mod history;
 mod inventory;
 mod keys;

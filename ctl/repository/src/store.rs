@@ -39,6 +39,8 @@ pub struct Repository {
     store: Arc<dyn ObjectStore>,
     extras: Arc<StorageExtras>,
     directory: Option<PathBuf>,
+    /// The start of `prefix` that comes from the repository's URL.
+    root: String,
     prefix: String,
     keys: Arc<Keyring>,
     timeout: Duration,
@@ -72,11 +74,33 @@ impl Repository {
         keys: Keyring,
         timeout: Duration,
     ) -> Repository {
-        Repository { store, extras: Arc::default(), directory, prefix, keys: Arc::new(keys), timeout }
+        Repository {
+            store,
+            extras: Arc::default(),
+            directory,
+            root: prefix.clone(),
+            prefix,
+            keys: Arc::new(keys),
+            timeout,
+        }
     }
 
     pub(crate) fn with_extras(self, extras: StorageExtras) -> Repository {
         Repository { extras: Arc::new(extras), ..self }
+    }
+
+    pub(crate) fn with_prefix(self, prefix: String) -> Repository {
+        Repository { prefix, ..self }
+    }
+
+    /// Returns the repository that the URL names without `--prefix`.
+    pub(crate) fn root(&self) -> Repository {
+        self.clone().with_prefix(self.root.clone())
+    }
+
+    /// The value of `--prefix` that selects this repository.
+    pub(crate) fn folder(&self) -> &str {
+        self.prefix.strip_prefix(&self.root).unwrap_or(&self.prefix).trim_end_matches('/')
     }
 
     /// Returns the repository in the subfolder `name`.
@@ -221,6 +245,13 @@ impl Repository {
 
     /// Returns the backup histories that have a folder in the repository, in ascending order.
     pub async fn histories(&self) -> Result<Vec<HistoryId>> {
+        let mut histories: Vec<_> = self.entries().await?.iter().filter_map(|name| name.parse().ok()).collect();
+        histories.sort_unstable();
+        Ok(histories)
+    }
+
+    /// Returns the names of the subfolders. For a directory, the result also has the names of files.
+    pub(crate) async fn entries(&self) -> Result<Vec<String>> {
         let folders: Vec<String> = if let Some(root) = &self.directory {
             let prefix = self.prefix.clone();
             let children = self.on_disk(root, move |root| directory::children(root, &prefix)).await?;
@@ -229,9 +260,7 @@ impl Repository {
             let listing = self.request(self.store.list_with_delimiter(Some(&self.locate("")?))).await?;
             listing.common_prefixes.into_iter().map(String::from).collect()
         };
-        let mut histories: Vec<_> = folders.iter().filter_map(|path| path.rsplit('/').next()?.parse().ok()).collect();
-        histories.sort_unstable();
-        Ok(histories)
+        Ok(folders.iter().filter_map(|path| path.rsplit('/').next()).map(str::to_owned).collect())
     }
 
     fn relative(&self, object: StoredObject) -> Option<StoredObject> {

@@ -179,6 +179,26 @@ fn only_an_empty_repository_is_reported_as_having_no_backup() {
 }
 
 #[test]
+fn an_empty_folder_is_reported_with_the_folders_that_have_data() {
+    let shell = BackupShell::new();
+    let message = || shell.fails("fetch out.db --prefix shop/copy", "NoBackup");
+    let add = |folder: &str| {
+        fs::create_dir_all(shell.path(&format!("repository/{folder}/0000000000000007-0000000000000001-1"))).unwrap();
+    };
+    fs::create_dir_all(shell.path("repository/shop/unused")).unwrap();
+    fs::write(shell.path("repository/notes.txt"), "").unwrap();
+    let missing = r#"the repository has no backup in the folder "shop/copy""#;
+    assert_eq!(message(), missing);
+    for folder in ["bank/ledger", "shop/orders", "shop/copy", "."] {
+        add(folder);
+    }
+    let others = r#"but has data in "shop/orders", "/", "bank/ledger": choose the folder with --prefix"#;
+    assert_eq!(message(), format!("{missing}, {others}"));
+    (0..100).for_each(|number| add(&format!("shop/tenant-{number:02}")));
+    assert!(message().contains(r#""shop/tenant-03" and others: "#), "{}", message());
+}
+
+#[test]
 fn pruning_removes_abandoned_uploads_but_keeps_running_uploads_and_other_files() {
     let shell = BackupShell::new();
     let backups = shell.path("repository/0000000000000007-0000000000000001-1/backups");
