@@ -7,7 +7,6 @@
 pub mod args;
 mod auth;
 pub mod clock;
-pub mod events;
 mod flags;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;

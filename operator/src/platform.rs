@@ -32,6 +32,8 @@ pub struct ObservedCluster {
     pub prunable: Vec<PrunableVolume>,
     /// Pods that match their template, but that Kubernetes considers out of date.
     pub renamed: Vec<RenamedRevision>,
+    /// The objects that have lost their labels. The observation already treats them as labeled.
+    pub unlabeled: Vec<RestoredLabels>,
     /// The leader Service exists and is owned by the cluster.
     pub has_leader_service: bool,
 }
@@ -54,6 +56,23 @@ pub struct RenamedRevision {
 pub struct PrunableVolume {
     pub name: String,
     pub uid: String,
+}
+
+/// The metadata that one version of an object must get back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestoredLabels {
+    pub kind: LabeledKind,
+    pub name: String,
+    pub resource_version: String,
+    pub labels: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LabeledKind {
+    StatefulSet,
+    Pod,
+    Claim,
 }
 
 /// How to reach an admin port by TLS.

@@ -4,6 +4,7 @@
 //! that the plan was based on. `check_cache` runs a pass that takes no step.
 
 use quorate_api::{ConsistentClusterStatus, names};
+use quorate_plan::events::EventInput;
 use quorate_plan::{Decision, Intent, Plan, StatusInput, Step};
 use tracing::Instrument;
 
@@ -29,6 +30,17 @@ pub enum Acted {
 }
 
 impl PassResult {
+    pub fn for_events(&self) -> EventInput<'_> {
+        EventInput {
+            observed: &self.seen.observation,
+            plan: &self.plan,
+            status: &self.status,
+            done: if let Acted::Done(step) = &self.acted { Some(step) } else { None },
+            failure: self.failure(),
+            now_ms: clock::now_ms(),
+        }
+    }
+
     pub fn failure(&self) -> Option<String> {
         match &self.acted {
             Acted::Refused(step, error @ (ActError::Failed(_) | ActError::NotExpandable(_))) => {

@@ -29,9 +29,9 @@ metadata:
   {{- include "quorate.metadata" . | nindent 2 }}
 rules:
 {{ include "quorate.rules" . }}
-# To read the zone of each member's node.
+# To read the zone of each member's node, and whether a restarted member could run there or elsewhere.
 - apiGroups: [""]
-  resources: [nodes]
+  resources: [nodes, persistentvolumes]
   verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -43,6 +43,10 @@ pub const ANNOTATION_MEMBER_ID: &str = "quorate.dev/member-id";
 pub const ANNOTATION_TEMPLATE_HASH: &str = "quorate.dev/template-hash";
 /// On pods: the hash of the pod template without CPU and memory. A pod whose value is current can be resized in place.
 pub const ANNOTATION_BASE_HASH: &str = "quorate.dev/base-hash";
+/// On pods: the CPU and memory that the operator last requested in place, as JSON. Other resizes are ignored.
+pub const ANNOTATION_RESIZED: &str = "quorate.dev/resized";
+/// On pods: the resize that the API server refused because the node is too small, as JSON.
+pub const ANNOTATION_RESIZE_REFUSED: &str = "quorate.dev/resize-refused";
 /// On StatefulSets: `seed` if the pod may bootstrap the cluster, otherwise `member`.
 pub const ANNOTATION_START: &str = "quorate.dev/start";
 /// On StatefulSets: the existing member that this StatefulSet's member will replace.

@@ -3,6 +3,8 @@
 //!
 //! 64-bit IDs are strings, because JSON readers lose digits of such large numbers. Times are in RFC 3339 format.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -104,9 +106,24 @@ pub struct ConsistentClusterStatus {
     /// A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to these participants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub participant_hashes: Vec<String>,
+    /// The values in effect for unset fields whose default depends on the release that created the cluster. Each key is the
+    /// path of a field.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub defaults: BTreeMap<String, String>,
     /// The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or unsafe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_valid_spec: Option<String>,
+    /// The spec that all members had before the change in progress, as JSON. Its limits apply again if the data outgrows
+    /// the new ones. Not set while no change is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_applied_spec: Option<String>,
+    /// The changes of the spec that wait because the edit is invalid or unsafe, needs approval, or is paused. Each has
+    /// the form "field: old -> new".
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting_changes: Vec<String>,
+    /// The size and quota of the data, as the members last reported them. They are updated about twice a minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataStatus>,
     /// The warnings and critical findings that the members report, as `quoratectl status` shows them. The most severe come first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 15))]
@@ -115,6 +132,15 @@ pub struct ConsistentClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 24), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct DataStatus {
+    /// Size of the keys and their history, in bytes.
+    pub size_bytes: i64,
+    /// The smallest quota of any member, in bytes.
+    pub quota_bytes: i64,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
@@ -400,8 +426,11 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let mut status = status.clone();
     status.last_observed_time = None;
     status.operator = None;
-    // An older CRD lacks this field. It is still written promptly, because an edit also changes the generation.
-    status.last_valid_spec = None;
+    // An older CRD lacks this field, and its absence must not cause a write in every pass.
+    status.defaults.clear();
+    status.data = None;
+    // An older CRD lacks these fields. They are still written promptly, because the generation or a condition changes too.
+    (status.last_valid_spec, status.last_applied_spec, status.waiting_changes) = (None, None, Vec::new());
     if let Some(raft) = &mut status.raft {
         raft.commit_index = 0;
         raft.last_applied = 0;

@@ -172,6 +172,8 @@ vocabulary! {
         RequestRefused [Ready, Progressing, Stalled],
         /// A member did not start with the changed spec, or became worse with it, so the rolling update stopped.
         CanaryFailed [Ready, Progressing, Stalled],
+        /// A member keeps its old pod, because the new pod could not run on the node that has the member's volume.
+        NodeUnsuitable [Ready, Progressing, Stalled],
         /// The operator cannot add a learner, because the cluster already has a learner that the operator did not add.
         ForeignLearner [Ready, Progressing, Stalled],
         /// Two members have the same name.
@@ -375,14 +377,22 @@ vocabulary! {
         Promoted [Normal],
         /// `Following` became True.
         Following [Normal],
+        /// A step waits for approval.
+        ApprovalNeeded [Normal],
+        /// The user has paused the cluster or fenced a member, so the operator waits.
+        StepPostponed [Normal],
+        /// The operator is waiting for open cross-cluster transactions before it stops or deletes the cluster.
+        TransactionsOpen [Normal],
+        /// A recovery passed the point after which it cannot be cancelled.
+        RecoveryStarted [Normal],
         /// The cluster became the primary without a handover, so writes may be lost.
         FailedOver [Warning],
         /// A replica stopped following its source, or a failover has replaced this primary.
         NotFollowing [Warning],
         /// `Writable` became False, or has a new cause. This Event is not emitted during elections, at startup, when scaling to zero,
-        /// or on a replica.
+        /// during a recovery, or on a replica.
         WritesRefused [Warning],
-        /// Fewer members respond than an election needs.
+        /// Fewer members respond than an election needs, and the operator did not stop them.
         QuorumLost [Warning],
         /// `StorageHealthy` became False, or has a new cause.
         StorageUnhealthy [Warning],
@@ -404,16 +414,12 @@ vocabulary! {
         InvalidSpec [Warning],
         /// The edited spec would make writes fail, and is not applied.
         UnsafeEdit [Warning],
-        /// A member did not start with the changed spec, or became worse with it.
+        /// A member cannot run with the changed spec, or became worse with it.
         UpgradePaused [Warning],
-        /// A step waits for approval.
-        ApprovalNeeded [Warning],
         /// A step needs manual intervention for a cause that no other Event covers. The condition `Ready` names the cause.
         StepBlocked [Warning],
         /// A prepared transaction has waited too long for its outcome.
         TransactionsInDoubt [Warning],
-        /// The operator is waiting for open cross-cluster transactions before it stops or deletes the cluster.
-        TransactionsOpen [Warning],
         /// `ParticipantsReady` became False.
         ParticipantsNotReady [Warning],
         /// It is not clear which retained volumes to adopt.
@@ -426,8 +432,6 @@ vocabulary! {
         RecoveryUnapproved [Warning],
         /// A recovery has no usable copy of the data, or a setting or quota prevents it.
         RecoveryBlocked [Warning],
-        /// A recovery passed the point after which it cannot be cancelled.
-        RecoveryStarted [Warning],
         /// The first member could not be restored from its source.
         RestoreFailed [Warning],
         /// Another operator installation manages this cluster, so this operator does not change it.

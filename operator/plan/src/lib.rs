@@ -25,6 +25,7 @@
 //! | `concerns` | the rules that choose a step |
 //! | `planner` | runs the concerns in order; approval and preview |
 //! | `status` | the status of a cluster |
+//! | [`events`] | the Events of a cluster |
 //! | [`backup`], [`users`] | decisions about the other resources |
 //!
 //! # Inputs
@@ -34,8 +35,8 @@
 //! the quorum is therefore based only on the members' reports. If an object could not be read, it is listed in `unread`, and no step is
 //! taken.
 //!
-//! An [`Intent`] is the validated spec with its defaults. A spec that is invalid, or that would make writes fail, is rejected as a whole.
-//! The planner then only repairs the cluster, with the last spec that it accepted.
+//! An [`Intent`] is the validated spec with its defaults. An edit that is invalid, or that would make writes fail, is
+//! held. The planner then follows the last spec that it accepted, plus the changes that add capacity or restrict access.
 //!
 //! # Decisions
 //!
@@ -78,6 +79,7 @@ pub mod backup;
 pub mod certificates;
 mod concerns;
 mod edits;
+pub mod events;
 mod model;
 mod parse;
 pub mod participants;
@@ -94,6 +96,7 @@ pub use concerns::authentication::supports_authentication;
 pub use concerns::delete::STOP_WAIT_MS;
 pub use concerns::health::LEARNER_DEADLINE_MS;
 pub use concerns::replica::takes_users_from_source;
+pub use model::changes::FieldChange;
 pub use model::defaults::Defaults;
 pub use model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, HeldEdit, Intent, LastKnown, ListenerIntent,
@@ -119,7 +122,7 @@ pub use quorate_member::sizing::ClusterVersion;
 pub use status::{StatusInput, shown, status};
 pub use view::budget_floor;
 
-pub use model::{intent, observation, replica, report, step};
+pub use model::{host, intent, observation, replica, report, step};
 
 /// Types for adoption and recovery: the objects that were found, and the steps that are specific to these operations.
 pub mod recovery {

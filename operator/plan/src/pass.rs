@@ -114,7 +114,7 @@ impl<'a> Pass<'a> {
             Some(to) => {
                 Decision::act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
             }
-            None => Decision::Wait(Waiting::NoSuccessor { leader: leader.id() }),
+            None => Decision::Wait(Waiting::NoSuccessor { leader: leader.report.record.clone() }),
         }
     }
 }

@@ -60,7 +60,7 @@ pub async fn write(connection: &Connection, name: &str, path: &Path, tail: u32) 
     };
     let now_ms = i64::try_from(seconds.saturating_mul(1_000)).unwrap_or(i64::MAX);
     let details = details(connection, &found.cluster).await;
-    let related = RelatedResources::read(connection, name).await;
+    let related = RelatedResources::read(connection, &found.cluster).await;
     bundle.add("status.txt", &screen::screen(&found.cluster, &details, &related, now_ms, Colors::NONE))?;
     bundle.add("cluster.yaml", &yaml(&found.cluster)?)?;
     bundle.add("objects/statefulsets.yaml", &yaml(&found.records)?)?;

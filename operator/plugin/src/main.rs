@@ -154,7 +154,7 @@ async fn status(connection: &Connection, name: &str, output: Output, colors: Col
     match output {
         Output::Text => {
             let (details, related) =
-                tokio::join!(details(connection, &cluster), RelatedResources::read(connection, name));
+                tokio::join!(details(connection, &cluster), RelatedResources::read(connection, &cluster));
             let now_ms = i64::try_from(now_ms()).unwrap_or(i64::MAX);
             Ok(print(&screen::screen(&cluster, &details, &related, now_ms, colors))?)
         }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use quorate_api::names;
 use quorate_operator::kubernetes::certificates::admin_access;
-use quorate_operator::kubernetes::observe::{Zones, observe};
+use quorate_operator::kubernetes::observe::{NodeCache, observe};
 use quorate_operator::kubernetes::render::objects::ADMIN_PORT;
 use quorate_operator::members::MemberClients;
 use quorate_operator::platform::ObservedCluster;
@@ -23,7 +23,7 @@ use crate::forward::{ForwardFailure, forward};
 /// # Errors
 /// Fails if no local port can be bound.
 pub async fn observed(connection: &Connection, intent: &Intent) -> Result<(ObservedCluster, Option<String>)> {
-    let mut seen = observe(&connection.client, &Zones::default(), intent, None).await;
+    let mut seen = observe(&connection.client, &NodeCache::default(), intent, None).await;
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
     let failed = ForwardFailure::default();
     let port = u16::try_from(ADMIN_PORT).expect("a port fits 16 bits");

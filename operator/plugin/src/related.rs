@@ -8,7 +8,8 @@ use kube::api::ListParams;
 use kube::{Api, Resource, ResourceExt};
 use quorate_api::backup::{ARCHIVING, BackupPhase, ConsistentBackup, ConsistentScheduledBackup, READY};
 use quorate_api::user::ConsistentUser;
-use quorate_api::{Condition, ConditionStatus, ConsistentRecovery, RecoveryPhase, units};
+use quorate_api::{Condition, ConditionStatus, ConsistentCluster, ConsistentRecovery, RecoveryPhase, units};
+use quorate_plan::users::{cluster_of, is_foreign};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,8 @@ pub struct RelatedResources {
     pub backups_error: Option<String>,
     pub users: Vec<ConsistentUser>,
     pub users_error: Option<String>,
+    /// The namespaces with a grant whose users could not be listed.
+    pub unlisted_namespaces: Vec<String>,
     pub recoveries: Vec<ConsistentRecovery>,
     pub recoveries_error: Option<String>,
 }
@@ -42,6 +45,30 @@ where
     Ok(listed.map_err(|error| explain(&error, &format!("list {}", K::plural(&()))))?.items)
 }
 
+/// Lists the users in the cluster's namespace and in those with a grant. Also returns the granted namespaces that could not
+/// be listed.
+async fn list_users(
+    connection: &Connection,
+    cluster: &ConsistentCluster,
+) -> (Result<Vec<ConsistentUser>>, Vec<String>) {
+    let (mut users, mut unlisted) = (list_in_namespace(connection).await, Vec::new());
+    let grants = cluster.spec.authentication.iter().flat_map(|authentication| &authentication.grants);
+    for namespace in grants.map(|grant| &grant.namespace).filter(|namespace| **namespace != connection.namespace) {
+        let Ok(users) = &mut users else { break };
+        match Api::<ConsistentUser>::namespaced(connection.client.clone(), namespace).list(&ListParams::default()).await
+        {
+            Ok(more) => users.extend(more.items),
+            Err(_) => unlisted.push(namespace.clone()),
+        }
+    }
+    (users, unlisted)
+}
+
+fn user_name(user: &ConsistentUser) -> String {
+    let namespace = user.namespace().filter(|_| is_foreign(user));
+    namespace.map_or_else(|| user.name_any(), |namespace| format!("{namespace}/{}", user.name_any()))
+}
+
 /// Returns the listed objects that belong to the cluster. If listing failed, the message is stored in `error`.
 fn select<K>(listed: Result<Vec<K>>, error: &mut Option<String>, belongs: impl Fn(&K) -> bool) -> Vec<K> {
     let all = listed.inspect_err(|failure| *error = Some(failure.to_string())).unwrap_or_default();
@@ -49,19 +76,22 @@ fn select<K>(listed: Result<Vec<K>>, error: &mut Option<String>, belongs: impl F
 }
 
 impl RelatedResources {
-    pub async fn read(connection: &Connection, cluster: &str) -> RelatedResources {
-        let (schedules, backups, users, recoveries) = tokio::join!(
+    pub async fn read(connection: &Connection, cluster: &ConsistentCluster) -> RelatedResources {
+        let (schedules, backups, (users, unlisted_namespaces), recoveries) = tokio::join!(
             list_in_namespace::<ConsistentScheduledBackup>(connection),
             list_in_namespace::<ConsistentBackup>(connection),
-            list_in_namespace::<ConsistentUser>(connection),
+            list_users(connection, cluster),
             list_in_namespace::<ConsistentRecovery>(connection),
         );
         let (mut backups_error, mut users_error, mut recoveries_error) = (None, None, None);
-        let is_named = |name: &String| name == cluster;
+        let is_named = |name: &String| *name == cluster.name_any();
         RelatedResources {
             schedules: select(schedules, &mut backups_error, |one| one.spec.settings.cluster_names().any(is_named)),
             backups: select(backups, &mut backups_error, |one| one.spec.settings.cluster_names().any(is_named)),
-            users: select(users, &mut users_error, |one| is_named(&one.spec.cluster_name)),
+            users: select(users, &mut users_error, |one| {
+                is_named(&one.spec.cluster_name) && cluster_of(one).namespace == connection.namespace
+            }),
+            unlisted_namespaces,
             recoveries: select(recoveries, &mut recoveries_error, |one| is_named(&one.spec.cluster_name)),
             backups_error,
             users_error,
@@ -110,26 +140,27 @@ impl RelatedResources {
         if let Some(unknown) = unknown(self.users_error.as_deref(), colors) {
             return vec![unknown];
         }
+        let unlisted = format!("cannot list the users in {}", self.unlisted_namespaces.join(", "));
+        let unlisted = unknown((!self.unlisted_namespaces.is_empty()).then_some(unlisted.as_str()), colors);
         if self.users.is_empty() {
-            return Vec::from_iter(
-                has_authentication.then(|| "no ConsistentUser; authentication is enabled".to_owned()),
-            );
+            let none = has_authentication.then(|| "no ConsistentUser; authentication is enabled".to_owned());
+            return Vec::from_iter(unlisted.or(none));
         }
         let explain = |user: &ConsistentUser| {
             let status = user.status.as_ref().filter(|status| status.observed_generation >= user.metadata.generation);
             let problem = problem(status.map_or(&[], |status| &status.conditions[..]), READY)?;
-            Some(format!("{}: {}", user.name_any(), colors.tone(Tone::Warning, &problem)))
+            Some(format!("{}: {}", user_name(user), colors.tone(Tone::Warning, &problem)))
         };
         let problems: Vec<String> = self.users.iter().filter_map(explain).collect();
         let count = self.users.len();
         let ready = format!("{} of {count} ready", count - problems.len());
         let ready = colors.tone(if problems.is_empty() { Tone::Good } else { Tone::Warning }, &ready);
-        let names: Vec<String> = self.users.iter().take(USERS_SHOWN_MAX).map(ResourceExt::name_any).collect();
+        let names: Vec<String> = self.users.iter().take(USERS_SHOWN_MAX).map(user_name).collect();
         let more = if count > names.len() { format!(" and {} more", count - names.len()) } else { String::new() };
         let caveat =
             if has_authentication { "" } else { "; authentication is disabled, so permissions are not enforced" };
         let summary = format!("{ready}: {}{more}{caveat}", names.join(", "));
-        std::iter::once(summary).chain(problems.into_iter().take(USERS_SHOWN_MAX)).collect()
+        std::iter::once(summary).chain(problems.into_iter().take(USERS_SHOWN_MAX)).chain(unlisted).collect()
     }
 }
 
@@ -187,4 +218,21 @@ fn single_backup_line(backup: &ConsistentBackup, now_ms: i64, colors: Colors) ->
         Some(problem) => colors.tone(Tone::Bad, &problem),
     };
     format!("{}{}: {state}", backup.name_any(), created.map_or(String::new(), |age| format!(", started {age} ago")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn users_of_other_namespaces_are_shown_and_unlisted_namespaces_are_named() {
+        let spec = json!({"clusterName": "orders", "clusterNamespace": "shop"});
+        let user = json!({"metadata": {"name": "app", "namespace": "billing"}, "spec": spec});
+        let related: RelatedResources =
+            serde_json::from_value(json!({"users": [user], "unlistedNamespaces": ["audit"]})).unwrap();
+        let lines = related.user_lines(true, Colors::NONE);
+        assert_eq!([&lines[0], &lines[2]], ["0 of 1 ready: billing/app", "unknown: cannot list the users in audit"]);
+    }
 }

@@ -61,7 +61,7 @@ pub(crate) struct KubernetesPlatform {
     home: String,
     /// The operator's own image.
     image: String,
-    zones: observe::Zones,
+    nodes: observe::NodeCache,
     cache: cache::Cache,
     /// The number of refused evictions, by pod UID.
     refused: Mutex<HashMap<String, u32>>,
@@ -73,7 +73,7 @@ pub(crate) struct KubernetesPlatform {
 
 impl Observer for KubernetesPlatform {
     async fn observe(&self, intent: &Intent) -> ObservedCluster {
-        let mut seen = observe::observe(&self.client, &self.zones, intent, Some(&self.home)).await;
+        let mut seen = observe::observe(&self.client, &self.nodes, intent, Some(&self.home)).await;
         seen.observation.deferred = self.deferred(&intent.identity().uid);
         seen.observation.objects.operator_image.clone_from(&self.image);
         seen
@@ -81,7 +81,7 @@ impl Observer for KubernetesPlatform {
 
     async fn observe_cached(&self, intent: &Intent) -> Option<ObservedCluster> {
         let mut seen =
-            observe::observe_cached(&self.cache, &self.client, &self.zones, intent, Some(&self.home)).await?;
+            observe::observe_cached(&self.cache, &self.client, &self.nodes, intent, Some(&self.home)).await?;
         seen.observation.objects.operator_image.clone_from(&self.image);
         // Use the last known certificates. Secrets are not watched, so only the next live read detects changes to them.
         self.show_certificates(intent, &mut seen);
@@ -223,7 +223,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
             client: client.clone(),
             home: args.lease_namespace.clone(),
             image: args.image.clone().unwrap_or_default(),
-            zones: observe::Zones::default(),
+            nodes: observe::NodeCache::default(),
             cache,
             refused: Mutex::default(),
             tries: Mutex::default(),

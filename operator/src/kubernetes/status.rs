@@ -14,20 +14,20 @@ use quorate_api::{
     ConditionStatus, ConsistentCluster, ConsistentClusterStatus, ConsistentRecovery, EventReason, OperatorStatus,
     names, status_differs, units,
 };
+use quorate_plan::events::{self, EventDraft, Severity};
 use quorate_plan::recovery::{ClaimProvenance, FoundClaim};
 use quorate_plan::{ClusterIdentity, Intent, Presence};
 use serde_json::json;
 
-use super::act::patch_params;
+use super::act::{labels, patch_params};
 use super::client::request::{MANAGER, timed, verdict};
 use super::observe::cache::Cache;
 use super::observe::{LABEL_REVISION, leader_endpoint};
 use super::render::objects;
 use super::render::objects::{LABEL_SLICE_MANAGED_BY, LeaderEndpoint, SLICE_MANAGED_BY};
-use crate::events::{EventDraft, Severity};
+use crate::clock;
 use crate::platform::{ActError, PrunableVolume, RenamedRevision, TerminatingPod};
 use crate::reconcile::PassResult;
-use crate::{clock, events};
 
 /// The maximum size of an Event's note. The API server rejects an Event with a longer note.
 const NOTE_BYTES_MAX: usize = 1_024;
@@ -65,7 +65,9 @@ impl Publisher {
         pass: &PassResult,
     ) -> Result<(), kube::Error> {
         let identity = intent.identity();
-        for note in self.with_state(&identity.uid, |state| state.tracker.events_of(cluster.status.as_ref(), pass)) {
+        for note in
+            self.with_state(&identity.uid, |state| state.tracker.events_of(cluster.status.as_ref(), &pass.for_events()))
+        {
             match self.publish(cluster, &note).await {
                 Ok(()) => self.with_state(&identity.uid, |state| state.tracker.is_published(note)),
                 Err(error) => tracing::warn!(reason = note.reason.as_str(), "an Event was not published: {error}"),
@@ -78,6 +80,13 @@ impl Publisher {
         if !is_left_alone(cluster, intent) {
             for pod in &pass.seen.ending {
                 self.detach_from_service(identity, pod).await;
+            }
+        }
+        // Labels are restored even while the cluster is paused or being deleted, because an adoption finds volumes by them.
+        for lost in &pass.seen.unlabeled {
+            match labels::restore(self.client.clone(), &identity.namespace, lost).await {
+                Ok(()) => tracing::info!(object = lost.name, "restored the labels that the object had lost"),
+                Err(error) => tracing::warn!(object = lost.name, "cannot restore the labels: {error}"),
             }
         }
         // Remove the label that would make GitOps tools prune the volumes. This is done even while the cluster is paused, because it

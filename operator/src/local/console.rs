@@ -9,6 +9,7 @@ use quorate_console::{
     ConsoleEndpoint, ConsoleEvent, ConsoleSource, Document, MemberRequest, MemberResponse, SourceResult,
 };
 use quorate_plan::Intent;
+use quorate_plan::events::{EventDraft, Severity};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
@@ -16,7 +17,6 @@ use tower::ServiceExt;
 
 use super::words::of_processes;
 use crate::clock;
-use crate::events::{EventDraft, Severity};
 use crate::reconcile::PassResult;
 
 /// How many Events the timeline keeps.

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use quorate_api::{ConsistentClusterStatus, status_differs};
+use quorate_plan::events;
 use quorate_plan::{Decision, Intent};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::events;
 use crate::members::MemberClients;
 use crate::metrics::Metrics;
 use crate::reconcile::{self, Acted, PassResult};
@@ -157,7 +157,7 @@ impl LocalRun {
 
     /// Updates the status and endpoint files, the console and the screen. A write failure is logged and does not stop the cluster.
     fn publish(&mut self, intent: &Intent, pass: &PassResult) {
-        let drafts = self.emitted.events_of(self.status.as_ref(), pass);
+        let drafts = self.emitted.events_of(self.status.as_ref(), &pass.for_events());
         self.emitted.is_in_status();
         let endpoints = self.platform.endpoints(pass);
         let differs = self.status.as_ref().is_none_or(|old| status_differs(old, &pass.status));

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_api::{ConditionStatus, ConsistentClusterStatus, EventReason};
+use quorate_plan::events::{EventDraft, Severity};
 use quorate_plan::{Blocked, Decision, MemberReport};
 use quorate_process::Log;
 
 use super::platform::{MemberEndpoint, role_text};
 use super::words::of_processes;
-use crate::events::{EventDraft, Severity};
 use crate::reconcile::PassResult;
 
 /// How many Events are shown under the table.

@@ -12,19 +12,36 @@ use super::tls::secret;
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, condition, text};
 use crate::poll;
 
-/// A node is cordoned during a rolling update. The status names the node, and does not blame the spec.
+/// A rolling update spares the member on a cordoned node. If its pod is deleted, the status blames the node and not the spec.
 pub async fn cordoned(cluster: &Cluster) -> Result<String> {
     let member = text(&follower(cluster).await?, "/metadata/name");
     let node = text(&cluster.pod(&format!("{member}-0")).await?.context("the follower has no pod")?, "/spec/nodeName");
     cluster.kubectl(&["cordon", &node], None).await?;
-    cluster.edit(json!({"podTemplate": restarting("cordoned")})).await?;
-    let reported = reason_of(cluster, NAME, "Degraded", "NodeCordoned").await;
+    let reported = async {
+        let pod = format!("{member}-0");
+        let own = async || anyhow::Ok(pods(cluster).await?.into_iter().find(|one| one.name == pod));
+        let before = own().await?;
+        // The operator may use a node's state for two seconds.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.edit(json!({"podTemplate": restarting("cordoned")})).await?;
+        poll::until("the rolling update to wait for the node", LIMIT, POLL, async || {
+            let plan = cluster.status().await?["plan"].take();
+            ensure!(plan[0]["waits"] == "NodeUnschedulable" || own().await? != before, "{plan}");
+            Ok(())
+        })
+        .await?;
+        ensure!(own().await? == before, "{member} was stopped although its node is cordoned");
+        cluster.delete_pods(&[&pod]).await?;
+        reason_of(cluster, NAME, "Degraded", "NodeCordoned").await
+    };
+    let reported = reported.await;
     let status = cluster.status().await;
     cluster.kubectl(&["uncordon", &node], None).await?;
+    let reported = reported?;
     ensure!(condition(&status?, "Stalled") == "False", "the cluster is reported as stalled");
     warning(cluster, &format!("involvedObject.name={NAME}"), "MemberDown").await?;
     cluster.ready(3).await?;
-    reported
+    Ok(reported)
 }
 
 /// A member restarts while DNS is down, so it cannot find its peers.

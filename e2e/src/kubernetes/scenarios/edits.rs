@@ -134,13 +134,13 @@ pub async fn bad_image(cluster: &Cluster) -> Result<String> {
     bad_template(cluster, &before, json!({"image": "quorate:none-such"}), json!({"image": image})).await
 }
 
-/// Like `bad_image`, with a pod that cannot be scheduled.
+/// Like `bad_image`, with a pod that cannot be scheduled for a reason that the operator does not foresee.
 pub async fn unschedulable(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
-    // If the field was unset, `good` is null, and a merge patch with null removes the field again.
-    let good = cluster.custom_resource().await?["spec"]["resources"]["requests"]["cpu"].clone();
-    let cpu = |cpu: Value| json!({"resources": {"requests": {"cpu": cpu}}});
-    bad_template(cluster, &before, cpu(json!("500")), cpu(good)).await
+    let near = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "none-such"}}});
+    let affinity = |affinity: Value| json!({"podTemplate": {"affinity": affinity}});
+    let bad = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [near]}});
+    bad_template(cluster, &before, affinity(bad), affinity(Value::Null)).await
 }
 
 async fn bad_template(cluster: &Cluster, before: &[MemberPod], bad: Value, good: Value) -> Result<String> {

@@ -17,6 +17,7 @@
 use quorate_api::PodAntiAffinity;
 
 use super::health::{LEARNER_DEADLINE_MS, is_bound_to_nodes, is_unplaced};
+use super::node_fit::could_hand_over_node;
 use super::placement::{may_share_domain, recorded_domain};
 use super::records::{recreate_pod, start};
 use super::removal::{abandon, mark};
@@ -166,21 +167,37 @@ pub(crate) fn resume_outgoing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     act(start(voter, pass))
 }
 
+fn has_custom_anti_affinity(pass: &Pass<'_>) -> bool {
+    let rules = pass.cluster.pods.affinity.as_ref().and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+    rules.is_some_and(|rules| !rules.required_during_scheduling_ignored_during_execution.is_empty())
+}
+
 fn requires_own_node(pass: &Pass<'_>) -> bool {
-    let own_rules = pass.cluster.pods.affinity.as_ref().and_then(|affinity| affinity.pod_anti_affinity.as_ref());
-    pass.cluster.apart == PodAntiAffinity::Required
-        || own_rules.is_some_and(|rules| !rules.required_during_scheduling_ignored_during_execution.is_empty())
+    pass.cluster.apart == PodAntiAffinity::Required || has_custom_anti_affinity(pass)
+}
+
+/// Whether the scheduler refused the learner because of a departing member's pod that has since left its node. Another
+/// workload can cause the same message, so this holds only for the learner's first pods.
+fn has_outdated_verdict(pass: &Pass<'_>, learner: &MemberRecord, pending: &Pod) -> bool {
+    let holds_node = |r: &MemberRecord| r.retirement.is_some() && r.pod.as_ref().is_some_and(|pod| pod.node.is_some());
+    learner.refused.as_ref().is_some_and(|verdict| verdict.contains("existing pods anti-affinity"))
+        && pending.created_ms < learner.created_ms.saturating_add(RESTART_MS_MAX)
+        && !pass.records().into_iter().any(holds_node)
 }
 
 /// Whether the outgoing voter has freed its node, but the scheduler has not reconsidered the learner's older pod. If only the deleted
 /// pod's anti-affinity blocked that pod, kube-scheduler can take five minutes to do so (kubernetes/kubernetes#134393). A new pod is
 /// considered immediately.
 fn is_waiting_for_retry(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, pending: &Pod, outgoing: &MemberRecord) -> bool {
+    // The StatefulSet of a lost member creates a pod that never gets a node. It does so when the old pod is gone.
+    if let Some(pod) = &outgoing.pod {
+        return pod.node.is_none() && !can_resume(pass, outgoing) && pending.created_ms <= pod.created_ms;
+    }
     // Without a recorded time, use the voter's silence, but only if this leader has heard from it. Otherwise each new leader would
     // recreate the pod, and so postpone the deadline at which the voter is restarted.
     let was_heard = outgoing.member_id.is_some_and(|id| leader.matched(id) > 0);
     let down_ms = stopped_for_ms(pass, outgoing).or_else(|| was_heard.then(|| silence_ms(leader, outgoing)));
-    outgoing.pod.is_none() && down_ms.is_some_and(|ms| ms >= SPARE_NODE_WAIT_MS && age_ms(pass, pending) > ms)
+    down_ms.is_some_and(|ms| ms >= SPARE_NODE_WAIT_MS && age_ms(pass, pending) > ms)
 }
 
 /// Stops the member that is being replaced, to free its node. With required anti-affinity and no spare node, its pod would keep the
@@ -191,10 +208,14 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
         return None;
     }
     let marked = pass.voter_records(leader).into_iter().find(|record| record.retirement.is_some());
-    let outgoing = marked.or(pass.replaced.map(|replaced| replaced.record))?;
-    if is_waiting_for_retry(pass, leader, pending, outgoing) {
+    let outgoing = marked.or(pass.replaced.map(|replaced| replaced.record));
+    // A new pod would postpone the restart of a voter that was stopped for this learner, or compete with it for its node.
+    let is_outdated =
+        outgoing.is_none_or(|voter| !can_resume(pass, voter)) && has_outdated_verdict(pass, successor, pending);
+    if is_outdated || outgoing.is_some_and(|voter| is_waiting_for_retry(pass, leader, pending, voter)) {
         return recreate_pod(successor, pending);
     }
+    let outgoing = outgoing?;
     let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
     if is_bound_to_nodes(successor) && has_run {
@@ -209,6 +230,11 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     }
     let mut others = leader.voters().filter(|voter| Some(voter.id) != outgoing.member_id);
     if leader.voters().count() < 3 || !others.all(|voter| leader.is_caught_up(voter.id)) || was_resumed(pass, outgoing)
+    {
+        return None;
+    }
+    // A custom rule may cover a whole zone, in which the learner can find another node.
+    if !has_custom_anti_affinity(pass) && !could_hand_over_node(pass, outgoing) && pass.view.report(outgoing).is_some()
     {
         return None;
     }

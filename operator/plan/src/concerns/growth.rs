@@ -15,7 +15,7 @@ use super::removal::{abandon, at_risk, mark};
 use super::repair::{RESTART_MS_MAX, replaceable, replaced};
 use super::rollout::fix_template;
 use super::volumes::is_misprovisioned;
-use crate::model::member::{Deletion, MemberId, MemberRecord, Running, record_ref};
+use crate::model::member::{Deletion, MemberId, MemberRecord, RetireReason, Running, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{MemberStep, ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, Replaced, act, successor};
@@ -45,7 +45,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     // A stale observation can cause a second joining member to be created. Keep the member that has progressed furthest.
     if let Some(unwanted) = coming.get(wanted) {
         pass.operate(Operation::ScaleIn, Some(&unwanted.name));
-        return Some(abandon(pass, leader, unwanted, "the learner is no longer needed".to_owned()));
+        return act(mark(unwanted, leader, RetireReason::Abandoned));
     }
     if wanted == 0 {
         return None;
@@ -57,7 +57,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     pass.operate(operation, about.map(|r| r.name.as_str()));
     pass.replaced = replaced;
     if let Some(foreign) = leader.learners().find(|m| pass.record_of(m.id).is_none()) {
-        return Some(Decision::Blocked(Blocked::ForeignLearner { id: foreign.id }));
+        return Some(Decision::Blocked(Blocked::ForeignLearner { member: foreign.name_and_id() }));
     }
     if coming.first().is_none_or(|record| record.start.is_none())
         && let Some(waiting) = await_unscheduled_voter(pass, leader)

@@ -4,6 +4,7 @@
 //! stops. A request that has to wait does not block repairs.
 
 use super::health::{is_up, runs};
+use super::node_fit::closed_node;
 use super::repair::pending_loss;
 use super::rollout::restart;
 use crate::model::member::{MemberRecord, Running, record_ref};
@@ -68,7 +69,7 @@ pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
     let record = pass.kept_voters(leader).into_iter().filter(may_restart).min_by_key(rank)?;
     let decision = match other_down(pass, leader, record) {
         Some(other) => Decision::Wait(Waiting::OneAtATime { member: record.name.clone(), other: other.name.clone() }),
-        None => restart(pass, leader, record),
+        None => closed_node(pass, record).map_or_else(|| restart(pass, leader, record), Decision::Wait),
     };
     match decision {
         Decision::Wait(waiting) => {

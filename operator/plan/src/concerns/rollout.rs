@@ -3,10 +3,14 @@
 //!
 //! Each member must run the new template and catch up before the next member restarts. A bad template therefore affects only one
 //! member, which recovers automatically when the spec is reverted. If only CPU or memory changed, members are resized in place instead.
+//! A member is skipped if its next pod is known to be unable to run.
 
 use super::health::{is_bound_to_nodes, is_up, runs};
+use super::node_fit::{closed_node, lacks_capacity, unsuitable_node};
 use super::records::{is_needed_to_wake, recreate_pod};
 use super::repair::pending_loss;
+use super::symptoms::{first_worse, was_out_of_memory};
+use crate::model::host::KEPT_RESOURCES;
 use crate::model::member::{MemberRecord, Resizable, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{Eviction, ObjectStep};
@@ -22,12 +26,22 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let members: Vec<_> =
         pass.kept_voters(leader).into_iter().filter(|r| pending_loss(pass, leader, r).is_none()).collect();
     let works = members.iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
-    let healed = heal(pass, &members, works);
+    let worse = first_worse(pass, leader, &members);
+    let healed = heal(pass, &members, works && worse.is_none());
     if healed.is_some() {
         return healed;
     }
+    if let Some((member, symptom)) = worse {
+        pass.operate(Operation::Upgrade, Some(&member));
+        return Some(Decision::Blocked(Blocked::MemberWorse { member, symptom }));
+    }
     let outdated: Vec<_> = members.iter().copied().filter(|r| r.template_hash != pass.template_hash).collect();
     for record in members.iter().copied().filter(|r| r.template_hash == pass.template_hash) {
+        if obstacle(pass, record).is_some() {
+            let Some(decision) = keep_resources(pass, record) else { continue };
+            pass.operate(Operation::Upgrade, Some(&record.name));
+            return Some(decision);
+        }
         if !runs(record, &pass.template_hash)
             && record.pod.as_ref().is_some_and(|p| p.template_hash != pass.template_hash)
         {
@@ -54,18 +68,42 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
             pass.operate(Operation::Upgrade, Some(&record.name));
             return Some(canary(record, works));
         }
-        if let Some(symptom) = symptom(pass, record, &outdated) {
-            pass.operate(Operation::Upgrade, Some(&record.name));
-            return Some(Decision::Blocked(Blocked::MemberWorse { member: record.name.clone(), symptom }));
-        }
     }
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
-    let record = outdated.into_iter().min_by_key(rank)?;
+    // A member that is down is not skipped, because no other member may stop before it is back.
+    let is_skipped = |r: &MemberRecord| obstacle(pass, r).is_some() && is_up(pass, leader, r);
+    let record =
+        outdated.into_iter().filter(|r| !is_skipped(r)).min_by_key(rank).filter(|r| obstacle(pass, r).is_none())?;
     pass.operate(Operation::Upgrade, Some(&record.name));
     let clear = if resize(pass, record).is_some() { None } else { may_go_down(pass, leader, record) };
     clear.or_else(|| {
         act(ObjectStep::ApplyTemplate { record: record_ref(record), template_hash: pass.template_hash.clone() })
     })
+}
+
+/// Returns why the member's node keeps it from getting the current template.
+fn obstacle(pass: &Pass<'_>, record: &MemberRecord) -> Next {
+    if *record.pod.as_ref().map_or(&record.template_hash, |pod| &pod.template_hash) == pass.template_hash {
+        return None;
+    }
+    pass.view.observed.hosts.get(&record.name)?;
+    let needs_new_pod = resize(pass, record).is_none();
+    let closed = || closed_node(pass, record).filter(|_| needs_new_pod).map(Decision::Wait);
+    unsuitable_node(pass, record, needs_new_pod).map(Decision::Blocked).or_else(closed)
+}
+
+/// Takes a refused resize out of the StatefulSet, so that the member can start again if its pod is evicted.
+fn keep_resources(pass: &Pass<'_>, record: &MemberRecord) -> Next {
+    let is_resize = record.pod.as_ref()?.resizable.as_ref()?.base_hash == pass.cluster.base_hash();
+    let step = ObjectStep::ApplyTemplate { record: record_ref(record), template_hash: KEPT_RESOURCES.to_owned() };
+    act(step).filter(|_| is_resize && lacks_capacity(pass, record))
+}
+
+/// Reports a member that `roll` has skipped. This rule runs late, because moving or removing the member is a remedy.
+pub(crate) fn report_skipped(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let (record, decision) = pass.kept_voters(leader).into_iter().find_map(|r| Some((r, obstacle(pass, r)?)))?;
+    pass.operate(Operation::Upgrade, Some(&record.name));
+    Some(decision)
 }
 
 /// Returns the step that resizes the member's pod, if that brings it to the current template.
@@ -81,38 +119,11 @@ pub(crate) fn resize(pass: &Pass<'_>, record: &MemberRecord) -> Next {
         .resizable
         .as_ref()
         .is_some_and(|now| keeps_memory(now) && keeps_threads(now) && now.base_hash == pass.cluster.base_hash());
-    if !fits || was_out_of_memory(record) || pass.view.report(record).is_none() {
+    if !fits || lacks_capacity(pass, record) || was_out_of_memory(record) || pass.view.report(record).is_none() {
         return None;
     }
     let (pod_uid, template_hash) = (pod.uid.clone(), pass.template_hash.clone());
     act(ObjectStep::ResizeMember { record: record_ref(record), pod_uid, template_hash })
-}
-
-fn was_out_of_memory(record: &MemberRecord) -> bool {
-    record.pod.as_ref().is_some_and(|pod| pod.last_exit.as_deref() == Some("OOMKilled"))
-}
-
-/// Describes a fault of a member on the new template that no `outdated` member has.
-fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -> Option<String> {
-    let full = |record: &MemberRecord| {
-        let report = pass.view.report(record)?;
-        report.alarms.as_ref().filter(|alarms| alarms.no_space.contains(&report.member_id))
-    };
-    let is_new = |has: &dyn Fn(&MemberRecord) -> bool| {
-        has(record) && !outdated.is_empty() && !outdated.iter().any(|old| has(old))
-    };
-    let is_throttled = |record: &MemberRecord| {
-        let slow = pass.view.report(record).and_then(|report| report.slow.as_ref());
-        pass.cluster.limits.cpu.is_some() && slow.is_some_and(|slow| slow.description.contains("CPU limit"))
-    };
-    if let Some(alarms) = full(record).filter(|_| is_new(&|member| full(member).is_some())) {
-        let (size, quota) = (alarms.size_bytes >> 20, alarms.quota_bytes >> 20);
-        Some(format!("refuses puts: it has {size} Mi of data and a quota of {quota} Mi"))
-    } else if is_new(&was_out_of_memory) {
-        Some("ran out of memory (OOMKilled)".to_owned())
-    } else {
-        is_new(&is_throttled).then(|| "is slowed by its CPU limit".to_owned())
-    }
 }
 
 /// Returns the decision to take while a member on the new template is not caught up yet, or cannot start. The spec is not at fault if
@@ -190,7 +201,8 @@ pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
 /// template. In that case, members whose process is not running are updated to that template too.
 fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     let is_taken_back = |r: &MemberRecord| r.template_hash != pass.template_hash && runs(r, &pass.template_hash);
-    let may = |r: &&&MemberRecord| is_taken_back(r) || (works && r.running == Running::Started && pass.view.is_idle(r));
+    let is_down = |r: &MemberRecord| r.running == Running::Started && pass.view.is_idle(r);
+    let may = |r: &&&MemberRecord| is_taken_back(r) || (works && is_down(r) && obstacle(pass, r).is_none());
     let healed = members.iter().filter(may).find_map(|r| Some((&r.name, fix_template(pass, r)?)));
     healed.map(|(member, decision)| {
         pass.operate(Operation::Upgrade, Some(member));

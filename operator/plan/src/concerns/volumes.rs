@@ -4,6 +4,7 @@
 use quorate_api::{Approval, ChangePolicy};
 
 use super::manual_requests::other_down;
+use super::node_fit::closed_node;
 use super::repair::pending_loss;
 use super::rollout::restart;
 use crate::model::intent::Intent;
@@ -92,7 +93,7 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
         pass.report.notes.push(note);
         return None;
     }
-    if other_down(pass, leader, record).is_some() {
+    if other_down(pass, leader, record).is_some() || closed_node(pass, record).is_some() {
         return None;
     }
     pass.leave_operation();

@@ -244,3 +244,10 @@ pub struct AuthenticationReport {
     /// The auth revision, which changes whenever users or roles change.
     pub revision: u64,
 }
+
+impl ConfigMember {
+    /// Describes a member that the operator did not add. Its removal needs the ID, and it has no name until it starts.
+    pub(crate) fn name_and_id(&self) -> String {
+        if self.name.is_empty() { self.id.to_string() } else { format!("{} (ID {})", self.name, self.id) }
+    }
+}

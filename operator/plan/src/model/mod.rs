@@ -1,7 +1,9 @@
 //! The inputs and outputs of the planner, as plain types.
 
 pub(crate) mod backup;
+pub(crate) mod changes;
 pub(crate) mod defaults;
+pub mod host;
 pub mod intent;
 pub(crate) mod inventory;
 pub(crate) mod member;

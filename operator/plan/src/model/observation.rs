@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::defaults::Defaults;
+use super::host::MemberHost;
 use super::intent::{ClusterKey, TransactionsIntent};
 use super::inventory::NamespaceInventory;
 use super::member::{ClusterId, MemberRecord, TlsModes, Volume};
@@ -27,6 +28,8 @@ pub struct Observation {
     pub records: Vec<MemberRecord>,
     /// Every volume that is labeled with this cluster's UID and incarnation, whether or not its member record (StatefulSet) exists.
     pub volumes: Vec<Volume>,
+    /// The node of each member that has one, by member name. Empty in local mode.
+    pub hosts: BTreeMap<String, MemberHost>,
     /// The report of each member that answered in this pass.
     pub reports: Vec<MemberReport>,
     /// The result of the linearizable read with which this pass probed the cluster. `None` if no member answered.

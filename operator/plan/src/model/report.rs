@@ -102,8 +102,12 @@ pub struct Report {
     pub refused: Option<String>,
     /// Whether the cluster needs a new voter. None without a confirmed leader.
     pub needs_voter: Option<bool>,
-    /// If the step removes a learner, the reason for the removal.
+    /// If the step removes a learner because of a fault, the reason for the removal.
     pub abandonment: Option<String>,
+    /// The changes of the spec that are held, paused or not approved yet.
+    pub waiting_changes: Vec<String>,
+    /// Whether the planner has no step left for the spec that it follows.
+    pub is_settled: bool,
     /// Why the resource's current spec is not applied. The plan then follows the last accepted spec.
     pub held: Option<Blocked>,
     /// Further remarks for the status, one sentence each, in a stable order.
@@ -144,7 +148,9 @@ pub enum Waiting {
     /// Another voter is already down, and only one may be down at a time.
     OneAtATime { member: String, other: String },
     /// No follower can take over from the leader.
-    NoSuccessor { leader: MemberId },
+    NoSuccessor { leader: String },
+    /// The member is not restarted, because the node that has its volume accepts no new pod.
+    NodeUnschedulable { member: String, why: String },
     /// The operator has not confirmed yet that the members have applied `spec.authentication`.
     AuthenticationPending { why: String },
     /// The pod is still terminating.
@@ -184,6 +190,7 @@ impl Waiting {
             Waiting::PlacementUnknown { .. } => "PlacementUnknown",
             Waiting::VoterUnscheduled { .. } => "VoterUnscheduled",
             Waiting::NoSuccessor { .. } => "NoSuccessor",
+            Waiting::NodeUnschedulable { .. } => "NodeUnschedulable",
             Waiting::AuthenticationPending { .. } => "AuthenticationPending",
             Waiting::PodStopping { .. } => "PodStopping",
             Waiting::VolumeDeleting { .. } => "VolumeDeleting",
@@ -218,6 +225,7 @@ impl Waiting {
             | Waiting::VoterUnscheduled { .. }
             | Waiting::OneAtATime { .. }
             | Waiting::NoSuccessor { .. }
+            | Waiting::NodeUnschedulable { .. }
             | Waiting::AuthenticationPending { .. }
             | Waiting::PodStopping { .. }
             | Waiting::VolumeDeleting { .. }
@@ -245,12 +253,10 @@ impl fmt::Display for Waiting {
                 silent_ms / 1_000,
                 replaced_after_ms / 1_000
             ),
-            Waiting::LearnerBehind { member, entries_behind, entries_max } => {
-                write!(
-                    f,
-                    "learner {member} lacks {entries_behind} log entries; it becomes a voter at {entries_max} or fewer"
-                )
-            }
+            Waiting::LearnerBehind { member, entries_behind, entries_max } => write!(
+                f,
+                "learner {member} lacks {entries_behind} log entries; it becomes a voter at {entries_max} or fewer"
+            ),
             Waiting::NoMargin { member, caught_up, needed } => {
                 write!(
                     f,
@@ -276,6 +282,7 @@ impl fmt::Display for Waiting {
                 write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
             }
             Waiting::NoSuccessor { leader } => write!(f, "no caught-up follower can take over from leader {leader}"),
+            Waiting::NodeUnschedulable { member, why } => write!(f, "{member} is not restarted: {why}"),
             Waiting::AuthenticationPending { why } => write!(f, "spec.authentication is pending: {why}"),
             Waiting::Resizing { member } => write!(f, "the kubelet is resizing the pod of {member}"),
             Waiting::PodStopping { member } => write!(f, "the pod of {member} is still terminating"),
@@ -312,6 +319,8 @@ pub enum Blocked {
     InvalidSpec { problems: Vec<String> },
     /// The last edit is not applied. The operator only repairs the cluster.
     EditHeld(HeldEdit),
+    /// The member has more capacity than the spec gives it, and its data needs that capacity.
+    MemberOutgrown { member: String, why: String },
     /// A step is due, but `spec.paused` is set.
     Paused { step: StepName },
     /// Volumes of this incarnation exist, so bootstrapping a new cluster would hide their data.
@@ -322,13 +331,15 @@ pub enum Blocked {
     AmbiguousMember { name: String },
     /// The cluster has a learner that the operator did not add. The operator cannot add another learner, because a cluster can have
     /// only one.
-    ForeignLearner { id: MemberId },
+    ForeignLearner { member: String },
     /// The member did not start with the new template, so the rolling update stopped.
     CanaryFailed { member: String, reason: String },
     /// The member runs the new template but became worse, so the rolling update stopped.
     MemberWorse { member: String, symptom: String },
+    /// A pod with the new template could not run on the node that has the member's volume.
+    NodeUnsuitable { member: String, why: String },
     /// `spec.approval` requires an approval for this step.
-    ApprovalNeeded { step: StepName, hash: String },
+    ApprovalNeeded { step: StepName, hash: String, subject: String },
     /// The user has asked to keep these members stopped (fenced), and no other step is due.
     MemberFenced { members: Vec<String> },
     /// A request in an annotation cannot be read.
@@ -353,12 +364,13 @@ impl Blocked {
     pub(crate) fn condition_reason(&self) -> ConditionReason {
         match self {
             Blocked::InvalidSpec { .. } | Blocked::EditHeld(HeldEdit::Invalid(_)) => ConditionReason::InvalidSpec,
-            Blocked::EditHeld(HeldEdit::Unsafe(_)) => ConditionReason::UnsafeEdit,
+            Blocked::EditHeld(HeldEdit::Unsafe(_)) | Blocked::MemberOutgrown { .. } => ConditionReason::UnsafeEdit,
             Blocked::Paused { .. } => ConditionReason::Paused,
             Blocked::BootstrapRefused { .. } => ConditionReason::BootstrapRefused,
             Blocked::QuorumLost { .. } => ConditionReason::QuorumLost,
             Blocked::AmbiguousMember { .. } => ConditionReason::AmbiguousMember,
             Blocked::ForeignLearner { .. } => ConditionReason::ForeignLearner,
+            Blocked::NodeUnsuitable { .. } => ConditionReason::NodeUnsuitable,
             Blocked::CanaryFailed { .. } | Blocked::MemberWorse { .. } => ConditionReason::CanaryFailed,
             Blocked::ApprovalNeeded { .. } => ConditionReason::WaitingForApproval,
             Blocked::MemberFenced { .. } => ConditionReason::MemberFenced,
@@ -395,6 +407,9 @@ impl fmt::Display for Blocked {
         match self {
             Blocked::InvalidSpec { problems } => write!(f, "{}. Repairs are suspended until then", problems.join("; ")),
             Blocked::EditHeld(held) => held.fmt(f),
+            Blocked::MemberOutgrown { member, why } => {
+                write!(f, "the limits of the spec are not applied to {member}, because writes would fail: {why}")
+            }
             Blocked::MemberWorse { member, symptom } => write!(
                 f,
                 "with the changed spec, {member} {symptom}, so no other member is changed. Give the members more resources, or revert \
@@ -415,21 +430,22 @@ impl fmt::Display for Blocked {
                 "the quorum is permanently lost: {with_disk} voters still have their volume, and {quorum} are needed. Bring a lost volume \
                  back, or run `kubectl quorate recover` to rebuild the cluster from a surviving volume or a backup"
             ),
+            Blocked::NodeUnsuitable { member, why } => write!(f, "{member} keeps its old pod: {why}"),
             Blocked::AmbiguousMember { name } => {
                 write!(f, "two members are named {name}. Remove the one that was added by hand")
             }
-            Blocked::ForeignLearner { id } => write!(
+            Blocked::ForeignLearner { member } => write!(
                 f,
-                "learner {id} was not added by the operator, and a cluster can have only one learner at a time. Promote or remove it"
+                "learner {member} was not added by the operator, and a cluster can have only one learner at a time. Promote or remove it"
             ),
             Blocked::CanaryFailed { member, reason } => write!(
                 f,
                 "{member} did not start with the changed spec ({reason}), so no other member is changed. \
                  Correct or revert the spec"
             ),
-            Blocked::ApprovalNeeded { step, hash } => write!(
+            Blocked::ApprovalNeeded { step, hash, subject } => write!(
                 f,
-                "the next step {step} needs approval: set the annotation {}={hash}, or set spec.approval to Automatic",
+                "the next step {step} needs approval ({subject}): set the annotation {}={hash}, or set spec.approval to Automatic",
                 names::ANNOTATION_APPROVE
             ),
             Blocked::MemberFenced { members } => {

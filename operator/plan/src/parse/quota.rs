@@ -10,7 +10,7 @@ use crate::model::defaults::Defaults;
 /// The resources that count the keys under a quota's prefixes, regardless of which user wrote them.
 const OF_PREFIXES: [&str; 3] = ["bytes", "history-bytes", "register-bytes"];
 /// The smallest default of `historyBytes`. It lets a user with few keys rewrite them regularly.
-const HISTORY_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const HISTORY_BYTES_MIN: u64 = 1 << 20;
 
 /// A quota in the form in which members report it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

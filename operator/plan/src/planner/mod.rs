@@ -5,6 +5,7 @@
 //! for a pod that terminates slowly. Such a wait is set aside, and becomes the decision only if no rule set returns a decision.
 
 mod approval;
+mod holds;
 mod preview;
 
 use quorate_api::names;
@@ -25,7 +26,7 @@ use crate::concerns::removal::{clean_up_removed, mark_departing, move_volumes, r
 use crate::concerns::repair::awaited;
 use crate::concerns::replica::follower::{keep_follower, stop_follower};
 use crate::concerns::replica::role::{await_role, awaits_handover, change_role, failover_token, reseed_token};
-use crate::concerns::rollout::{heal_without_leader, roll};
+use crate::concerns::rollout::{heal_without_leader, report_skipped, roll};
 use crate::concerns::scale_to_zero::scale_to_zero;
 use crate::concerns::settings::configure;
 use crate::concerns::shared_objects::shared_objects;
@@ -38,8 +39,8 @@ use crate::model::report::{Blocked, Decision, Operation, Plan, Report, Waiting};
 use crate::parse::isolation::isolation_warnings;
 use crate::pass::{Next, Pass};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
-use approval::{hold_for_approval, only_repairs};
-use preview::preview;
+use approval::hold_for_approval;
+use preview::{preview, restart_warning};
 
 /// Chooses at most one step that moves the cluster toward the intent.
 ///
@@ -81,10 +82,14 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     pass.report.reseed_token = leader.and_then(|leader| reseed_token(&pass, leader));
     pass.report.awaits_handover_at = leader.filter(|leader| awaits_handover(&pass, *leader)).map(|leader| leader.id());
     note_transactions(&mut pass);
-    let held = hold_if_paused(cluster, only_repairs(&pass, decided));
-    let next = hold_for_approval(&mut pass, held);
+    pass.report.is_settled = decided == Decision::Steady;
+    let due = hold_if_paused(cluster, holds::hold_step(&pass, decided));
+    // The preview shows the steps that an approval would permit.
+    let upcoming = preview(&pass, &due);
+    let next = hold_for_approval(&mut pass, due);
     report_committed(&mut pass, &next);
-    let upcoming = preview(&pass, &next);
+    pass.report.waiting_changes = holds::waiting_changes(&pass, &next);
+    pass.report.notes.extend(restart_warning(&pass, &upcoming));
     Plan { next, upcoming, report: pass.report }
 }
 
@@ -128,7 +133,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         return decision;
     }
     let Some(leader) = pass.view.leader else { return without_leader(pass) };
-    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 25] = [
+    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 26] = [
         record_ids,
         seal_and_activate,
         restore_records,
@@ -153,6 +158,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         await_members,
         await_growth,
         await_role,
+        report_skipped,
         report_fenced,
     ];
     let decided = then.iter().find_map(|concern| {

@@ -197,12 +197,12 @@ fn membership_stable(facts: &StatusFacts<'_>) -> ConditionText {
     let learners = leader.learners().count();
     let foreign = &facts.input.plan.report.foreign;
     if !foreign.is_empty() {
-        let ids: Vec<_> = foreign.iter().map(ToString::to_string).collect();
+        let names: Vec<_> = foreign.iter().filter_map(|id| leader.member(*id)).map(ConfigMember::name_and_id).collect();
         no(
             Reason::ConfigDrift,
             format!(
                 "these members were not added by the operator: {}. Remove them unless they were added on purpose",
-                ids.join(", ")
+                names.join(", ")
             ),
         )
     } else if learners > 0 {
@@ -354,7 +354,7 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
             Reason::ViolationFound,
             format!(
                 "{}; stop writing to the cluster, keep its volumes, and replace the named member",
-                report.consistency_violation
+                facts.with_names(&report.consistency_violation)
             ),
         ),
         None => match facts.leader {

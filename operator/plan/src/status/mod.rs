@@ -6,6 +6,7 @@
 
 mod availability;
 mod conditions;
+mod defaults;
 mod progress;
 mod replica;
 mod restore;
@@ -19,12 +20,13 @@ use quorate_api::{
 };
 
 use crate::concerns::volumes::expanding_from;
-use crate::edits::accepted;
+use crate::edits::capacity::known_data;
+use crate::edits::{accepted_spec, applied_spec};
 use crate::model::intent::Intent;
 use crate::model::member::{MemberId, MemberRecord, Pod};
 use crate::model::member_report::{ConfigMember, MemberReport, Role};
 use crate::model::observation::Observation;
-use crate::model::report::{Decision, Plan, Waiting};
+use crate::model::report::{Plan, Waiting};
 use crate::participants::{FoundParticipant, Standing, participant_hashes, participants};
 use crate::topology::{VoterPlace, survives};
 use crate::view::{ClusterView, ConfirmedLeader, EVIDENCE_AGE_MS_MAX, quorum};
@@ -50,6 +52,7 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
     let participants = cluster.map(|cluster| participants(cluster, input.observed)).unwrap_or_default();
     let facts = StatusFacts { input, leader: view.leader, config_report: view.configuration(), view, participants };
     let previous = input.previous;
+    let applied = cluster.and_then(|cluster| applied_spec(cluster, &facts.view, input.plan.report.is_settled));
     let last_restore = restore::last_restore(&facts);
     let settings = facts.leader.and_then(|leader| leader.report.settings.as_ref());
     ConsistentClusterStatus {
@@ -102,7 +105,11 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
             .map(participant_hashes)
             .or_else(|| Some(previous?.participant_hashes.clone()))
             .unwrap_or_default(),
-        last_valid_spec: cluster.map(|cluster| accepted(cluster, &facts.view).to_owned()),
+        last_valid_spec: cluster.map(|cluster| accepted_spec(cluster, &facts.view).to_string()),
+        last_applied_spec: applied.map(|spec| spec.to_string()),
+        waiting_changes: input.plan.report.waiting_changes.clone(),
+        data: known_data(previous.and_then(|p| p.data.as_ref()), &facts.view),
+        defaults: defaults::in_effect(&facts),
         // The members derive the findings, and the caller adds them.
         findings: Vec::new(),
         conditions: conditions::conditions(&facts),
@@ -135,7 +142,7 @@ impl<'a> StatusFacts<'a> {
     /// Whether the cluster is scaled to zero and all members have stopped.
     fn is_scaled_to_zero(&self) -> bool {
         let zero = matches!(self.input.intent, Intent::Run(cluster) if cluster.replicas == 0);
-        zero && self.input.plan.next == Decision::Steady
+        zero && self.input.plan.report.is_settled
     }
 
     /// Returns the names of the members whose reports satisfy `matches`, in order. Returns `None` if there is no such member.
@@ -150,6 +157,12 @@ impl<'a> StatusFacts<'a> {
         let member = |id: MemberId| self.config_report?.members.iter().find(|member| member.id == id);
         let name = |id: MemberId| member(id).map_or_else(|| format!("member {id}"), |member| member.name.clone());
         Vec::from_iter(ids.into_iter().map(name).collect::<std::collections::BTreeSet<_>>()).join(", ")
+    }
+
+    /// Replaces the member IDs in a member's message with names. A short ID is kept, because it could be any number.
+    fn with_names(&self, text: &str) -> String {
+        let ids = self.view.records.values().filter_map(|record| Some((record.member_id?.to_string(), &record.name)));
+        ids.filter(|(id, _)| id.len() >= 12).fold(text.to_owned(), |text, (id, name)| text.replace(&id, name))
     }
 
     /// Returns the name of the first member whose pod cannot be created or cannot start, together with the reason.

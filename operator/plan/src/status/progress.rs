@@ -99,7 +99,12 @@ pub(super) fn stalled(facts: &StatusFacts<'_>) -> ConditionText {
             if facts.outside_fault().is_none()
                 && let Some(rejected) = facts.rejected_pod() =>
         {
-            yes(Reason::PodRejected, format!("{rejected}; correct or revert the setting that causes this"))
+            let remedy = if rejected.contains("OOMKilled") {
+                "raise spec.resources.limits.memory"
+            } else {
+                "correct or revert the setting that causes this"
+            };
+            yes(Reason::PodRejected, format!("{rejected}; {remedy}"))
         }
         (Decision::Wait(waiting @ Waiting::StepRefused { .. }), _) => yes(Reason::StepRefused, waiting.to_string()),
         (Decision::Steady | Decision::Act(_) | Decision::Wait(_), _) => {

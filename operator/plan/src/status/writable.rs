@@ -50,7 +50,9 @@ fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Disp
     // A cluster that has never served is starting, not interrupted. Its members take a while to become ready.
     let mut pods = facts.view.records.values().filter_map(|record| record.pod.as_ref());
     let is_starting = before.is_some_and(|c| {
-        [Reason::Bootstrapping, Reason::ScaledToZero, Reason::Starting].iter().any(|reason| c.reason == *reason)
+        [Reason::Bootstrapping, Reason::Recovering, Reason::ScaledToZero, Reason::Starting]
+            .iter()
+            .any(|reason| c.reason == *reason)
     }) && facts.rejected_pod().is_none()
         && pods.all(|pod| facts.input.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX);
     match (is_starting, has_lasted) {

@@ -210,9 +210,7 @@ impl UserProblem {
             }
             UserProblem::SecretConflict(secret) => (
                 "SecretConflict",
-                format!(
-                    "Secret {secret} does not belong to this user; delete the Secret, or recreate the user with another spec.secretName"
-                ),
+                format!("Secret {secret} does not belong to this user; recreate the user with another spec.secretName"),
             ),
             UserProblem::Failed(message) => ("ReconcileFailed", message.clone()),
         }

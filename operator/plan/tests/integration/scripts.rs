@@ -18,7 +18,7 @@ fn every_script_matches_its_stored_results() {
 /// Every `Waiting` and `Blocked` reason must appear in at least one script.
 #[test]
 fn every_condition_reason_appears_in_a_planner_script() {
-    const REASONS: [&str; 28] = [
+    const REASONS: [&str; 30] = [
         "ObservationIncomplete",
         "NoLeader",
         "ChangeInFlight",
@@ -39,6 +39,8 @@ fn every_condition_reason_appears_in_a_planner_script() {
         "AmbiguousMember",
         "ForeignLearner",
         "CanaryFailed",
+        "NodeUnsuitable",
+        "NodeUnschedulable",
         "OneAtATime",
         "MemberFenced",
         "RequestRefused",

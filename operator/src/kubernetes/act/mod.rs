@@ -5,8 +5,9 @@
 //! disruption budget, use server-side apply.
 
 pub(super) mod dry_run;
+pub(super) mod labels;
 pub(super) mod orphans;
-mod quota;
+pub(super) mod quota;
 mod recovery;
 mod resize;
 
@@ -20,6 +21,7 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Status;
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
+use quorate_plan::host::KEPT_RESOURCES;
 use quorate_plan::replica::FollowerTemplate;
 use quorate_plan::{
     ClusterId, ClusterIdentity, ConfigId, Deletion, Eviction, Intent, MemberId, ObjectStep, RecordFor, RecordRef,
@@ -272,7 +274,7 @@ impl Act<'_> {
         }
         Err(ActError::Failed(format!(
             "{what} exists but does not belong to this cluster; {}",
-            orphans::remedy(live.meta(), "delete that object, or choose another name for the cluster")
+            orphans::remedy(live.meta())
         )))
     }
 
@@ -379,6 +381,10 @@ impl Act<'_> {
         let cluster = self.cluster()?;
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
         let start = known.and_then(|r| r.start);
+        if template_hash == KEPT_RESOURCES {
+            let kept = self.with_granted_size(record).await?;
+            return self.edit_record(record, |set| self.render(set, &kept, start, template_hash)).await;
+        }
         if self.runs(record) {
             let mut set = self.live_record(&self.api(), record).await?;
             self.render(&mut set, cluster, start, template_hash);

@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
+use quorate_plan::ClusterIdentity;
 
 use crate::kubernetes::client::request::{MANAGER, timed};
 use crate::kubernetes::observe::cache::Cache;
@@ -30,15 +31,25 @@ pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
     owner.map(|owner| (owner.name.as_str(), owner.uid.as_str())).or_else(by_label).filter(|_| is_held)
 }
 
-/// Returns the advice to show when an object that this cluster does not own has a name that the cluster needs. The advice is `usual`,
-/// unless the object was left by an earlier cluster.
-pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str {
+/// Whether the owner of an object shows that it belongs to the cluster, although it has lost its labels.
+pub(crate) fn is_own_without_labels(meta: &ObjectMeta, identity: &ClusterIdentity) -> bool {
+    let mut owners = meta.owner_references.iter().flatten();
+    !meta.labels.as_ref().is_some_and(|labels| labels.contains_key(names::LABEL_CLUSTER_UID))
+        && owners.any(|owner| {
+            owner.uid == identity.uid
+                || (owner.kind == "StatefulSet" && names::is_member_of(&identity.name, &owner.name))
+        })
+}
+
+/// Returns the advice to show when an object that this cluster does not own has a name that the cluster needs. It suggests
+/// a deletion only for a leftover of an earlier cluster, because any other object may be in use even without an owner.
+pub(crate) fn remedy(foreign: &ObjectMeta) -> String {
     let was_ours = foreign.labels.iter().flatten().any(|(key, _)| key == names::LABEL_CLUSTER_UID);
-    if was_ours && foreign.owner_references.iter().flatten().next().is_none() {
-        "the object belongs to an earlier cluster that was not adopted; delete the object, or see docs/operate/recovery.md#adoption"
-    } else {
-        usual
-    }
+    match foreign.owner_references.iter().flatten().next() {
+Some(owner) => format!("{} {} owns it; unless that owner is being deleted, choose another name for this cluster", owner.kind, owner.name),
+None if was_ours => "an earlier cluster left it and was not adopted; see docs/operate/recovery.md#adoption, or delete the object if that cluster is no longer needed".to_owned(),
+None => format!("choose another name for this cluster, or restore the label {} if the object has lost it", names::LABEL_CLUSTER_UID),
+}
 }
 
 /// Removes the finalizer from every StatefulSet whose ConsistentCluster is gone. The StatefulSet and the ConsistentCluster are reread
@@ -131,13 +142,14 @@ mod tests {
             None,
             "the object is not being deleted"
         );
-        assert!(remedy(&restored.metadata, "rename it").contains("#adoption"));
-        assert_eq!(remedy(&ObjectMeta::default(), "rename it"), "rename it");
-        let going = set(false, &[], Some("ConsistentCluster"), &LABELS);
-        assert_eq!(
-            remedy(&going.metadata, "rename it"),
-            "rename it",
-            "an object that still has an owner must get the usual advice"
-        );
+        assert!(remedy(&restored.metadata).contains("#adoption"));
+    }
+
+    #[test]
+    fn no_remedy_advises_deleting_an_object_that_something_else_may_own() {
+        for (owner, labels) in [(Some("ConsistentCluster"), &LABELS[..]), (Some("Fleet"), &[]), (None, &[])] {
+            let advice = remedy(&set(false, &[], owner, labels).metadata);
+            assert!(!advice.contains("delete ") && advice.contains(owner.unwrap_or("another name")), "{advice}");
+        }
     }
 }

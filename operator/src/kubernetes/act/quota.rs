@@ -36,7 +36,7 @@ pub(super) fn fits_after(message: &str, freed: impl Fn(&str) -> u128) -> bool {
 }
 
 /// Returns how much of a quota resource, such as `limits.memory`, the pod uses, in thousandths.
-pub(super) fn usage(pod: &Pod, resource: &str) -> u128 {
+pub(crate) fn usage(pod: &Pod, resource: &str) -> u128 {
     let has_ended =
         matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"));
     let (is_limit, name) = match resource {

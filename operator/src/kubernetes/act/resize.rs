@@ -3,12 +3,15 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
 use quorate_api::names;
-use quorate_plan::RecordRef;
+use quorate_plan::host::{ComputeAmounts, RefusedResize};
+use quorate_plan::{RecordRef, ValidatedCluster};
 use serde_json::{Value, json};
 
 use super::{Act, ActResult, patch, patch_params};
 use crate::kubernetes::client::request::{MANAGER, timed, verdict};
+use crate::kubernetes::observe::resize::{ContainerSize, is_about_capacity};
 use crate::kubernetes::render::pod::CONTAINER;
+use crate::platform::ActError;
 
 /// The template hash of a pod while its resources change. It matches no template, so an interrupted resize is never taken for complete.
 const RESIZING: &str = "resizing";
@@ -28,23 +31,48 @@ impl Act<'_> {
         let change = json!({"metadata": {"uid": pod_uid}, "spec": {"containers": [{"name": CONTAINER, "resources": resources}]}});
         let send = async |dry_run: bool| {
             let params = PatchParams { dry_run, ..patch_params(MANAGER) };
-            timed(api.patch_subresource("resize", &name, &params, &Patch::Strategic(&change))).await.map(drop)
-        };
-        let annotate = async |key: &str, value: Value| {
-            let change = json!({"metadata": {"uid": pod_uid, "annotations": {key: value}}});
-            patch(&api, &name, patch_params(MANAGER), Patch::Merge(&change)).await
+            timed(api.patch_subresource("resize", &name, &params, &Patch::Strategic(&change))).await
         };
         let failed = |error: kube::Error| verdict(&format!("resize of pod {name}"), &error);
-        match send(true).await {
-            // Kubernetes refuses, for example, to remove a limit or to change the quality-of-service class.
+        let annotate = async |annotations: Value| {
+            let change = json!({"metadata": {"uid": pod_uid, "annotations": annotations}});
+            patch(&api, &name, patch_params(MANAGER), Patch::Merge(&change)).await.map_err(failed)
+        };
+        let resized = match send(true).await {
+            // Kubernetes refuses, for example, to remove a limit or to change the quality-of-service class. Newer releases also
+            // refuse requests that exceed the node, which a restart on that node would not overcome.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 405 | 422) => {
-                tracing::info!("pod {name} cannot be resized in place, so it is restarted: {}", status.message);
-                return annotate(names::ANNOTATION_BASE_HASH, Value::Null).await.map_err(failed);
+                let why = format!("pod {name} cannot be resized in place: {}", status.message);
+                tracing::info!("{why}");
+                let note = if is_about_capacity(&status.message) {
+                    let refusal =
+                        RefusedResize { requests: ComputeAmounts::requested(requests, limits), why: status.message };
+                    json!({names::ANNOTATION_RESIZE_REFUSED: json!(refusal).to_string()})
+                } else {
+                    json!({names::ANNOTATION_BASE_HASH: null})
+                };
+                annotate(note).await?;
+                return Err(ActError::Conflict(why));
             }
             checked => checked.map_err(failed)?,
-        }
-        annotate(names::ANNOTATION_TEMPLATE_HASH, json!(RESIZING)).await.map_err(failed)?;
+        };
+        let begun = json!({
+            names::ANNOTATION_TEMPLATE_HASH: RESIZING,
+            names::ANNOTATION_RESIZED: ContainerSize::desired(&resized).stamp(),
+            names::ANNOTATION_RESIZE_REFUSED: null,
+        });
+        annotate(begun).await?;
         send(false).await.map_err(failed)?;
-        annotate(names::ANNOTATION_TEMPLATE_HASH, json!(template_hash)).await.map_err(failed)
+        annotate(json!({names::ANNOTATION_TEMPLATE_HASH: template_hash})).await
+    }
+
+    /// Returns the spec with the CPU and memory that the member's pod has.
+    pub(super) async fn with_granted_size(&self, record: &RecordRef) -> Result<ValidatedCluster, ActError> {
+        let name = names::pod(&record.name);
+        let pod = timed(self.api::<Pod>().get(&name)).await.map_err(|error| verdict(&format!("pod {name}"), &error))?;
+        let (mut cluster, ContainerSize { requests, limits }) = (self.cluster()?.clone(), ContainerSize::granted(&pod));
+        (cluster.requests.cpu, cluster.requests.memory) = (requests.cpu, requests.memory);
+        (cluster.limits.cpu, cluster.limits.memory) = (limits.cpu, limits.memory);
+        Ok(cluster)
     }
 }

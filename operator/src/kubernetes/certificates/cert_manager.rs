@@ -173,11 +173,12 @@ pub(crate) async fn ask(
         let live = timed(api.get_opt(&one.name)).await.map_err(|error| explain(&error))?;
         if let Some(live) = &live
             && live.labels().get(names::LABEL_CLUSTER_UID) != Some(&identity.lineage)
+            && !orphans::is_own_without_labels(&live.metadata, identity)
         {
             return Err(format!(
                 "Certificate {} exists but does not belong to this cluster; {}",
                 one.name,
-                orphans::remedy(&live.metadata, "delete or rename it")
+                orphans::remedy(&live.metadata)
             ));
         }
         if live.as_ref().is_none_or(|live| live.spec != one.spec || live.owner_references().is_empty()) {

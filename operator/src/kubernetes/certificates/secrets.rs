@@ -68,10 +68,13 @@ impl Secrets<'_> {
         let is_adoptable = !self.renew_only
             && secret.labels().get(names::LABEL_CLUSTER) == Some(&identity.name)
             && inventory::owner(&secret.metadata, identity) != ObjectOwner::Previous;
-        if is_adoptable || secret.labels().get(names::LABEL_CLUSTER_UID) == Some(&identity.lineage) {
+        if is_adoptable
+            || orphans::is_own_without_labels(&secret.metadata, identity)
+            || secret.labels().get(names::LABEL_CLUSTER_UID) == Some(&identity.lineage)
+        {
             Ok(Some(secret))
         } else {
-            let remedy = orphans::remedy(&secret.metadata, "delete or rename it");
+            let remedy = orphans::remedy(&secret.metadata);
             Err(format!("Secret {name} exists but does not belong to this cluster; {remedy}"))
         }
     }

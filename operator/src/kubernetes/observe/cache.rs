@@ -220,6 +220,7 @@ fn slim_pod(pod: &mut Pod) {
         |c: Container| Container { name: c.name, image: c.image, resources: c.resources, ..Container::default() };
     pod.spec = Some(PodSpec {
         node_name: spec.node_name,
+        tolerations: spec.tolerations,
         init_containers: spec.init_containers.map(|all| all.into_iter().map(image).collect()),
         containers: spec.containers.into_iter().map(image).collect(),
         ..PodSpec::default()

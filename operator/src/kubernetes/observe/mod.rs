@@ -8,12 +8,14 @@
 pub(super) mod cache;
 pub(super) mod drift;
 mod followers;
+mod hosts;
 pub(super) mod inventory;
+mod nodes;
 pub(super) mod participants;
 mod pod_events;
-mod resize;
+pub(super) mod resize;
+mod unlabeled;
 mod volume_task;
-mod zones;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -42,7 +44,8 @@ use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
 use super::render::{network, objects, pod};
 use crate::platform::{ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
 use cache::Cache;
-pub use zones::Zones;
+use hosts::HostReader;
+pub use nodes::NodeCache;
 
 /// The JSON form of the annotation that marks a member for removal.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
@@ -100,18 +103,24 @@ pub struct Objects {
 
 /// Reads the objects directly from the API server. `home` is the operator's namespace. The kubectl plugin passes `None`, and the
 /// namespace is then taken from the NetworkPolicy.
-pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Option<&str>) -> ObservedCluster {
+pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: Option<&str>) -> ObservedCluster {
     let identity = intent.identity();
     let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
-    let objects = live(client, identity, &mut unread, &mut unread_shared).await;
+    let mut objects = live(client, identity, &mut unread, &mut unread_shared).await;
+    let unlabeled = if unread.is_empty() && unread_shared.is_empty() {
+        unlabeled::find(client, identity, &mut objects).await.unwrap_or_else(|e| unreadable(&mut unread, RECORDS, &e))
+    } else {
+        Vec::new()
+    };
     // If the cluster is being deleted, ignore errors from reading its shared objects, such as Services. The deletion removes those
     // objects anyway.
     if !matches!(intent, Intent::Delete(_)) {
         unread.append(&mut unread_shared);
     }
-    let zones = zones.of(client, &objects.pods).await;
+    let hosts = HostReader { client, nodes, objects: &objects, live: Some(intent) }.read().await;
     let followers = followers::read(client, &objects.pods, home.is_some()).await;
-    let mut seen = read(objects, &zones, identity, home);
+    let mut seen = read(objects, &hosts::zones(&hosts), identity, home);
+    (seen.observation.hosts, seen.unlabeled) = (hosts, unlabeled);
     seen.observation.followers.pods = followers;
     seen.observation.unread = unread;
     seen
@@ -121,15 +130,16 @@ pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Opti
 pub(super) async fn observe_cached(
     cache: &Cache,
     client: &Client,
-    zones: &Zones,
+    nodes: &NodeCache,
     intent: &Intent,
     home: Option<&str>,
 ) -> Option<ObservedCluster> {
     let identity = intent.identity();
     let objects = cache.objects(identity)?;
-    let zones = zones.of(client, &objects.pods).await;
+    let hosts = HostReader { client, nodes, objects: &objects, live: None }.read().await;
     let followers = followers::read(client, &objects.pods, home.is_some()).await;
-    let mut seen = read(objects, &zones, identity, home);
+    let mut seen = read(objects, &hosts::zones(&hosts), identity, home);
+    seen.observation.hosts = hosts;
     seen.observation.followers.pods = followers;
     Some(seen)
 }
@@ -218,7 +228,8 @@ pub(super) fn read(
     services.retain(|service| !is_of_other_lineage(&service.metadata, identity));
     seen.observation.objects.namespace_ends = namespace_ends;
     // An object that was edited externally is treated as missing, even if its hash annotation is current.
-    let budget = own(budget, identity).filter(|budget| drift::is_ours(&budget.metadata, drift::BUDGET));
+    let budget = own(budget, identity)
+        .filter(|budget| drift::is_ours(&budget.metadata, drift::BUDGET) && is_listed(&budget.metadata, identity));
     let policy = own(policy, identity).filter(|policy| drift::is_ours(&policy.metadata, drift::POLICY));
     let cluster = cluster.filter(|c| c.metadata.uid.as_deref() == Some(&identity.uid));
     let finalizers = cluster.iter().flat_map(|c| c.metadata.finalizers.iter().flatten());
@@ -244,8 +255,9 @@ pub(super) fn read(
     shared_objects(&services, budget.as_deref(), policy.as_deref(), identity, &mut seen);
     let objects = &mut seen.observation.objects;
     objects.home = home.map(str::to_owned).or_else(|| network::home(policy.as_deref()?)).unwrap_or_default();
-    objects.policy_hash =
-        policy.and_then(|p| annotation(&p.metadata, names::ANNOTATION_OBJECTS_HASH).map(str::to_owned));
+    objects.policy_hash = policy
+        .filter(|p| is_listed(&p.metadata, identity))
+        .and_then(|p| annotation(&p.metadata, names::ANNOTATION_OBJECTS_HASH).map(str::to_owned));
     seen.prunable = claims.iter().filter_map(|c| prunable(&c.metadata)).collect();
     seen.observation.volumes =
         claims.iter().filter(|c| is_of_incarnation(&c.metadata, identity)).filter_map(|c| volume(c)).collect();
@@ -304,6 +316,7 @@ fn shared_objects(
         let is_leaders = service.metadata.name.as_ref() == Some(&names::leader_service(cluster));
         drift::is_ours(&service.metadata, if is_leaders { drift::LEADER_SERVICE } else { drift::SERVICE })
             && drift::service_repair(service, identity).is_none()
+            && is_listed(&service.metadata, identity)
     };
     let peer = own(&names::peer_service(cluster), &identity.uid);
     let shared = [
@@ -345,6 +358,12 @@ fn shared_objects(
         IntOrString::Int(value) => u32::try_from(*value).ok(),
         IntOrString::String(_) => None,
     });
+}
+
+/// Whether the object has the labels by which it is listed.
+fn is_listed(meta: &ObjectMeta, identity: &ClusterIdentity) -> bool {
+    let label = |key: &str| meta.labels.as_ref()?.get(key).map(String::as_str);
+    label(names::LABEL_CLUSTER) == Some(&identity.name) && label(names::LABEL_MANAGED_BY) == Some(names::MANAGED_BY)
 }
 
 fn is_of_incarnation(meta: &ObjectMeta, identity: &ClusterIdentity) -> bool {
@@ -450,7 +469,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         last_exit: member.and_then(last_exit),
         out_of_reach: None,
         is_restart_asked: false,
-        // After a failed resize, the pod matches no template, so it is restarted.
+        // After a failed resize, the pod matches no template.
         template_hash: annotation(meta, names::ANNOTATION_TEMPLATE_HASH)
             .filter(|_| !resize::has_failed(pod))
             .unwrap_or_default()
@@ -504,7 +523,7 @@ fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<
     let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)?;
     let revision = status.update_revision.as_ref()?;
     let known = record.pod.as_ref().filter(|known| known.termination == Termination::No && !known.is_restart_asked)?;
-    let is_other = pod.metadata.labels.as_ref()?.get(LABEL_REVISION)? != revision;
+    let is_other = pod.metadata.labels.as_ref()?.get(LABEL_REVISION) != Some(revision);
     (is_other && known.template_hash == record.template_hash).then(|| RenamedRevision {
         pod: pod.metadata.name.clone().unwrap_or_default(),
         uid: known.uid.clone(),

@@ -88,6 +88,8 @@ pub async fn run(cluster: &Cluster) -> Result<String> {
     expect(&format!("put team/a/large {}", "x".repeat(3_000)), "limits bytes").await?;
     let policy = cluster.mine(&["get", "networkpolicy", fixture.name, "-o", "json"]).await?;
     ensure!(policy.contains(TEAM), "the NetworkPolicy does not admit the team");
+    let screen = cluster.plugin(&["status", fixture.name]).await?;
+    ensure!(screen.contains(&format!("{TEAM}/app")), "the team's user is not shown: {screen}");
 
     let everything =
         json!({"spec": {"superuser": true, "permissions": [{"prefix": "", "access": "ReadWrite"}]}}).to_string();

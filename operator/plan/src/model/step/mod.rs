@@ -89,12 +89,14 @@ pub enum ObjectStep {
     SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
     /// Updates the pod template of a member record (StatefulSet). This step restarts nothing, because a pod is replaced only when it is
     /// deleted.
+    ///
+    /// With the hash `host::KEPT_RESOURCES`, the template gets the CPU and memory that the running pod has.
     ApplyTemplate { record: RecordRef, template_hash: String },
     /// Recreates the member's pod from its StatefulSet's template. A running member is evicted. If the cluster's own disruption budget
     /// keeps rejecting the eviction, the pod is deleted instead, which is safe because the planner has checked the quorum. A member
     /// that is down is deleted directly. The pod's UID is the precondition.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
-    /// Gives a running pod the CPU and memory of the template. If Kubernetes refuses, the pod is marked as needing a restart.
+    /// Gives a running pod the CPU and memory of the template. If Kubernetes refuses, that is noted on the pod.
     ResizeMember { record: RecordRef, pod_uid: String, template_hash: String },
     /// Marks the member for removal, and removes its voter label, so that the disruption budget no longer covers the member.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },

@@ -271,6 +271,7 @@ impl Cluster {
             deferred: Vec::new(),
             neighbours: None,
             inventory: None,
+            hosts: BTreeMap::new(),
             followers: Default::default(),
         }
     }

@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
 mod edits;
+mod hosts;
 mod recovery;
 mod replica;
 mod restored;
@@ -61,6 +62,10 @@ pub fn run(text: &str) -> String {
             ["conditions", kinds @ ..] => {
                 let is_wanted = |line: &&str| line.split_once('=').is_some_and(|(kind, _)| kinds.contains(&kind));
                 stage.status().split_inclusive('\n').filter(is_wanted).collect()
+            }
+            ["changes"] => stage.changes(),
+            ["defaults"] => {
+                stage.next_status().defaults.iter().map(|(field, value)| format!("{field}: {value}\n")).collect()
             }
             ["run"] => stage.run_steps(),
             ["requests"] => stage.recovery_messages(),
@@ -333,6 +338,7 @@ impl Stage {
             _ => self
                 .change_writes(words)
                 .or_else(|| self.change_edits(words))
+                .or_else(|| self.change_hosts(words))
                 .or_else(|| self.change_data(words))
                 .or_else(|| self.change_recovery(words))
                 .or_else(|| self.change_replica(words))?,

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
 mod edits;
+mod events;
 mod liveness;
 mod nodes;
 mod replica;
@@ -105,6 +106,9 @@ pub struct World {
     pub placed: BTreeMap<String, String>,
     /// The Kubernetes nodes. Each can run one member and has node-local volumes. If the set is empty, every pod can be scheduled.
     pub nodes: BTreeSet<String>,
+    cordoned: BTreeSet<String>,
+    /// The pod templates that request more than a node has.
+    oversized: BTreeSet<String>,
     /// The member whose node is reserved, so that no other member may run on it.
     reserved_for: Option<String>,
     /// When each node last ran a member that was marked for removal.
@@ -165,6 +169,8 @@ impl World {
             zones: BTreeSet::new(),
             placed: BTreeMap::new(),
             nodes: BTreeSet::new(),
+            cordoned: BTreeSet::new(),
+            oversized: BTreeSet::new(),
             reserved_for: None,
             vacated_ms: BTreeMap::new(),
             volume_nodes: BTreeMap::new(),
@@ -544,6 +550,7 @@ impl World {
             deferred: self.over_quota.iter().filter(|_| self.claims_max.is_some()).cloned().collect(),
             neighbours: None,
             inventory: None,
+            hosts: self.hosts(),
             followers: self.followers_observed(),
         }
     }
@@ -649,6 +656,7 @@ impl World {
         }
         if let Some(cluster) = self.validated() {
             self.images.insert(cluster.template_hash(), cluster.image.clone());
+            self.note_requests(&cluster);
             self.load.iter_mut().for_each(|load| load.note_template(&cluster));
             if cluster.paused {
                 self.violate(format!("{} while paused", step.name()));
@@ -1080,8 +1088,10 @@ impl World {
         let approved = self.asked.contains_key(quorate_api::names::ANNOTATION_APPROVE);
         let disrupts = matches!(
             step,
-            Step::Object(ObjectStep::RestartMember { evict: Eviction::Evict, .. })
-                | Step::Member(MemberStep::RemoveMember { .. })
+            Step::Object(
+                ObjectStep::RestartMember { evict: Eviction::Evict, .. }
+                    | ObjectStep::MarkRetiring { reason: RetireReason::ScaleIn | RetireReason::VolumeChange, .. }
+            )
         );
         if self.spec.approval != quorate_api::Approval::Automatic && !approved && disrupts {
             self.violate(format!("{} without approval", step.name()));

@@ -1,13 +1,34 @@
 //! A scheduler for required anti-affinity and node-local volumes: one member per node, and each member on the node of its volume.
 
-use quorate_plan::{Termination, VOLUME_ELSEWHERE};
+use std::collections::BTreeMap;
+
+use quorate_plan::host::{ComputeAmounts, MemberHost, TAINT_CORDONED, VolumeReach};
+use quorate_plan::{Termination, VOLUME_ELSEWHERE, ValidatedCluster};
 
 use super::World;
 
 /// How long kube-scheduler leaves a rejected pod in its queue if it misses the event that made the pod schedulable.
 const RETRY_MS: u64 = 300_000;
+const ALLOCATABLE: ComputeAmounts = ComputeAmounts { cpu_millis: 8_000, memory_bytes: 64 << 30 };
 
 impl World {
+    pub(super) fn note_requests(&mut self, cluster: &ValidatedCluster) {
+        if !ComputeAmounts::requested(&cluster.requests, &cluster.limits).fits_in(ALLOCATABLE) {
+            self.oversized.insert(cluster.template_hash());
+        }
+    }
+
+    pub(super) fn hosts(&self) -> BTreeMap<String, MemberHost> {
+        let host = |node: &String| MemberHost {
+            node: node.clone(),
+            volume: VolumeReach::OneNode,
+            taints: Vec::from_iter(self.cordoned.contains(node).then(|| (TAINT_CORDONED.to_owned(), String::new()))),
+            capacity: Some(ALLOCATABLE),
+            ..MemberHost::default()
+        };
+        self.volume_nodes.iter().map(|(member, node)| (member.clone(), host(node))).collect()
+    }
+
     /// The member whose pod is on this node.
     fn occupant(&self, node: &str) -> Option<&str> {
         let mut records = self.records.values();
@@ -32,8 +53,12 @@ impl World {
             // Like Kubernetes 1.34, miss the deletion of a retiring member's pod. The deletion of its volume wakes only pods that
             // were also rejected because of their own volume.
             let is_missed = |vacated_ms: &u64| created_ms <= *vacated_ms && self.now_ms < vacated_ms + RETRY_MS;
+            let template = &self.records[&name].pod.as_ref().unwrap().template_hash;
+            let can_run = self.disks.contains_key(&name) && !self.oversized.contains(template);
             let fits = |node: &&String| {
                 self.occupant(node).is_none()
+                    && can_run
+                    && !self.cordoned.contains(*node)
                     && (bound.is_some() || !self.vacated_ms.get(*node).is_some_and(is_missed))
                     && reserved != Some(*node)
                     && bound.as_ref().is_none_or(|own| own == *node)

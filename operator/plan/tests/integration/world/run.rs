@@ -1,9 +1,11 @@
 //! Runs a scenario once without faults, and then again with a fault injected at each planner step.
 
 use quorate_api::ConsistentClusterStatus;
+use quorate_plan::events::EventDraft;
 use quorate_plan::{Decision, Observation, Plan, StatusInput, Step, plan, status};
 
 use super::World;
+use super::events::EventJournal;
 
 /// A phase must finish within this many passes.
 const PASSES_MAX: usize = 900;
@@ -68,6 +70,8 @@ pub struct Outcome {
     pub summary: String,
     pub steps: usize,
     pub trace: Vec<String>,
+    /// Empty unless the run was started with `run_with_events`.
+    pub events: Vec<EventDraft>,
 }
 
 struct Runner {
@@ -85,6 +89,7 @@ struct Runner {
     second: Option<Observation>,
     /// The last status that was written, which is the only state that survives an operator restart.
     status: Option<ConsistentClusterStatus>,
+    journal: Option<EventJournal>,
     trace: Vec<String>,
 }
 
@@ -93,7 +98,15 @@ struct Runner {
 /// # Errors
 /// Fails if an invariant is violated or a phase does not converge. The error names the first such problem and includes the trace.
 pub fn run(scenario: &Scenario, fault: Option<(usize, Fault)>) -> Result<Outcome, String> {
-    run_with(scenario, fault, None)
+    run_with(scenario, fault, None, None)
+}
+
+/// Runs a scenario without faults, and collects its Events.
+///
+/// # Errors
+/// Fails in the same cases as `run`.
+pub fn run_with_events(scenario: &Scenario) -> Result<Outcome, String> {
+    run_with(scenario, None, None, Some(EventJournal::default()))
 }
 
 /// Runs a scenario with two operators. The second operator always acts on the observation of the previous pass.
@@ -101,13 +114,14 @@ pub fn run(scenario: &Scenario, fault: Option<(usize, Fault)>) -> Result<Outcome
 /// # Errors
 /// Fails in the same cases as `run`.
 pub fn run_with_two(scenario: &Scenario) -> Result<Outcome, String> {
-    run_with(scenario, None, Some(Observation::default()))
+    run_with(scenario, None, Some(Observation::default()), None)
 }
 
 fn run_with(
     scenario: &Scenario,
     fault: Option<(usize, Fault)>,
     second: Option<Observation>,
+    journal: Option<EventJournal>,
 ) -> Result<Outcome, String> {
     let world = World::new(scenario.replicas);
     let mut runner = Runner {
@@ -120,6 +134,7 @@ fn run_with(
         late: None,
         second,
         status: None,
+        journal,
         trace: Vec::new(),
     };
     for phase in &scenario.phases {
@@ -127,7 +142,8 @@ fn run_with(
     }
     let quiet = runner.quiet();
     quiet.map_err(|text| failure(scenario, fault, &runner, &text))?;
-    Ok(Outcome { summary: runner.world.summary(), steps: runner.taken, trace: runner.trace })
+    let events = runner.journal.map(|journal| journal.events).unwrap_or_default();
+    Ok(Outcome { summary: runner.world.summary(), steps: runner.taken, trace: runner.trace, events })
 }
 
 fn failure(scenario: &Scenario, fault: Option<(usize, Fault)>, runner: &Runner, text: &str) -> String {
@@ -216,10 +232,22 @@ impl Runner {
             self.world.check_status(&status);
             self.status = Some(status);
         }
+        let applied = self.applied;
         if let Decision::Act(step) = &plan.next
             && !self.world.finished
         {
             self.act(step, &observed);
+        }
+        if let Some(journal) = &mut self.journal {
+            let input = StatusInput {
+                intent: &intent,
+                observed: &observed,
+                plan: &plan,
+                previous: None,
+                now_ms,
+                failure: None,
+            };
+            journal.record(input, self.applied > applied);
         }
         self.second_acts(observed);
         self.world.tick();

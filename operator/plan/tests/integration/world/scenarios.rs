@@ -351,6 +351,63 @@ fn lift_claim_quota(w: &mut World) {
     w.claims_max = None;
 }
 
+fn request_too_much(w: &mut World) {
+    w.edit(|s| s.resources.requests.cpu = Some("64".to_owned()));
+}
+fn request_nothing(w: &mut World) {
+    w.edit(|s| s.resources.requests.cpu = None);
+}
+fn cordon_follower_node(w: &mut World) {
+    w.cordoned.insert(w.volume_nodes[&w.followers()[0]].clone());
+}
+fn uncordon(w: &mut World) {
+    w.cordoned.clear();
+}
+/// Deletes the leader's claim and pod. The pod keeps its node until `reconnect`.
+fn lose_leader_slowly(w: &mut World) {
+    let name = w.name_of_leader();
+    w.disks.get_mut(&name).unwrap().volume.deletion = quorate_plan::Deletion::Requested;
+    super::end(w.records.get_mut(&name).unwrap().pod.as_mut().unwrap(), w.now_ms);
+    w.cut_off(&name);
+}
+fn expect_all_voters(w: &mut World) {
+    if w.live_caught_up(&w.raft.members) < 3 {
+        w.violate("a voter is down although a node could run it");
+    }
+}
+
+/// Scenarios in which a new pod could not run, or is overlooked by the scheduler.
+fn unsuitable_nodes() -> Vec<Scenario> {
+    let on_three_nodes = |name, fault: Vec<Phase>, cure: fn(&mut World)| {
+        let end = [Ticks(60), Do(expect_all_voters), Do(cure), Settle];
+        scenario(name, 3, [Do(three_nodes), Settle].into_iter().chain(fault).chain(end).collect())
+    };
+    vec![
+        on_three_nodes(
+            "infeasible_request_stops_no_member",
+            vec![Do(request_too_much), Do(new_image), Ticks(5), Do(lose_follower_pod)],
+            request_nothing,
+        ),
+        on_three_nodes(
+            "infeasible_replacement_takes_no_node",
+            vec![Do(request_too_much), Do(replace_follower)],
+            request_nothing,
+        ),
+        on_three_nodes("cordoned_node_keeps_its_member", vec![Do(cordon_follower_node), Do(new_image)], uncordon),
+        // A cordon protects a member only once the operator has observed it.
+        on_three_nodes(
+            "cordoned_node_delays_a_restart",
+            vec![Do(cordon_follower_node), Ticks(2), Do(restart_all)],
+            uncordon,
+        ),
+        on_three_nodes(
+            "repair_does_not_wait_for_the_scheduler",
+            vec![Do(lose_leader_slowly), Ticks(12), Do(reconnect)],
+            |_| (),
+        ),
+    ]
+}
+
 /// Scenarios with faults that the status must report, and with repairs that compete for nodes or quota.
 fn scarcity() -> Vec<Scenario> {
     let write_faults = [fill_quota, exhaust_follower_memory, raise_corrupt_alarm, stall_disks, require_unknown_zone];
@@ -782,6 +839,7 @@ pub fn all() -> Vec<Scenario> {
         }),
     );
     all.extend(scarcity());
+    all.extend(unsuitable_nodes());
     all.extend(super::replica::scenarios());
     all
 }

@@ -1,0 +1,150 @@
+//! Collects what the planner needs to predict whether a member's next pod can run on its node.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::ListParams;
+use kube::{Api, Client, ResourceExt};
+use quorate_api::{ConditionStatus, FailureDomainKey, names};
+use quorate_plan::Intent;
+use quorate_plan::host::{ComputeAmounts, MemberHost, VolumeReach};
+use serde_json::json;
+
+use super::nodes::{KEPT, NodeCache};
+use super::resize::{self, ContainerSize};
+use super::{Objects, annotation};
+use crate::kubernetes::act::quota::usage;
+use crate::kubernetes::client::request::timed;
+
+/// The maximum age of a node's state when a step may be based on it.
+const FRESH: Duration = Duration::from_secs(2);
+/// On claims: the node for which the volume was provisioned.
+const ANNOTATION_SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+pub(super) struct HostReader<'a> {
+    pub client: &'a Client,
+    pub nodes: &'a NodeCache,
+    pub objects: &'a Objects,
+    /// The intent, if the observation may lead to a step.
+    pub live: Option<&'a Intent>,
+}
+
+impl HostReader<'_> {
+    pub async fn read(&self) -> BTreeMap<String, MemberHost> {
+        join_all(self.objects.sets.iter().map(|set| self.host(set))).await.into_iter().flatten().collect()
+    }
+
+    async fn host(&self, set: &StatefulSet) -> Option<(String, MemberHost)> {
+        let member = set.name_any();
+        let pod = self.objects.pods.iter().find(|pod| pod.name_any() == names::pod(&member)).map(|pod| &**pod);
+        let claim = self.objects.claims.iter().find(|claim| claim.name_any() == names::volume(&member));
+        let spec = pod.and_then(|pod| pod.spec.as_ref());
+        let is_started = set.spec.as_ref()?.replicas != Some(0);
+        let selected = || annotation(&claim?.metadata, ANNOTATION_SELECTED_NODE).filter(|_| is_started);
+        let name = spec.and_then(|spec| spec.node_name.as_deref()).or_else(selected)?;
+        let age_max = if self.live.is_some() { FRESH } else { KEPT };
+        let node = self.nodes.node(self.client, name, Instant::now(), age_max).await.unwrap_or_default();
+        let volume = match claim.and_then(|claim| claim.spec.as_ref()?.volume_name.as_ref()) {
+            // An operator that may not read nodes may not read PersistentVolumes either.
+            Some(_) if node.labels.is_none() => VolumeReach::Unknown,
+            Some(volume) => self.nodes.reach(self.client, volume, name).await,
+            None => VolumeReach::OtherNodes,
+        };
+        let capacity = match node.allocatable {
+            Some(allocatable) => Some(capacity(allocatable, pod, &self.competitors(name, pod, allocatable).await)),
+            None => None,
+        };
+        let tolerations = spec.into_iter().flat_map(|spec| spec.tolerations.iter().flatten());
+        let host = MemberHost {
+            node: name.to_owned(),
+            volume,
+            labels: node.labels.clone(),
+            taints: node.taints.clone(),
+            tolerations: tolerations.filter_map(|one| serde_json::from_value(json!(one)).ok()).collect(),
+            capacity,
+            refused_resize: pod.and_then(resize::refusal),
+        };
+        Some((member, host))
+    }
+
+    /// Whether no edit is pending. Requests below the spec are then the choice of an autoscaler.
+    fn matches_spec(&self) -> bool {
+        self.objects.cluster.as_ref().is_some_and(|cluster| {
+            let ready = cluster.status.as_ref().and_then(|status| status.condition("Ready"));
+            ready.is_some_and(|c| {
+                c.status == ConditionStatus::True && c.observed_generation == cluster.metadata.generation
+            })
+        })
+    }
+
+    /// Returns the pods on the node that the member could not preempt. They are read only if the spec raises the member's
+    /// requests to an amount that an empty node could grant.
+    async fn competitors(&self, node: &str, pod: Option<&Pod>, allocatable: ComputeAmounts) -> Vec<Pod> {
+        let Some(Intent::Run(cluster)) = self.live else { return Vec::new() };
+        let wanted = ComputeAmounts::requested(&cluster.requests, &cluster.limits);
+        let sibling =
+            || self.objects.pods.iter().find(|pod| pod.labels().contains_key(names::LABEL_MEMBER)).map(|pod| &**pod);
+        let spec = pod.or_else(sibling).and_then(|pod| pod.spec.as_ref());
+        // The priority of a class is known only from a pod that has it.
+        let class = cluster.pods.priority_class_name.as_ref();
+        let knows_priority = class.is_none() || class == spec.and_then(|spec| spec.priority_class_name.as_ref());
+        if wanted.fits_in(granted(pod)) || !wanted.fits_in(allocatable) || !knows_priority || self.matches_spec() {
+            return Vec::new();
+        }
+        let params = ListParams::default().fields(&format!("spec.nodeName={node}")).match_any();
+        let pods =
+            timed(Api::<Pod>::all(self.client.clone()).list(&params)).await.map(|list| list.items).unwrap_or_default();
+        let priority = spec.and_then(|spec| spec.priority).unwrap_or(0);
+        let stays = |other: &Pod| {
+            other.metadata.deletion_timestamp.is_none()
+                && other.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0) >= priority
+        };
+        pods.into_iter().filter(stays).collect()
+    }
+}
+
+fn granted(pod: Option<&Pod>) -> ComputeAmounts {
+    pod.map(|pod| ContainerSize::granted(pod).requested()).unwrap_or_default()
+}
+
+/// Returns the most that the member's container can request. That is never less than it has now.
+fn capacity(allocatable: ComputeAmounts, pod: Option<&Pod>, on_node: &[Pod]) -> ComputeAmounts {
+    let own = on_node.iter().find(|other| pod.is_some_and(|pod| pod.metadata.uid == other.metadata.uid));
+    let (own, granted) = (own.map(|own| ContainerSize::desired(own).requested()).unwrap_or_default(), granted(pod));
+    let used = |resource, unit: u128| {
+        u64::try_from(on_node.iter().map(|pod| usage(pod, resource)).sum::<u128>() / unit).unwrap_or(u64::MAX)
+    };
+    let left = |total: u64, used: u64, own: u64| total.saturating_sub(used.saturating_sub(own));
+    ComputeAmounts {
+        cpu_millis: left(allocatable.cpu_millis, used("cpu", 1), own.cpu_millis).max(granted.cpu_millis),
+        memory_bytes: left(allocatable.memory_bytes, used("memory", 1_000), own.memory_bytes).max(granted.memory_bytes),
+    }
+}
+
+/// Returns the zone of each node that has one.
+pub(super) fn zones(hosts: &BTreeMap<String, MemberHost>) -> BTreeMap<String, String> {
+    let zone = |host: &MemberHost| host.labels.as_ref()?.get(FailureDomainKey::Zone.as_str()).cloned();
+    hosts.values().filter_map(|host| Some((host.node.clone(), zone(host)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_can_have_what_other_pods_and_its_sidecars_leave() {
+        let pod = |uid: &str, cpu: &str| -> Pod {
+            let container = |name, cpu| json!({"name": name, "resources": {"requests": {"cpu": cpu, "memory": "1Gi"}}});
+            let containers = [container("member", cpu), container("proxy", "100m")];
+            serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": containers}})).unwrap()
+        };
+        let (node, own) = (ComputeAmounts { cpu_millis: 4_000, memory_bytes: 8 << 30 }, pod("own", "500m"));
+        let beside = |cpu| capacity(node, Some(&own), &[own.clone(), pod("other", cpu)]);
+        assert_eq!(beside("1"), ComputeAmounts { cpu_millis: 2_800, memory_bytes: 5 << 30 });
+        assert_eq!(beside("9").cpu_millis, 500, "an overcommitted node must not block an unchanged request");
+        assert_eq!(capacity(node, Some(&own), &[]), node);
+    }
+}
