@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::repository::BackupRepository;
 use crate::rules;
-use crate::{Condition, Metadata, Resources};
+use crate::{Condition, Metadata, Resources, ScratchVolume};
 
 /// Label on the backups and the archiver pod of a schedule. Its value is the UID of the ConsistentScheduledBackup.
 pub const LABEL_SCHEDULE_UID: &str = "quorate.dev/schedule-uid";
@@ -65,9 +65,14 @@ pub struct BackupSettings {
     #[schemars(length(max = 32), transform = rules::duration)]
     pub deadline: Option<String>,
     /// Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
-    /// verification loads all data. It also gets ephemeral storage in proportion to the cluster's storage quota.
+    /// verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
+    /// cluster's storage quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
+    /// Gives each backup pod a temporary volume for its copies of the data, instead of space on the node's disk. A
+    /// backup needs three times the size of the data. The volume and the pod are deleted when the backup ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scratch_volume: Option<Box<ScratchVolume>>,
     /// Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub pod_metadata: Metadata,

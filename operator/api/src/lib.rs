@@ -16,6 +16,7 @@ pub mod repository;
 pub mod requests;
 mod rules;
 pub mod scheduling;
+mod scratch;
 pub mod spec;
 pub mod status;
 mod text;
@@ -36,6 +37,7 @@ pub use recovery::{
     RecoveryStatus, RestoreStatus, RestoredData,
 };
 pub use requests::{Requests, Transfer};
+pub use scratch::ScratchVolume;
 pub use spec::{
     Approval, AuditLogScope, AutoCompactionMode, CertManager, ChangePolicy, ConsistentCluster, ConsistentClusterSpec,
     Disruption, FailureDomainKey, ImagePullPolicy, IssuerRef, LogFormat, LogLevel, OperatorIssued, Options,
@@ -43,7 +45,7 @@ pub use spec::{
     SecretRef, Storage, Timing, TimingProfile, Tls, TlsListener, TlsMode, Topology,
 };
 pub use status::{
-    AwaitedVoterStatus, Condition, ConditionStatus, ConsistentClusterStatus, FailoverStatus, FindingStatus,
+    AwaitedVoterStatus, Condition, ConditionStatus, ConsistentClusterStatus, DataStatus, FailoverStatus, FindingStatus,
     LeaderStatus, MemberStatus, MembershipStatus, OperationStatus, OperatorStatus, ParticipantStatus,
     PlannedStepStatus, QuorumStatus, RaftStatus, SurvivesStatus, status_differs,
 };

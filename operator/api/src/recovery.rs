@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::repository::BackupRepository;
-use crate::{Condition, Resources};
+use crate::{Condition, Resources, ScratchVolume};
 
 /// The initial data of a new cluster.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
@@ -61,6 +61,9 @@ pub struct BackupLocation {
     /// Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Box<Resources>>,
+    /// Downloads the backup to a temporary volume instead of the node's disk. Only with repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scratch_volume: Option<Box<ScratchVolume>>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::repository::BackupRepository;
 use crate::rules;
-use crate::{Resources, SecretRef};
+use crate::{Resources, ScratchVolume, SecretRef};
 
 #[derive(KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -37,6 +37,10 @@ pub struct ClusterReplica {
     /// Resources of the follower pod, which copies the source. Defaults to small requests and the limits of a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
+    /// Downloads the snapshot of an etcd source to a temporary volume instead of the node's disk. Other sources need no
+    /// space, and ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scratch_volume: Option<Box<ScratchVolume>>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]

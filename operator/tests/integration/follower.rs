@@ -82,3 +82,15 @@ fn a_switchover_does_not_change_the_follower_pod() {
     let args = with_role("Replica")["spec"]["containers"][0]["args"].to_string();
     assert!(args.contains("--delay=1000ms") && !args.contains("--reseed"), "{args}");
 }
+
+#[test]
+fn only_the_follower_of_an_etcd_gets_a_scratch_volume() {
+    let scratch = |kind: &str, volume: Value| {
+        let source = json!({kind: {"endpoints": ["https://a:1"]}});
+        pod(json!({"role": "Replica", "source": source, "scratchVolume": volume}))["spec"]["volumes"][0].clone()
+    };
+    assert!(scratch("etcd", json!({}))["ephemeral"].is_object());
+    for unchanged in [scratch("etcd", Value::Null), scratch("quorate", json!({}))] {
+        assert_eq!(unchanged, json!({"name": "scratch", "emptyDir": {}}));
+    }
+}

@@ -5,7 +5,7 @@ use quorate_api::units;
 
 use crate::model::backup::BackupProblem;
 use crate::parse::pods::{check_annotations, check_labels, is_name};
-use crate::parse::repository::{check_duration, check_repository};
+use crate::parse::repository::{check_duration, check_repository, check_scratch_volume};
 
 const DEFAULT_DEADLINE_MS: u64 = 3_600_000;
 /// The allowed range of `maxLag`. With a longer lag, the restore window of an idle cluster would advance so rarely that the alert
@@ -47,6 +47,7 @@ pub(super) fn check_settings(settings: &BackupSettings) -> Result<(), BackupProb
         }
     }
     check_repository("spec.repository", &settings.repository, &mut problems);
+    check_scratch_volume("spec", settings.scratch_volume.as_deref(), &mut problems);
     check_duration("spec.deadline", settings.deadline.as_deref(), &mut problems);
     if let Some(retention) = &settings.retention {
         check_duration("spec.retention.keepFor", retention.keep_for.as_deref(), &mut problems);

@@ -4,6 +4,27 @@ use quorate_api::backup::PointInTimeWindow;
 use quorate_api::{Condition, ConditionStatus};
 use serde::Deserialize;
 
+/// The flags of `quorate-backup` that the operator sets from a field of every resource that uses a repository.
+const REPOSITORY_FIELDS: [(&str, &str); 9] = [
+    ("--repository", "repository"),
+    ("--storage-endpoint", "repository.endpoint"),
+    ("--storage-region", "repository.region"),
+    ("--storage-addressing", "repository.pathStyle"),
+    ("--storage-cacert", "repository.caSecretRef"),
+    ("--storage-timeout", "repository.timeout"),
+    ("--encryption-key-file", "repository.encryptionSecretRef"),
+    ("--workload-identity", "repository.workloadIdentity"),
+    ("--scratch-dir", "scratchVolume"),
+];
+/// The flags that select what to restore, with their fields in a `BackupLocation`.
+const SELECTION_FIELDS: [(&str, &str); 5] = [
+    ("--prefix", "path"),
+    ("--history", "history"),
+    ("--backup", "backupName"),
+    ("--to-revision", "toRevision"),
+    ("--to-time", "toTime"),
+];
+
 /// The reason and message of a false condition.
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq)]
 pub struct BackupProblem {
@@ -24,6 +45,29 @@ impl BackupProblem {
 
     pub fn new(reason: &str, message: impl Into<String>) -> BackupProblem {
         BackupProblem { reason: reason.to_owned(), message: message.into() }
+    }
+
+    /// Replaces the flags in a message of `quorate-backup` with the fields of a backup resource.
+    #[must_use]
+    pub fn with_backup_fields(self) -> BackupProblem {
+        self.with_fields("spec", &REPOSITORY_FIELDS)
+    }
+
+    /// Replaces the flags in a message of `quorate-backup fetch` with the fields of the location at `parent`.
+    pub(crate) fn with_location_fields(self, parent: &str) -> BackupProblem {
+        self.with_fields(parent, &REPOSITORY_FIELDS).with_fields(parent, &SELECTION_FIELDS)
+    }
+
+    /// Commands in backticks keep their flags.
+    fn with_fields(self, parent: &str, fields: &[(&str, &str)]) -> BackupProblem {
+        let mut is_command = false;
+        let words = self.message.split(' ').map(|word| {
+            let (name, punctuation) = word.split_at(word.trim_end_matches([',', ';', ':', '.', ')']).len());
+            let found = fields.iter().find(|(flag, _)| *flag == name && !is_command);
+            is_command ^= word.matches('`').count() == 1;
+            found.map_or_else(|| word.to_owned(), |(_, field)| format!("{parent}.{field}{punctuation}"))
+        });
+        BackupProblem { message: words.collect::<Vec<_>>().join(" "), ..self }
     }
 
     pub(crate) fn in_progress(message: impl Into<String>) -> BackupProblem {
@@ -69,6 +113,8 @@ pub struct BackupOutput {
     pub revision: i64,
     pub time: Option<String>,
     pub keys: u64,
+    #[serde(rename = "dataBytes")]
+    pub data_bytes: u64,
     pub empty: bool,
     #[serde(rename = "clusterVersion")]
     pub cluster_version: Option<String>,
@@ -104,5 +150,21 @@ impl BackupOutput {
             129.. => Err(BackupProblem::new("Interrupted", format!("the process was killed by signal {}", code - 128))),
             _ => Err(failed(message.trim())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_become_fields_except_in_commands_and_names() {
+        let kept = "\"a--prefix\" --backups: see `quoratectl backup list --prefix a`";
+        let problem = BackupProblem::new("Failed", format!("{kept}, check --storage-cacert, or set --history"));
+        assert_eq!(
+            problem.clone().with_location_fields("spec.backup").message,
+            format!("{kept}, check spec.backup.repository.caSecretRef, or set spec.backup.history")
+        );
+        assert!(problem.with_backup_fields().message.contains("check spec.repository.caSecretRef,"));
     }
 }

@@ -3,7 +3,7 @@
 
 use quorate_api::replica::{ObservedRole, RemoteCluster, ReplicaRole};
 use quorate_api::repository::BackupRepository;
-use quorate_api::{Resources, units};
+use quorate_api::{Resources, ScratchVolume, units};
 use serde::{Deserialize, Serialize};
 
 use super::member::Termination;
@@ -17,6 +17,8 @@ pub struct ReplicaIntent {
     pub delay_ms: u64,
     pub leave_registers: bool,
     pub resources: Option<Resources>,
+    /// Set only for an etcd source.
+    pub scratch_volume: Option<Box<ScratchVolume>>,
     /// The value of `names::ANNOTATION_FAILOVER`.
     pub failover: Option<String>,
     /// The value of `names::ANNOTATION_RESEED`.

@@ -4,7 +4,7 @@ use quorate_api::replica::{ClusterReplica, RemoteCluster, ReplicaRole, ReplicaSo
 use quorate_api::units;
 
 use super::pods::is_name;
-use super::repository::check_repository;
+use super::repository::{check_repository, check_scratch_volume};
 use super::transactions::is_client_url;
 use crate::model::replica::{ReplicaIntent, SourceIntent};
 
@@ -12,7 +12,7 @@ const SOURCE: &str = "spec.replica.source";
 
 impl ReplicaIntent {
     pub(crate) fn of(cluster: &str, replica: &ClusterReplica, problems: &mut Vec<String>) -> ReplicaIntent {
-        let ClusterReplica { role, source, delay, leave_registers, resources } = replica;
+        let ClusterReplica { role, source, delay, leave_registers, resources, scratch_volume } = replica;
         if source.is_none() && *role == ReplicaRole::Replica {
             problems
                 .push(format!("{SOURCE} is required while role is Replica; name the cluster or repository to follow"));
@@ -26,8 +26,10 @@ impl ReplicaIntent {
         if delay_ms > 0 && matches!(source, Some(SourceIntent::Etcd(_))) {
             problems.push("spec.replica.delay cannot be used with an etcd source; remove it".to_owned());
         }
+        check_scratch_volume("spec.replica", scratch_volume.as_deref(), problems);
         ReplicaIntent {
             role: *role,
+            scratch_volume: scratch_volume.clone().filter(|_| matches!(source, Some(SourceIntent::Etcd(_)))),
             source,
             delay_ms,
             leave_registers: *leave_registers,

@@ -2,13 +2,20 @@
 
 use quorate_api::recovery::NoBackupPolicy;
 use quorate_api::repository::BackupRepository;
-use quorate_api::{BackupLocation, units};
+use quorate_api::{BackupLocation, ScratchVolume, units};
 
 use super::pods::is_name;
+
+/// A smaller scratch volume is a typo, such as a size without its unit.
+const SCRATCH_BYTES_MIN: u64 = 64 << 20;
 
 pub(crate) fn check_location(field: &str, location: &BackupLocation, problems: &mut Vec<String>) {
     let BackupLocation { claim_name, path, repository, .. } = location;
     check_target(field, location, problems);
+    check_scratch_volume(field, location.scratch_volume.as_deref(), problems);
+    if location.scratch_volume.is_some() && repository.is_none() {
+        problems.push(format!("{field}.scratchVolume has no effect without {field}.repository; remove it"));
+    }
     if let Some(repository) = repository {
         check_repository(&format!("{field}.repository"), repository, problems);
     } else if claim_name.is_empty() {
@@ -64,8 +71,47 @@ pub(crate) fn check_repository(field: &str, repository: &BackupRepository, probl
     check_duration(&format!("{field}.timeout"), repository.timeout.as_deref(), problems);
 }
 
+/// Checks the field `scratchVolume` of the object at `parent`.
+pub(crate) fn check_scratch_volume(parent: &str, volume: Option<&ScratchVolume>, problems: &mut Vec<String>) {
+    let Some(ScratchVolume { size, storage_class_name }) = volume else { return };
+    if let Some(size) = size.as_deref().filter(|size| units::size_bytes(size) < Some(SCRATCH_BYTES_MIN)) {
+        problems.push(format!("{parent}.scratchVolume.size is {size:?}; use a size of at least 64Mi, such as 20Gi"));
+    }
+    if let Some(class) = storage_class_name.as_deref().filter(|class| !is_name(class)) {
+        problems.push(format!("{parent}.scratchVolume.storageClassName is {class:?}; name a StorageClass"));
+    }
+}
+
 pub(crate) fn check_duration(field: &str, text: Option<&str>, problems: &mut Vec<String>) {
     if let Some(text) = text.filter(|text| units::duration_ms(text).is_none_or(|ms| ms < 1_000)) {
         problems.push(format!("{field} is {text:?}; use a duration of at least one second, such as 10m"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn an_invalid_scratch_volume_is_reported_with_its_field() {
+        let of_repository = |volume| json!({"repository": {"claimName": "backups"}, "scratchVolume": volume});
+        for (location, expected) in [
+            (of_repository(json!({})), None),
+            (of_repository(json!({"size": "1.5Gi", "storageClassName": "fast"})), None),
+            (of_repository(json!({"size": 20})), Some(".size is \"20\"")),
+            (of_repository(json!({"size": "20GB"})), Some(".size is \"20GB\"")),
+            (of_repository(json!({"storageClassName": "Fast SSD"})), Some(".storageClassName is \"Fast SSD\"")),
+            (
+                json!({"claimName": "backups", "scratchVolume": {}}),
+                Some(" has no effect without spec.backup.repository"),
+            ),
+        ] {
+            let mut problems = Vec::new();
+            check_location("spec.backup", &from_value(location).unwrap(), &mut problems);
+            let found: Vec<_> = problems.iter().filter_map(|problem| problem.split(';').next()).collect();
+            assert_eq!(found, Vec::from_iter(expected.map(|rest| format!("spec.backup.scratchVolume{rest}"))));
+        }
     }
 }

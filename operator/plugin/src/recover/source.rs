@@ -94,6 +94,7 @@ impl KnownRepository {
         BackupLocation {
             repository: Some(Box::new(self.settings.repository.clone())),
             resources: self.settings.resources.clone().map(Box::new),
+            scratch_volume: self.settings.scratch_volume.clone(),
             ..BackupLocation::default()
         }
     }

@@ -116,9 +116,9 @@ pub(in crate::kubernetes) async fn request<T: DeserializeOwned>(pod: &Pod, path:
 fn render(schedule: &ConsistentScheduledBackup, inputs: &BackupInputs) -> Pod {
     let (settings, source) = (&schedule.spec.settings, &inputs.sources[0]);
     let archive = schedule.spec.archive.clone().unwrap_or_default();
-    let resources =
+    let capacity =
         resources::for_streaming(&source.cluster, archive.resources.as_ref().or(settings.resources.as_ref()));
-    let template = workload::template(settings, inputs, command::archive(settings, archive, source), resources);
+    let template = workload::template(settings, inputs, command::archive(settings, archive, source), capacity);
     let hash = short_hash(&json!([template, inputs.secret_versions]).to_string());
     let mut metadata = template.metadata.unwrap_or_default();
     metadata.generate_name = Some(suffixed(&schedule.name_any(), "archiver-"));

@@ -7,9 +7,13 @@ use quorate_plan::backup::{BackupOutput, BackupProblem};
 
 use super::BackupScope;
 use super::workload::CONTAINER;
+use crate::clock::now_ms;
 use crate::kubernetes::client::request::timed;
 use crate::kubernetes::observe::unplaced;
 use crate::kubernetes::render::follower;
+
+/// How long a pod may wait for its scratch volume before that counts as a problem.
+const PROVISIONING_MS: u64 = 120_000;
 
 fn container(pod: &Pod) -> Option<&ContainerStatus> {
     let status = pod.status.as_ref()?;
@@ -55,8 +59,21 @@ pub(in crate::kubernetes) async fn why_pending(client: &Client, pod: &Pod) -> Op
     pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Pending"))?;
     match obstacle(pod) {
         None => latest_warning(client, pod).await,
-        found => found,
+        Some(problem) => unless_provisioning(pod, problem, now_ms()),
     }
+}
+
+/// The scheduler refuses every new pod with a scratch volume until the volume's claim is ready, which is no fault.
+fn unless_provisioning(pod: &Pod, problem: BackupProblem, now_ms: u64) -> Option<BackupProblem> {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let awaits_claim = problem.message.to_lowercase().contains("persistentvolumeclaim");
+    if !awaits_claim || volumes.all(|volume| volume.ephemeral.is_none()) {
+        return Some(problem);
+    }
+    let created_ms = pod.creation_timestamp().map_or(0, |time| time.0.as_millisecond().cast_unsigned());
+    let remedy = "check scratchVolume.storageClassName and the namespace's ResourceQuota";
+    let message = format!("{}; {remedy}", problem.message.trim_end_matches('.'));
+    (now_ms.saturating_sub(created_ms) >= PROVISIONING_MS).then_some(BackupProblem { message, ..problem })
 }
 
 /// Returns the object's latest warning Event. Failed mounts and rejected pods are reported only in Events.
@@ -74,5 +91,29 @@ impl BackupScope<'_> {
 
     pub(super) async fn latest_warning(&self, object: &impl Resource) -> Option<BackupProblem> {
         latest_warning(&self.context.client, object).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn waiting_for_a_scratch_volume_is_reported_only_if_it_lasts() {
+        let reported = |source: &str, message: &str, age_ms| {
+            let pod = json!({"spec": {"containers": [], "volumes": [{"name": "scratch", source: {}}]}});
+            unless_provisioning(&from_value(pod).unwrap(), not_started(message), age_ms).map(|problem| problem.message)
+        };
+        for message in [
+            "waiting for ephemeral volume controller to create the persistentvolumeclaim \"a-scratch\"",
+            "pod has unbound immediate PersistentVolumeClaims",
+        ] {
+            assert_eq!(reported("ephemeral", message, 0), None);
+            assert!(reported("ephemeral", message, PROVISIONING_MS).unwrap().contains("scratchVolume"));
+            assert_eq!(reported("emptyDir", message, 0).unwrap(), message);
+        }
+        assert!(reported("ephemeral", "3 Insufficient cpu", 0).is_some());
     }
 }

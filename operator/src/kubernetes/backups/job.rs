@@ -22,15 +22,17 @@ use crate::clock::now_ms;
 const RETRIES: i32 = 1;
 /// How often a completed ConsistentBackup is reconciled, to check whether it is responsible for scanning its repository folder.
 const COMPLETED: Duration = Duration::from_secs(30);
+const LABEL_JOB_UID: &str = "batch.kubernetes.io/controller-uid";
 
 pub(super) async fn reconcile(cached: Arc<ConsistentBackup>, context: Arc<BackupContext>) -> kube::Result<Action> {
     let scope = BackupScope { context: &context, namespace: cached.namespace().unwrap_or_default() };
+    let holds_volume = cached.is_finished() && !scope.release_scratch_volumes(&cached).await?;
     if cached.phase() == BackupPhase::Completed && cached.metadata.deletion_timestamp.is_none() {
         return scope.watch_completed(&cached).await;
     }
     let live = if cached.is_finished() { None } else { scope.get::<ConsistentBackup>(&cached.name_any()).await? };
     let Some(backup) = live.filter(|live| !live.is_finished() && live.metadata.deletion_timestamp.is_none()) else {
-        return Ok(Action::await_change());
+        return Ok(if holds_volume { Action::requeue(COMPLETED) } else { Action::await_change() });
     };
     if scope.is_foreign(&backup.spec.settings).await {
         return Ok(Action::requeue(IDLE));
@@ -47,7 +49,27 @@ pub(super) async fn reconcile(cached: Arc<ConsistentBackup>, context: Arc<Backup
     Ok(Action::requeue(BUSY))
 }
 
+fn has_ended(job: &Job) -> bool {
+    let mut conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.status == "True" && matches!(condition.type_.as_str(), "Failed" | "Complete"))
+}
+
 impl BackupScope<'_> {
+    /// Deletes the pods of a finished backup if they have scratch volumes, which Kubernetes keeps as long as the pods
+    /// exist. Returns false while the Job is still active, because it would replace a deleted pod.
+    async fn release_scratch_volumes(&self, backup: &ConsistentBackup) -> kube::Result<bool> {
+        if backup.spec.settings.scratch_volume.is_none() {
+            return Ok(true);
+        }
+        let Some(job) = self.get::<Job>(&backup_name(backup)).await? else { return Ok(true) };
+        if has_ended(&job) {
+            let pods: Vec<Pod> = self.children(LABEL_JOB_UID, &job).await?;
+            let names: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
+            self.delete::<Pod>(&names).await?;
+        }
+        Ok(has_ended(&job))
+    }
+
     async fn watch_completed(&self, backup: &ConsistentBackup) -> kube::Result<Action> {
         let (backups, schedules) = (self.context.backups.state(), self.context.schedules.state());
         let settings = &backup.spec.settings;
@@ -71,13 +93,13 @@ impl BackupScope<'_> {
         let (settings, name) = (&backup.spec.settings, backup_name(backup));
         let inputs = self.inputs(settings).await?;
         let clusters: Vec<_> = inputs.sources.iter().map(|source| &source.cluster).collect();
-        let resources = resources::for_data(&clusters, settings.resources.as_ref());
+        let capacity = resources::for_data(&clusters, settings.resources.as_ref(), settings.scratch_volume.as_deref());
         let spec = JobSpec {
             template: workload::template(
                 settings,
                 &inputs,
                 command::backup(settings, &inputs.sources, &name),
-                resources,
+                capacity,
             ),
             backoff_limit: Some(RETRIES),
             // Give the Job a later deadline than the ConsistentBackup. The pod then still exists when the backup times out, so the
@@ -91,17 +113,16 @@ impl BackupScope<'_> {
     }
 
     async fn read_job(&self, job: &Job) -> kube::Result<BackupJob> {
-        let pods: Vec<Pod> = self.children("batch.kubernetes.io/controller-uid", job).await?;
+        let pods: Vec<Pod> = self.children(LABEL_JOB_UID, job).await?;
         let mut cause = None;
         for outcome in pods.iter().filter_map(diagnose::outcome) {
             match outcome {
                 Ok(output) => return Ok(BackupJob::Succeeded(output)),
-                Err(problem) => cause = Some(problem),
+                Err(problem) => cause = Some(problem.with_backup_fields()),
             }
         }
         let status = job.status.clone().unwrap_or_default();
-        let mut conditions = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
-        if conditions.any(|condition| matches!(condition.type_.as_str(), "Failed" | "Complete")) {
+        if has_ended(job) {
             return Ok(BackupJob::Failed(cause));
         }
         let obstacle = match pods.last() {

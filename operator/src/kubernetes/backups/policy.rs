@@ -77,12 +77,13 @@ mod tests {
     use quorate_plan::Observation;
     use serde_json::{from_value, json};
 
+    use super::super::resources::PodCapacity;
     use super::super::sources::BackupInputs;
     use super::super::{command, workload};
     use super::*;
     use crate::kubernetes::testing;
 
-    /// This is a unit test because the end-to-end tests on kind enforce no NetworkPolicies and have no cloud identity.
+    /// This is a unit test because the end-to-end tests on kind have no cloud identity.
     #[test]
     fn network_policy_admits_a_backup_pod_to_the_port_that_it_uses() {
         let repository = json!({"url": "az://backups", "workloadIdentity": {"serviceAccountName": "backup"}});
@@ -96,7 +97,7 @@ mod tests {
             let inputs =
                 BackupInputs { sources: vec![source], secret_versions: Vec::new(), image: "operator".to_owned() };
             let args = command::backup(&settings, &inputs.sources, "first");
-            let pod = json!(workload::template(&settings, &inputs, args, quorate_api::Resources::default()));
+            let pod = json!(workload::template(&settings, &inputs, args, PodCapacity::default()));
 
             let (rule, labels) = (&json!(members.spec)["ingress"][0], &pod["metadata"]["labels"]);
             let admitted = rule["from"][0]["podSelector"]["matchLabels"].as_object().unwrap();

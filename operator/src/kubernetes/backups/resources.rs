@@ -3,8 +3,15 @@
 //! A LimitRange fills in any amount that a pod leaves unset. Its default limit may be below the pod's request, or too small for a
 //! backup. A pod that stores a backup on its node therefore always sets both the request and the limit of ephemeral storage.
 
-use quorate_api::{Resources, units};
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaimSpec, PersistentVolumeClaimTemplate, VolumeResourceRequirements,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use quorate_api::{Resources, ScratchVolume, units};
 use quorate_plan::{ClusterVersion, ValidatedCluster};
+
+use crate::kubernetes::render::objects::beside;
 
 /// The upper limit of a backup pod's default ephemeral storage request, if the cluster has no explicit storage quota. The quota is then
 /// estimated from the memory limit, which can be large even if there is little data. A larger request could leave the pod
@@ -15,6 +22,14 @@ const DEFAULT_REQUEST_BYTES_MAX: u64 = 2 << 30;
 const SCRATCH_PER_QUOTA: u64 = 4;
 const SMALL_CPU_MILLIS: u64 = 50;
 const SMALL_MEMORY_BYTES: u64 = 64 << 20;
+
+/// What a pod needs from Kubernetes.
+#[derive(Default)]
+pub(in crate::kubernetes) struct PodCapacity {
+    pub resources: Resources,
+    /// Without a claim, the scratch space is on the node's disk.
+    pub scratch: Option<PersistentVolumeClaimTemplate>,
+}
 
 fn of_member(cluster: &ValidatedCluster) -> Resources {
     Resources { requests: cluster.requests.clone(), limits: cluster.limits.clone() }
@@ -38,18 +53,54 @@ fn requested_bytes(cluster: &ValidatedCluster) -> u64 {
 
 /// Returns the resources of a pod that downloads or verifies the data of `clusters`, which must not be empty. Amounts in `explicit`
 /// take precedence.
-pub(in crate::kubernetes) fn for_data(clusters: &[&ValidatedCluster], explicit: Option<&Resources>) -> Resources {
+pub(in crate::kubernetes) fn for_data(
+    clusters: &[&ValidatedCluster],
+    explicit: Option<&Resources>,
+    volume: Option<&ScratchVolume>,
+) -> PodCapacity {
+    let Some(volume) = volume else {
+        return PodCapacity { resources: on_node_disk(clusters, explicit), scratch: None };
+    };
+    let resources = explicit.cloned().unwrap_or_else(|| of_member(clusters[0]));
+    PodCapacity { resources, scratch: Some(scratch_claim(clusters, volume)) }
+}
+
+fn scratch_bytes(clusters: &[&ValidatedCluster]) -> u64 {
+    clusters.iter().copied().map(quota_bytes).fold(0, u64::saturating_add).saturating_mul(SCRATCH_PER_QUOTA)
+}
+
+/// The claim has the metadata that admission policies require of members' claims. It has none of the operator's labels,
+/// which would make it count as a member's volume.
+fn scratch_claim(clusters: &[&ValidatedCluster], volume: &ScratchVolume) -> PersistentVolumeClaimTemplate {
+    let size = volume.size.clone().unwrap_or_else(|| format!("{}Gi", scratch_bytes(clusters).div_ceil(1 << 30)));
+    let requests = Some([("storage".to_owned(), Quantity(size))].into());
+    let wanted = &clusters[0].storage.metadata;
+    PersistentVolumeClaimTemplate {
+        metadata: Some(ObjectMeta {
+            labels: Some(beside(&wanted.labels, clusters[0].identity.common_labels.clone())),
+            annotations: Some(wanted.annotations.clone()),
+            ..ObjectMeta::default()
+        }),
+        spec: PersistentVolumeClaimSpec {
+            access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
+            storage_class_name: volume.storage_class_name.clone(),
+            resources: Some(VolumeResourceRequirements { requests, limits: None }),
+            ..PersistentVolumeClaimSpec::default()
+        },
+    }
+}
+
+fn on_node_disk(clusters: &[&ValidatedCluster], explicit: Option<&Resources>) -> Resources {
     let mut resources = explicit.cloned().unwrap_or_else(|| {
         let mut inherited = of_member(clusters[0]);
         // Do not inherit the members' ephemeral storage, which is sized only for their logs.
         (inherited.requests.ephemeral_storage, inherited.limits.ephemeral_storage) = (None, None);
         inherited
     });
-    let quota = clusters.iter().copied().map(quota_bytes).fold(0, u64::saturating_add);
     let requested = clusters.iter().copied().map(requested_bytes).fold(0, u64::saturating_add);
     let (request, limit) = (&mut resources.requests.ephemeral_storage, &mut resources.limits.ephemeral_storage);
     let default_request = requested.min(bytes(limit.as_deref()).unwrap_or(u64::MAX));
-    let default_limit = quota.saturating_mul(SCRATCH_PER_QUOTA).max(bytes(request.as_deref()).unwrap_or(0));
+    let default_limit = scratch_bytes(clusters).max(bytes(request.as_deref()).unwrap_or(0));
     request.get_or_insert_with(|| default_request.to_string());
     limit.get_or_insert_with(|| default_limit.to_string());
     resources
@@ -57,7 +108,7 @@ pub(in crate::kubernetes) fn for_data(clusters: &[&ValidatedCluster], explicit: 
 
 /// Returns the resources of an archiver or scan pod, which never holds the data and so requests little. Amounts in `explicit` take
 /// precedence.
-pub(in crate::kubernetes) fn for_streaming(cluster: &ValidatedCluster, explicit: Option<&Resources>) -> Resources {
+pub(in crate::kubernetes) fn for_streaming(cluster: &ValidatedCluster, explicit: Option<&Resources>) -> PodCapacity {
     let Resources { mut requests, limits } = explicit.cloned().unwrap_or_else(|| {
         let mut inherited = of_member(cluster);
         (inherited.requests.cpu, inherited.requests.memory) = (None, None);
@@ -67,7 +118,7 @@ pub(in crate::kubernetes) fn for_streaming(cluster: &ValidatedCluster, explicit:
     let memory_limit = bytes(limits.memory.as_deref()).unwrap_or(u64::MAX);
     requests.cpu.get_or_insert_with(|| format!("{}m", SMALL_CPU_MILLIS.min(cpu_limit)));
     requests.memory.get_or_insert_with(|| SMALL_MEMORY_BYTES.min(memory_limit).to_string());
-    Resources { requests, limits }
+    PodCapacity { resources: Resources { requests, limits }, scratch: None }
 }
 
 #[cfg(test)]
@@ -97,10 +148,10 @@ mod tests {
     fn scratch_space_is_sized_by_the_quota_not_by_the_members_ephemeral_storage() {
         let logs = json!({"ephemeral-storage": "10Mi"});
         let mut first = cluster(json!({"requests": logs, "limits": logs}));
-        assert_eq!(scratch_mib(&for_data(&[&first], None)), [Some(2_048), Some(8_192)]);
+        assert_eq!(scratch_mib(&on_node_disk(&[&first], None)), [Some(2_048), Some(8_192)]);
         first.quota_bytes = Some(16 * MIB);
         let second = cluster(json!({"limits": {"memory": "300Mi"}}));
-        assert_eq!(scratch_mib(&for_data(&[&first, &second], None)), [Some(116), Some(464)]);
+        assert_eq!(scratch_mib(&on_node_disk(&[&first, &second], None)), [Some(116), Some(464)]);
     }
 
     #[test]
@@ -108,7 +159,7 @@ mod tests {
         for (written, quota_gib) in [(json!({"limits": {"memory": "25Gi"}}), 15), (json!({}), 20)] {
             let mut large = cluster(written);
             large.storage.new_size = "60Gi".to_owned();
-            assert_eq!(scratch_mib(&for_data(&[&large], None)), [Some(2_048), Some(4 * quota_gib * 1_024)]);
+            assert_eq!(scratch_mib(&on_node_disk(&[&large], None)), [Some(2_048), Some(4 * quota_gib * 1_024)]);
         }
     }
 
@@ -119,17 +170,32 @@ mod tests {
             (json!({"requests": {"ephemeral-storage": "10Gi"}}), [10_240, 10_240]),
             (json!({"requests": {"ephemeral-storage": "1Mi"}, "limits": {"ephemeral-storage": "5Mi"}}), [1, 5]),
         ] {
-            assert_eq!(scratch_mib(&for_data(&[&testing::cluster()], Some(&resources(explicit)))), expected.map(Some));
+            assert_eq!(
+                scratch_mib(&on_node_disk(&[&testing::cluster()], Some(&resources(explicit)))),
+                expected.map(Some)
+            );
         }
+    }
+
+    #[test]
+    fn a_scratch_volume_holds_all_clusters_and_needs_no_space_on_the_node() {
+        let mut first = testing::cluster();
+        first.quota_bytes = Some(300 * MIB);
+        first.storage.metadata.labels.insert("team".to_owned(), "shop".to_owned());
+        let capacity = for_data(&[&first, &first], None, Some(&ScratchVolume::default()));
+        assert_eq!(scratch_mib(&capacity.resources), [None, None]);
+        let claim = json!(capacity.scratch);
+        assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "3Gi");
+        assert_eq!(claim["metadata"]["labels"], json!({"team": "shop"}));
     }
 
     #[test]
     fn an_archiver_has_small_resource_requests_unless_they_are_set_explicitly() {
         let large = cluster(json!({"requests": {"cpu": "2", "memory": "4Gi"}, "limits": {"memory": "8Gi"}}));
         let small = json!({"requests": {"cpu": "50m", "memory": "67108864"}, "limits": {"memory": "8Gi"}});
-        assert_eq!(for_streaming(&large, None), resources(small));
+        assert_eq!(for_streaming(&large, None).resources, resources(small));
         let explicit = resources(json!({"requests": {"memory": "1Gi"}, "limits": {"cpu": "20m"}}));
         let expected = json!({"requests": {"cpu": "20m", "memory": "1Gi"}, "limits": {"cpu": "20m"}});
-        assert_eq!(for_streaming(&large, Some(&explicit)), resources(expected));
+        assert_eq!(for_streaming(&large, Some(&explicit)).resources, resources(expected));
     }
 }

@@ -5,18 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, EmptyDirVolumeSource, EnvFromSource, EnvVar, PersistentVolumeClaimVolumeSource, PodAffinity,
-    PodAffinityTerm, PodSpec, PodTemplateSpec, SecretEnvSource, SecretVolumeSource, Volume, VolumeMount,
+    Affinity, Container, EmptyDirVolumeSource, EnvFromSource, EnvVar, EphemeralVolumeSource,
+    PersistentVolumeClaimVolumeSource, PodAffinity, PodAffinityTerm, PodSpec, PodTemplateSpec, SecretEnvSource,
+    SecretVolumeSource, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use quorate_api::Resources;
 use quorate_api::backup::BackupSettings;
 use quorate_api::repository::BackupRepository;
 use quorate_plan::ValidatedCluster;
 use quorate_plan::backup::{BackupSource, short_hash};
 
 use super::command::{REPOSITORY, SCRATCH, repository_flags, secret_directory};
-use super::resources;
+use super::resources::{self, PodCapacity};
 use super::sources::BackupInputs;
 use crate::kubernetes::render::network::selector;
 use crate::kubernetes::render::objects::{RecordFacts, as_written, beside};
@@ -42,7 +42,7 @@ pub(in crate::kubernetes) struct RepositoryPod<'a> {
     pub image: &'a str,
     pub args: Vec<String>,
     pub tls_secrets: Vec<String>,
-    pub resources: Resources,
+    pub capacity: PodCapacity,
 }
 
 impl RepositoryPod<'_> {
@@ -104,7 +104,7 @@ impl RepositoryPod<'_> {
             image_pull_policy: member.image_pull_policy,
             env: Some(inherited.chain([scratch]).collect()),
             env_from: Some(credentials.collect()),
-            resources: Some(as_written(&self.resources)),
+            resources: Some(as_written(&self.capacity.resources)),
             security_context: member.security_context,
             termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
             volume_mounts: Some(mounts),
@@ -114,8 +114,10 @@ impl RepositoryPod<'_> {
 
     fn volumes(&self) -> impl Iterator<Item = (Volume, VolumeMount)> {
         let repository = self.repository;
-        let scratch =
-            (Volume { empty_dir: Some(EmptyDirVolumeSource::default()), ..Volume::default() }, scratch_mount());
+        let ephemeral =
+            self.capacity.scratch.clone().map(|claim| EphemeralVolumeSource { volume_claim_template: Some(claim) });
+        let empty_dir = ephemeral.is_none().then(EmptyDirVolumeSource::default);
+        let scratch = (Volume { empty_dir, ephemeral, ..Volume::default() }, scratch_mount());
         let claim = repository.claim_name.clone().map(|claim_name| {
             let source = PersistentVolumeClaimVolumeSource { claim_name, read_only: None };
             (Volume { persistent_volume_claim: Some(source), ..Volume::default() }, mount("repository", REPOSITORY))
@@ -162,12 +164,12 @@ pub(super) fn template(
     settings: &BackupSettings,
     inputs: &BackupInputs,
     args: Vec<String>,
-    resources: Resources,
+    capacity: PodCapacity,
 ) -> PodTemplateSpec {
     let cluster = &inputs.sources[0].cluster;
     let tls_secrets = inputs.sources.iter().filter_map(BackupSource::tls_secret).collect();
     let pod =
-        RepositoryPod { cluster, repository: &settings.repository, image: &inputs.image, args, tls_secrets, resources };
+        RepositoryPod { cluster, repository: &settings.repository, image: &inputs.image, args, tls_secrets, capacity };
     render(settings, &pod, settings.cluster_names().map(|name| access_label(name)).collect())
 }
 
@@ -178,9 +180,9 @@ pub(super) fn offline_template(
     image: &str,
     args: Vec<String>,
 ) -> PodTemplateSpec {
-    let resources = resources::for_streaming(cluster, settings.resources.as_ref());
+    let capacity = resources::for_streaming(cluster, settings.resources.as_ref());
     let pod =
-        RepositoryPod { cluster, repository: &settings.repository, image, args, tls_secrets: Vec::new(), resources };
+        RepositoryPod { cluster, repository: &settings.repository, image, args, tls_secrets: Vec::new(), capacity };
     render(settings, &pod, Vec::new())
 }
 

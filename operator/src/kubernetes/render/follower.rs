@@ -41,9 +41,11 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
         image: &template.image,
         args: command(replica, template).chain(connections).collect(),
         tls_secrets: with_tls.map(|(_, name, _)| names::admin_secret(name)).collect(),
-        resources: match source {
-            // A follower whose source is etcd needs scratch space, because it downloads a snapshot to its node.
-            SourceIntent::Etcd(_) => resources::for_data(&[cluster], replica.resources.as_ref()),
+        capacity: match source {
+            // A follower whose source is etcd needs scratch space, because it downloads a snapshot.
+            SourceIntent::Etcd(_) => {
+                resources::for_data(&[cluster], replica.resources.as_ref(), replica.scratch_volume.as_deref())
+            }
             _ => resources::for_streaming(cluster, replica.resources.as_ref()),
         },
     };

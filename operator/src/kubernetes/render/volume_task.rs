@@ -52,9 +52,10 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     let mut labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
     if let Some(repository) = &task.source.repository {
         let args = command::fetch(&task.source, &cluster.identity);
-        let resources = resources::for_data(&[cluster], task.source.resources.as_deref());
+        let capacity =
+            resources::for_data(&[cluster], task.source.resources.as_deref(), task.source.scratch_volume.as_deref());
         let fetch =
-            RepositoryPod { cluster, repository, image: &task.fetch_image, args, tls_secrets: Vec::new(), resources };
+            RepositoryPod { cluster, repository, image: &task.fetch_image, args, tls_secrets: Vec::new(), capacity };
         labels.extend(fetch.labels());
         spec = with_fetch(fetch.spec(), is_restore.then_some(spec));
     } else {
@@ -141,6 +142,18 @@ mod tests {
         for (is_accepted, is_restore) in [(false, false), (false, true), (true, false), (true, true)] {
             let spec = pod_spec(&json!({"claimName": "data", "acceptDataLoss": is_accepted}), is_restore);
             assert_eq!(spec["containers"][0]["args"].to_string().contains("--accept-data-loss"), is_accepted, "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_download_uses_the_scratch_volume_instead_of_the_node() {
+        let volume = json!({"size": "40Gi", "storageClassName": "fast"});
+        for is_restore in [false, true] {
+            let spec = pod_spec(&json!({"repository": {"url": "s3://backups"}, "scratchVolume": volume}), is_restore);
+            let claim = &spec["volumes"][usize::from(is_restore)]["ephemeral"]["volumeClaimTemplate"]["spec"];
+            assert_eq!(claim["resources"]["requests"]["storage"], "40Gi");
+            assert_eq!(claim["storageClassName"], "fast");
+            assert!(["emptyDir", "ephemeral-storage"].iter().all(|word| !spec.to_string().contains(word)), "{spec}");
         }
     }
 

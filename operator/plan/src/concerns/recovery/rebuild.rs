@@ -14,6 +14,7 @@ use super::delete_tasks;
 use super::provenance::{BackupProvenance, names_its_cluster};
 use super::requests::{active_request, describe, set_status};
 use super::restore::version_problem;
+use crate::edits::capacity::restore_objection;
 use crate::model::inventory::{CopyContents, FoundClaim, NamespaceInventory, SeedAdmission, VolumeTaskState, parse_id};
 use crate::model::member::{Deletion, Pod, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
@@ -228,7 +229,10 @@ impl RebuildAttempt<'_> {
                     continue;
                 }
                 Some(VolumeTaskState::Failed(error)) => Err(error),
-                Some(VolumeTaskState::Fetched(outcome)) => CopyContents::of_fetch(outcome),
+                Some(VolumeTaskState::Fetched(outcome)) => {
+                    let field = self.backup().map_or("spec.backup", |(field, _)| field);
+                    CopyContents::of_fetch(outcome.map_err(|problem| problem.with_location_fields(field)))
+                }
                 Some(VolumeTaskState::Succeeded(output)) => serde_json::from_str(&output)
                     .map_err(|error| format!("invalid output of pod {}: {error}", task.name)),
             };
@@ -269,6 +273,9 @@ impl RebuildAttempt<'_> {
                  `kubectl quorate recover --from-cluster {id:016x}` (spec.fromCluster)",
                 first.location.name()
             ));
+        }
+        if let Some(problem) = restore_objection(cluster, contents.data_bytes, &self.pass.view) {
+            return Err(format!("{problem}. Raise it, and the recovery continues"));
         }
         Ok(choose(ranked, contents, provenance, &cluster.identity))
     }

@@ -80,6 +80,7 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     // Only a new cluster may start empty if the source has no data. An approved recovery has already found data in the source, so it
     // must never fall back to an empty cluster.
     let is_new = pass.cluster.identity.origin == DataOrigin::Spec;
+    let field = if is_new { "spec.bootstrap.restore" } else { "a new ConsistentRecovery's spec.backup" };
     let is_optional = is_new && source.if_no_backup == Some(NoBackupPolicy::StartEmpty);
     delete_tasks(inventory, |found| found.name != task.name).or_else(|| match task.state(inventory) {
         None if inventory.tasks.iter().any(|found| found.is_restore) => {
@@ -91,7 +92,7 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
         Some(VolumeTaskState::Fetched(Ok(_))) if is_new => start_empty(),
         Some(VolumeTaskState::Fetched(Ok(_))) => retrying("the backup has no data".to_owned()),
         Some(VolumeTaskState::Fetched(Err(problem))) if is_optional && problem.reason == "NoBackup" => start_empty(),
-        Some(VolumeTaskState::Fetched(Err(problem))) => retrying(problem.to_string()),
+        Some(VolumeTaskState::Fetched(Err(problem))) => retrying(problem.with_location_fields(field).to_string()),
         Some(VolumeTaskState::Succeeded(_)) => None,
     })
 }

@@ -71,7 +71,9 @@ fn settings_hash(cluster: &ValidatedCluster, observed: &Observation) -> String {
     let replica = cluster.replica.as_ref();
     let settings = replica.map(|replica| (&replica.source, replica.delay_ms, &replica.resources));
     let inherited = (&cluster.identity.uid, cluster.template_hash(), &observed.objects.operator_image);
-    short_hash(&json!([settings, inherited]).to_string())
+    // An unset volume adds nothing to the hash, so that it restarts no follower.
+    let scratch = replica.and_then(|replica| replica.scratch_volume.as_ref()).map(|volume| json!(volume).to_string());
+    short_hash(&format!("{}{}", json!([settings, inherited]), scratch.unwrap_or_default()))
 }
 
 fn has_settings(pod: &FollowerPod, settings_hash: &str) -> bool {
