@@ -74,9 +74,10 @@ spec:
             - --tls-cert-file=/pki/apiserver.crt
             - --tls-private-key-file=/pki/apiserver.key
           env:
+            # One address for each member, so that a silent node does not stall the only connection.
             - name: ENDPOINTS
               valueFrom:
-                secretKeyRef: {name: tenant-credentials, key: endpoints}
+                secretKeyRef: {name: tenant-credentials, key: member-endpoints}
           readinessProbe:
             httpGet: {scheme: HTTPS, port: 6443, path: /readyz}
             timeoutSeconds: 10

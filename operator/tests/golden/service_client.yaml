@@ -27,4 +27,5 @@ spec:
     targetPort: 2379
   selector:
     app.kubernetes.io/managed-by: quorate
+    quorate.dev/cluster: orders
     quorate.dev/cluster-uid: 2f1c

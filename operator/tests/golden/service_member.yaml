@@ -35,6 +35,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/managed-by: quorate
+    quorate.dev/cluster: orders
     quorate.dev/cluster-uid: 2f1c
     quorate.dev/incarnation: '1'
     quorate.dev/member: orders-b7xk2

@@ -39,4 +39,5 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/managed-by: quorate
+    quorate.dev/cluster: orders
     quorate.dev/cluster-uid: 2f1c

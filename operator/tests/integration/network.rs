@@ -227,3 +227,25 @@ fn documented_egress_policy_allows_peer_traffic() {
     let peers = find(objects::PEER_PORT).and_then(|rule| rule.to.as_ref()).expect("members are named");
     assert!(peers.iter().all(|peer| selects(peer.pod_selector.as_ref())));
 }
+
+/// Amazon's VPC CNI allows egress to a Service only if the rule's pod selector matches the Service's selector.
+#[test]
+fn the_egress_rules_of_the_manual_match_the_selectors_of_the_services() {
+    let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/network.md");
+    let manual = std::fs::read_to_string(manual).unwrap();
+    let blocks = manual.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
+    let policies = blocks.filter(|block| block.contains("kind: NetworkPolicy"));
+    let rules = policies
+        .flat_map(|block| serde_yaml_ng::from_str::<NetworkPolicy>(block).unwrap().spec.unwrap().egress.unwrap());
+    let targets: Vec<_> = rules.filter_map(|rule| rule.to).flatten().filter_map(|peer| peer.pod_selector).collect();
+    assert_eq!(targets.len(), 3);
+
+    let cluster = cluster(|_| ());
+    let [_, client, _] = objects::services(&cluster, "hash");
+    let member = objects::member_service(&cluster.identity, "orders-b7xk2", "uid");
+    let endpoint = objects::endpoint_service(&cluster.identity, "orders-endpoint-0", "orders-b7xk2");
+    for service in [client, member, endpoint] {
+        let selector = service.spec.unwrap().selector.unwrap();
+        assert!(targets.iter().all(|target| selects(target, &selector)), "{selector:?}");
+    }
+}

@@ -71,10 +71,10 @@ async fn await_message(cluster: &Cluster, name: &str, words: &str) -> Result<()>
     .await
 }
 
-const EXCLUDED: &str = "traffic.sidecar.istio.io/excludeInboundPorts";
+const INJECT: &str = "sidecar.istio.io/inject";
 
 /// With strict mutual TLS, a sidecar resets all connections from outside the mesh, including connections from the operator. A pod
-/// annotation can exclude a port from the mesh. Firewall rules on the nodes simulate the sidecars.
+/// label keeps a pod out of the mesh. Firewall rules on the nodes simulate the sidecars.
 pub async fn mesh(cluster: &Cluster) -> Result<String> {
     let name = "meshed";
     let mut excluded = BTreeSet::new();
@@ -83,7 +83,7 @@ pub async fn mesh(cluster: &Cluster) -> Result<String> {
     let outcome = async {
         cluster.apply(&beside(name, 3, json!({"size": "64Mi"}))).await?;
         await_message(cluster, name, "admin port").await?;
-        let template = json!({"podTemplate": {"metadata": {"annotations": {EXCLUDED: "2379,2380,2381,2382"}}}});
+        let template = json!({"podTemplate": {"metadata": {"labels": {INJECT: "false"}}}});
         edit(cluster, name, template).await?;
         poll::until("the cluster to be ready", LIMIT * 2, POLL, async || {
             exclude(cluster, name, &mut excluded).await?;
@@ -99,7 +99,7 @@ pub async fn mesh(cluster: &Cluster) -> Result<String> {
         firewall(cluster, "-D", &pass(address)).await?;
     }
     cluster.mine(&["delete", "consistentcluster", name, "--ignore-not-found", "--timeout=120s"]).await?;
-    outcome.map(|()| EXCLUDED.to_owned())
+    outcome.map(|()| INJECT.to_owned())
 }
 
 /// Firewall rule arguments that imitate a sidecar: the connection is accepted, and then reset at the first data packet.
@@ -110,13 +110,12 @@ fn pass(address: &str) -> [&str; 8] {
     ["-d", address, "-p", "tcp", "--dport", "2381", "-j", "ACCEPT"]
 }
 
-/// Updates the firewall to allow traffic to pods that have the port exclusion annotation. Traffic to members of other clusters is also
+/// Updates the firewall to allow traffic to pods that have declined a sidecar. Traffic to members of other clusters is also
 /// allowed, because those members are outside the mesh.
 async fn exclude(cluster: &Cluster, name: &str, excluded: &mut BTreeSet<String>) -> Result<()> {
     let pods = cluster.api.items(&format!("/api/v1/namespaces/{}/pods", cluster.args.namespace)).await?;
     let is_strict = |pod: &Value| {
-        text(pod, "/metadata/labels/quorate.dev~1cluster") == name
-            && pod["metadata"]["annotations"].get(EXCLUDED).is_none()
+        text(pod, "/metadata/labels/quorate.dev~1cluster") == name && pod["metadata"]["labels"][INJECT] != "false"
     };
     let addresses = pods.iter().filter(|pod| !is_strict(pod)).map(|pod| text(pod, "/status/podIP"));
     let wanted: BTreeSet<String> = addresses.filter(|address| !address.is_empty()).collect();

@@ -63,6 +63,14 @@ pub(crate) fn pod_selector(identity: &ClusterIdentity) -> BTreeMap<String, Strin
         .collect()
 }
 
+/// Selects the same pods as [`pod_selector`], which is immutable in StatefulSets. It adds the cluster's name, because
+/// Amazon's VPC CNI allows egress to a Service only if the policy's pod selector matches the Service's selector.
+fn service_selector(identity: &ClusterIdentity) -> BTreeMap<String, String> {
+    let mut selector = pod_selector(identity);
+    selector.insert(names::LABEL_CLUSTER.to_owned(), identity.name.clone());
+    selector
+}
+
 /// Selects the voters, excluding a member that is being replaced.
 pub(crate) fn voter_selector(identity: &ClusterIdentity) -> LabelSelector {
     let mut labels = pod_selector(identity);
@@ -263,7 +271,7 @@ pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
                 cluster_ip: Some("None".to_owned()),
                 // Publish unready addresses, because members must reach each other before they can become ready.
                 publish_not_ready_addresses: Some(true),
-                selector: Some(pod_selector(identity)),
+                selector: Some(service_selector(identity)),
                 ports: Some(service_ports(identity, &names::peer_service(&identity.name))),
                 ..ServiceSpec::default()
             },
@@ -293,7 +301,7 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
     metadata.labels = Some(beside(labels, metadata.labels.unwrap_or_default()));
     metadata.annotations = Some(beside(annotations, metadata.annotations.unwrap_or_default()));
     let port = ServicePort { node_port: *node_port, ..service_port("client", CLIENT_PORT) };
-    let mut selector = pod_selector(&cluster.identity);
+    let mut selector = service_selector(&cluster.identity);
     // Also select by incarnation, so that a member from before the last restore receives no client traffic if it starts again.
     if cluster.identity.incarnation > names::FIRST_INCARNATION {
         selector.insert(names::LABEL_INCARNATION.to_owned(), cluster.identity.incarnation.to_string());
@@ -328,7 +336,7 @@ pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str
     let mut metadata = meta(identity, record.to_owned());
     metadata.labels = Some(member_labels(identity, record, false));
     metadata.owner_references = Some(vec![record_owner(record, record_uid)]);
-    let mut selector = pod_selector(identity);
+    let mut selector = service_selector(identity);
     selector.insert(names::LABEL_MEMBER.to_owned(), record.to_owned());
     // The operator removes this label from a terminating pod to take the pod out of the Service. The label is not in the StatefulSet's
     // selector, so removing it does not orphan the pod.
@@ -350,7 +358,7 @@ pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str
 pub fn endpoint_service(identity: &ClusterIdentity, name: &str, member: &str) -> Service {
     let mut metadata = meta(identity, name.to_owned());
     metadata.annotations = Some(BTreeMap::from([(names::ANNOTATION_TARGET.to_owned(), member.to_owned())]));
-    let mut selector = pod_selector(identity);
+    let mut selector = service_selector(identity);
     selector.insert(names::LABEL_MEMBER.to_owned(), member.to_owned());
     let spec =
         ServiceSpec { selector: Some(selector), ports: Some(service_ports(identity, name)), ..ServiceSpec::default() };
