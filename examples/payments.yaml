@@ -1,4 +1,5 @@
-# For production: five voters over three zones, on nodes of their own, with room to grow and a registry that asks for a password.
+# Placement: five voters over three zones, on nodes of their own, with room to grow and a registry that asks for a password.
+# production.yaml adds authentication, backups and monitoring.
 apiVersion: quorate.dev/v1alpha1
 kind: ConsistentCluster
 metadata:

@@ -1,5 +1,5 @@
 # A cluster that starts empty the first time, and returns from the bucket whenever it is created again.
-# docs/operate/scheduled-backups.md shows how to create the two Secrets.
+# docs/operate/backup.md shows how to create the two Secrets.
 apiVersion: quorate.dev/v1alpha1
 kind: ConsistentCluster
 metadata:

@@ -2,6 +2,7 @@
 
 mod failures;
 mod losses;
+mod other_name;
 mod recover;
 mod replica;
 mod restore_watch;
@@ -17,6 +18,7 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, text};
 use crate::poll;
 pub use failures::failures;
 pub use losses::{bucket_emptied, losses_without_archiver};
+pub use other_name::{production_restored, wrong_folder};
 pub use recover::volumes_lost;
 pub use replica::archive_followed;
 use site::BackupSite;
