@@ -19,6 +19,7 @@ mod engine;
 mod etcd_image;
 mod firewall;
 pub mod kubeadm;
+mod network_policies;
 mod node_image;
 
 use engine::Engine;

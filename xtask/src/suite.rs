@@ -129,6 +129,11 @@ pub fn local_suite(programs: &Programs, etcdctl: Option<PathBuf>) -> Result<()> 
     cmd::run(&mut command)
 }
 
+/// Runs the published Argo CD health check in Argo CD's Lua interpreter.
+pub fn argocd_health() -> Result<()> {
+    tools::go_unit_tests("e2e/argocd")
+}
+
 pub fn monitoring_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.current_dir(cmd::root()).arg("monitoring");
@@ -186,6 +191,8 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     // Install and then upgrade, as a user who runs the install command twice would.
     let install = || target.install_chart(&["certManager=true"]);
     let installed = install().and_then(|()| install());
+    let for_all = target.kind.as_ref().filter(|_| args.all);
+    let installed = installed.and_then(|()| for_all.map_or(Ok(()), kind::KindCluster::install_network_policies));
     let result = installed.and_then(|()| target.run_suite(programs, args, audit_from));
     remove_cluster(args);
     result

@@ -13,8 +13,9 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::cmd::{self, cache_dir, root};
 
@@ -78,6 +79,8 @@ const LOCAL_PATH: GoProgram = program(
     "github.com/rancher/local-path-provisioner",
     "github.com/rancher/local-path-provisioner",
 );
+const NETWORK_POLICIES: GoProgram =
+    program("network-policies", "network-policies", ".", "github.com/cloudnativelabs/kube-router/v2");
 const KUBECTL: GoProgram = program("kubectl", "kubernetes", "k8s.io/kubernetes/cmd/kubectl", KUBERNETES_MODULE);
 /// The programs that a node image needs in addition to kubectl.
 const KUBERNETES: [GoProgram; 6] = [
@@ -174,6 +177,11 @@ pub fn coredns() -> Result<PathBuf> {
 
 pub fn local_path_provisioner() -> Result<PathBuf> {
     LOCAL_PATH.installed()
+}
+
+/// kube-router's NetworkPolicy controller.
+pub fn network_policies() -> Result<PathBuf> {
+    NETWORK_POLICIES.installed()
 }
 
 pub fn kube_apiserver() -> Result<PathBuf> {
@@ -348,6 +356,23 @@ pub fn require_go() -> Result<()> {
     bail!("no Go toolchain: `go` is not in PATH (Go 1.26 or newer; https://go.dev/dl)")
 }
 
+/// Prepares a program of the Go toolchain to run in this directory of the checkout.
+pub fn go_command(program: &str, module: &str) -> Result<Command> {
+    require_go()?;
+    let mut command = Command::new(program);
+    command.current_dir(root().join(module)).envs([("CGO_ENABLED", "0"), ("GOWORK", "off")]);
+    // Use the same flags as the Go client's build, so that Go reuses the compiled dependencies.
+    command.env("GOFLAGS", format!("-trimpath -buildvcs=false '{QUICK_GO_FLAGS}'"));
+    Ok(command)
+}
+
+/// Checks the formatting of a Go module, and runs its short tests.
+pub fn go_unit_tests(module: &str) -> Result<()> {
+    let unformatted = cmd::output(go_command("gofmt", module)?.args(["-l", "."]))?;
+    ensure!(unformatted.is_empty(), "run gofmt -w in {module} on: {unformatted}");
+    cmd::run(go_command("go", module)?.args(["test", "-short", "-count=1", "."]))
+}
+
 /// An FNV-1a hash of all parts. It detects changed content, and is not cryptographic.
 pub fn content_hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
@@ -405,6 +430,7 @@ mod tests {
             &MINIO,
             &COREDNS,
             &LOCAL_PATH,
+            &NETWORK_POLICIES,
             &KUBECTL,
             &PROMETHEUS,
             &PROMTOOL,

@@ -108,7 +108,7 @@ pub static PARTS: &[TestPart] = {
         }),
         part("console", System, Foreground, &[Build, Node, Browser], |run| console::suite(&run.programs()?)),
         part("packaging", System, Foreground, &[Build, History, Go, Python], |run| {
-            release::check::files(&run.programs()?)
+            release::check::files(&run.programs()?).and(suite::argocd_health())
         }),
         full("applications", Code, &[Build, Servers, Utilities, Python], |run| clients::applications(&run.programs()?)),
         full("ecosystem", Code, &[Tests, Postgres, Ecosystem, Node], |run| {
