@@ -18,6 +18,8 @@ use crate::ConnectionArgs;
 
 /// The number of attempts to download a snapshot. It is enough to outlast an election or the restart of one member.
 const SNAPSHOT_ATTEMPTS: usize = 3;
+/// The number of attempts to connect. The pauses between them add up to 15 seconds.
+const CONNECT_ATTEMPTS: u32 = 6;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
@@ -100,9 +102,20 @@ impl CreateBackupArgs {
     }
 }
 
+/// Connects with retries, because a network plugin may admit a new pod to the members only seconds after its start.
 pub async fn connect(connection: &ConnectionArgs) -> Result<Connection> {
     let config = connection.config().map_err(|error| InvalidConfiguration.error(format!("{error:#}")))?;
-    Ok(Connection::open(config).await.map_err(|error| failure_reason(&error).error(error.to_string()))?)
+    let mut attempt = 1;
+    loop {
+        match Connection::open(config.clone()).await {
+            Err(error) if attempt < CONNECT_ATTEMPTS && failure_reason(&error) == ClusterUnavailable => {
+                note(&format!("retrying: {error}"));
+            }
+            result => return Ok(result.map_err(|error| failure_reason(&error).error(error.to_string()))?),
+        }
+        tokio::time::sleep(RETRY_DELAY * attempt).await;
+        attempt += 1;
+    }
 }
 
 fn failure_reason(error: &quorate_client::Error) -> FailureReason {

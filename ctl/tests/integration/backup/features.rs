@@ -1,6 +1,7 @@
 //! Tests backup verification on clusters that use authentication, registers, transactions and replication policies.
 
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -65,4 +66,16 @@ async fn a_backup_needs_a_quorum_but_not_every_synchronous_replica() {
     cluster.members[(leader + 2) % 3].kill();
     shell.fails("create --keep 1", "ClusterUnavailable");
     assert_eq!(shell.names(), ["degraded"]);
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test slow`"]
+fn a_backup_retries_if_its_first_connections_are_refused() {
+    let cluster = Testbed::configure(1, "http", &[]);
+    let shell = BackupShell::new().cluster(&cluster);
+    let mut backup = shell.command("create --no-verify").stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(backup.stderr.take().unwrap()).lines();
+    let has_retried = lines.any(|line| line.unwrap().starts_with("retrying: "));
+    let _running = cluster.launch();
+    assert!(backup.wait().unwrap().success() && has_retried, "{}", shell.result());
 }
