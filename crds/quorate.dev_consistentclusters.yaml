@@ -512,6 +512,28 @@ spec:
                                   rule: isQuantity(string(self)) && !string(self).endsWith('m')
                             type: object
                         type: object
+                      scratchVolume:
+                        description: Downloads the backup to a temporary volume instead of the node's disk. Only with repository.
+                        nullable: true
+                        properties:
+                          size:
+                            description: Size of the volume, such as 20Gi. Defaults to four times the storage quota, rounded up to a multiple of 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: must be a size such as 512Mi or 10Gi
+                              rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                          storageClassName:
+                            description: |-
+                              StorageClass of the volume. It must provision volumes dynamically, and should have the reclaim policy Delete.
+                              Defaults to the default class of the Kubernetes cluster.
+                            maxLength: 253
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        type: object
                       toRevision:
                         description: Restores the state at this revision from the repository.
                         format: int64
@@ -2196,6 +2218,30 @@ spec:
                     - Primary
                     - Replica
                     type: string
+                  scratchVolume:
+                    description: |-
+                      Downloads the snapshot of an etcd source to a temporary volume instead of the node's disk. Other sources need no
+                      space, and ignore this field.
+                    nullable: true
+                    properties:
+                      size:
+                        description: Size of the volume, such as 20Gi. Defaults to four times the storage quota, rounded up to a multiple of 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                      storageClassName:
+                        description: |-
+                          StorageClass of the volume. It must provision volumes dynamically, and should have the reclaim policy Delete.
+                          Defaults to the default class of the Kubernetes cluster.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                    type: object
                   source:
                     description: |-
                       The source that this cluster follows while it is a replica. On a primary, set this to the replica that takes over in a
@@ -3156,12 +3202,35 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              data:
+                description: The size and quota of the data, as the members last reported them. They are updated about twice a minute.
+                nullable: true
+                properties:
+                  quotaBytes:
+                    description: The smallest quota of any member, in bytes.
+                    format: int64
+                    type: integer
+                  sizeBytes:
+                    description: Size of the keys and their history, in bytes.
+                    format: int64
+                    type: integer
+                required:
+                - quotaBytes
+                - sizeBytes
+                type: object
               datasetID:
                 description: |-
                   Identifies the cluster's data, and stays the same across restores and recoveries. The first backup assigns this ID. The name of
                   each backup history starts with it.
                 nullable: true
                 type: string
+              defaults:
+                additionalProperties:
+                  type: string
+                description: |-
+                  The values in effect for unset fields whose default depends on the release that created the cluster. Each key is the
+                  path of a field.
+                type: object
               expandingFrom:
                 description: Capacity of the largest volume in bytes, while it is less than spec.storage.size.
                 maxLength: 20
@@ -3215,6 +3284,12 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              lastAppliedSpec:
+                description: |-
+                  The spec that all members had before the change in progress, as JSON. Its limits apply again if the data outgrows
+                  the new ones. Not set while no change is in progress.
+                nullable: true
+                type: string
               lastObservedTime:
                 description: When the members were last read.
                 nullable: true
@@ -3638,6 +3713,13 @@ spec:
                 description: Label selector of the members' pods, for the scale subresource.
                 nullable: true
                 type: string
+              waitingChanges:
+                description: |-
+                  The changes of the spec that wait because the edit is invalid or unsafe, needs approval, or is paused. Each has
+                  the form "field: old -> new".
+                items:
+                  type: string
+                type: array
             type: object
         required:
         - spec

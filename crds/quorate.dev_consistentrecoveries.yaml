@@ -262,6 +262,28 @@ spec:
                               rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
                     type: object
+                  scratchVolume:
+                    description: Downloads the backup to a temporary volume instead of the node's disk. Only with repository.
+                    nullable: true
+                    properties:
+                      size:
+                        description: Size of the volume, such as 20Gi. Defaults to four times the storage quota, rounded up to a multiple of 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                      storageClassName:
+                        description: |-
+                          StorageClass of the volume. It must provision volumes dynamically, and should have the reclaim policy Delete.
+                          Defaults to the default class of the Kubernetes cluster.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                    type: object
                   toRevision:
                     description: Restores the state at this revision from the repository.
                     format: int64
@@ -498,6 +520,28 @@ spec:
                             - message: must be a size such as 512Mi or 10Gi
                               rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
+                    type: object
+                  scratchVolume:
+                    description: Downloads the backup to a temporary volume instead of the node's disk. Only with repository.
+                    nullable: true
+                    properties:
+                      size:
+                        description: Size of the volume, such as 20Gi. Defaults to four times the storage quota, rounded up to a multiple of 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                      storageClassName:
+                        description: |-
+                          StorageClass of the volume. It must provision volumes dynamically, and should have the reclaim policy Delete.
+                          Defaults to the default class of the Kubernetes cluster.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
                     type: object
                   toRevision:
                     description: Restores the state at this revision from the repository.
@@ -851,6 +895,28 @@ spec:
                             - message: must be a size such as 512Mi or 10Gi
                               rule: isQuantity(string(self)) && !string(self).endsWith('m')
                         type: object
+                    type: object
+                  scratchVolume:
+                    description: Downloads the backup to a temporary volume instead of the node's disk. Only with repository.
+                    nullable: true
+                    properties:
+                      size:
+                        description: Size of the volume, such as 20Gi. Defaults to four times the storage quota, rounded up to a multiple of 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: must be a size such as 512Mi or 10Gi
+                          rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                      storageClassName:
+                        description: |-
+                          StorageClass of the volume. It must provision volumes dynamically, and should have the reclaim policy Delete.
+                          Defaults to the default class of the Kubernetes cluster.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
                     type: object
                   toRevision:
                     description: Restores the state at this revision from the repository.

@@ -198,7 +198,8 @@ spec:
               resources:
                 description: |-
                   Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
-                  verification loads all data. It also gets ephemeral storage in proportion to the cluster's storage quota.
+                  verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
+                  cluster's storage quota.
                 nullable: true
                 properties:
                   limits:
@@ -296,6 +297,30 @@ spec:
                     x-kubernetes-validations:
                     - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
                       rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
+                type: object
+              scratchVolume:
+                description: |-
+                  Gives each backup pod a temporary volume for its copies of the data, instead of space on the node's disk. A
+                  backup needs three times the size of the data. The volume and the pod are deleted when the backup ends.
+                nullable: true
+                properties:
+                  size:
+                    description: Size of the volume, such as 20Gi. Defaults to four times the storage quota, rounded up to a multiple of 1Gi.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                  storageClassName:
+                    description: |-
+                      StorageClass of the volume. It must provision volumes dynamically, and should have the reclaim policy Delete.
+                      Defaults to the default class of the Kubernetes cluster.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    type: string
                 type: object
               togetherWith:
                 description: |-

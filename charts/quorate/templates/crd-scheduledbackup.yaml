@@ -296,7 +296,8 @@ spec:
               resources:
                 description: |-
                   Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
-                  verification loads all data. It also gets ephemeral storage in proportion to the cluster's storage quota.
+                  verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
+                  cluster's storage quota.
                 nullable: true
                 properties:
                   limits:
@@ -399,6 +400,30 @@ spec:
                 description: Five-field cron expression, or @hourly, @daily, @weekly, @monthly or @yearly. The first backup starts immediately.
                 maxLength: 256
                 type: string
+              scratchVolume:
+                description: |-
+                  Gives each backup pod a temporary volume for its copies of the data, instead of space on the node's disk. A
+                  backup needs three times the size of the data. The volume and the pod are deleted when the backup ends.
+                nullable: true
+                properties:
+                  size:
+                    description: Size of the volume, such as 20Gi. Defaults to four times the storage quota, rounded up to a multiple of 1Gi.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: must be a size such as 512Mi or 10Gi
+                      rule: isQuantity(string(self)) && !string(self).endsWith('m')
+                  storageClassName:
+                    description: |-
+                      StorageClass of the volume. It must provision volumes dynamically, and should have the reclaim policy Delete.
+                      Defaults to the default class of the Kubernetes cluster.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    type: string
+                type: object
               suspend:
                 default: false
                 description: If true, no further backups are started. A running backup finishes, and log archiving continues.

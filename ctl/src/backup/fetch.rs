@@ -171,5 +171,6 @@ async fn download(
         report.warnings.push(format!("prepared transactions are still open at revision {revision}: {effect}"));
     }
     let cluster_version = file.as_ref().and_then(files::cluster_version);
-    Ok(CommandReport { found: Some(true), cluster_version, ..report })
+    let data_bytes = file.as_ref().and_then(|file| files::data_bytes(file).ok());
+    Ok(CommandReport { found: Some(true), cluster_version, data_bytes, ..report })
 }

@@ -166,8 +166,22 @@ pub fn cluster_version(file: &BackupFile) -> Option<String> {
     file.extension().origin.as_ref().map(|origin| format!("{}.{}", origin.major, origin.minor))
 }
 
+/// Returns the total size of the keys and values that a restore produces.
+pub fn data_bytes(file: &BackupFile) -> Result<usize> {
+    let mut sizes = std::collections::HashMap::new();
+    for version in file.versions() {
+        let version = version?;
+        sizes.insert(
+            version.key.to_vec(),
+            if version.is_deletion { 0 } else { version.key.len() + version.value.len() },
+        );
+    }
+    Ok(sizes.values().sum())
+}
+
 fn backup_summary(path: &Path) -> Result<Value> {
     let (path, file) = open(path, false)?;
+    let data_bytes = data_bytes(&file).with_context(|| path.display().to_string())?;
     let living = file.living().with_context(|| path.display().to_string())?;
     ensure!(
         !living.is_empty() || !file.auth().is_empty(),
@@ -183,6 +197,7 @@ fn backup_summary(path: &Path) -> Result<Value> {
         "incarnation": living.source().incarnation,
         "revision": living.revision(),
         "keys": living.key_count(),
+        "data_bytes": data_bytes,
         "registers": file.extension().registers.len(),
         "dataset_id": origin.map(|origin| format!("{:016x}", origin.dataset_id)),
         "cluster_id": origin.map(|origin| format!("{:x}", origin.cluster_id)),

@@ -40,6 +40,7 @@ pub struct CommandReport {
     pub revision: Option<i64>,
     pub time: Option<Timestamp>,
     pub keys: Option<usize>,
+    pub data_bytes: Option<usize>,
     pub pruned: Option<Value>,
     /// The encryption keys that the repository no longer needs, as 1-based positions in the key file.
     #[serde(skip_serializing_if = "Vec::is_empty")]

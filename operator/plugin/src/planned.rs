@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use quorate_api::{ConsistentCluster, PlannedStepStatus, printable};
-use quorate_plan::{Decision, Plan, Waiting};
+use quorate_plan::{Decision, FieldChange, Plan, Waiting};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -21,6 +21,9 @@ pub struct Planned {
     /// The changed fields, as `path: old -> new`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<String>,
+    /// The changes that are held, paused or not approved yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiting_changes: Vec<String>,
     pub plan: Vec<PlannedStepStatus>,
     /// Missing information that could make the operator's actual plan differ.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -42,7 +45,16 @@ impl Planned {
             Decision::Wait(waiting) => ("Wait", waiting.reason().to_owned(), waiting.to_string()),
             Decision::Blocked(blocked) => ("Blocked", blocked.reason().to_owned(), blocked.to_string()),
         };
-        Planned { decision, reason, message, changes, plan: quorate_plan::shown(&plan.upcoming), caveats }
+        let waiting_changes = plan.report.waiting_changes.clone();
+        Planned {
+            decision,
+            reason,
+            message,
+            changes,
+            waiting_changes,
+            plan: quorate_plan::shown(&plan.upcoming),
+            caveats,
+        }
     }
 
     pub fn text(&self) -> String {
@@ -57,6 +69,9 @@ impl Planned {
             _ => "steady",
         };
         let _ = writeln!(out, "{what:<8} {}", printable(&self.message));
+        for change in &self.waiting_changes {
+            let _ = writeln!(out, "{:<8} {change}", "waiting");
+        }
         for caveat in &self.caveats {
             let _ = writeln!(out, "{:<8} {}", "note", printable(caveat));
         }
@@ -69,28 +84,7 @@ impl Planned {
 
 /// Lists the leaf fields that differ between two specs, as `spec.path: old -> new`.
 pub fn changes(old: &Value, new: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    differ("spec", old, new, &mut found);
-    found
-}
-
-fn differ(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
-    if old == new {
-        return;
-    }
-    if let (Some(before), Some(after)) = (old.as_object(), new.as_object()) {
-        let mut keys: Vec<&String> = before.keys().chain(after.keys()).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        keys.into_iter().for_each(|key| differ(&format!("{path}.{key}"), &old[key], &new[key], found));
-        return;
-    }
-    let shown = |value: &Value| match value {
-        Value::Null => "(absent)".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    found.push(format!("{path}: {} -> {}", shown(old), shown(new)));
+    FieldChange::between(old, new).iter().map(ToString::to_string).collect()
 }
 
 /// Computes the merge patch that `kubectl apply` would send: the file's fields, plus null for fields removed since the last apply.
@@ -163,13 +157,5 @@ mod tests {
         });
         assert_eq!(as_applied(&file, Some(&last)), removed);
         assert_eq!(as_applied(&file, None), file);
-    }
-
-    #[test]
-    fn spec_changes_are_listed_per_leaf_field() {
-        let old = json!({"replicas": 3, "storage": {"size": "1Gi"}, "image": "a"});
-        let new = json!({"replicas": 5, "storage": {"size": "1Gi", "storageClassName": "fast"}, "image": "a"});
-        assert_eq!(changes(&old, &new), ["spec.replicas: 3 -> 5", "spec.storage.storageClassName: (absent) -> fast"]);
-        assert!(changes(&old, &old).is_empty());
     }
 }

@@ -69,23 +69,7 @@ pub fn screen(
     ] {
         line(&mut out, label, &text);
     }
-    let optional = [
-        ("ROLE", role(status)),
-        ("SOURCE", failing_condition(status, "Following", colors)),
-        ("REPLICAS", failing_condition(status, "ReplicationSatisfied", colors)),
-        ("DATA", failing_condition(status, "DataConsistent", colors)),
-        ("TX", in_doubt(status, colors)),
-        ("TX", failing_condition(status, "ParticipantsReady", colors)),
-        ("TLS", tls(status, colors)),
-        ("SPACE", space(details, colors)),
-        (
-            "RESTORED",
-            status.last_restore.as_ref().map(|last| format!("at {} from {}", last.completion_time, last.data)),
-        ),
-    ];
-    for (label, text) in optional {
-        text.iter().for_each(|text| line(&mut out, label, text));
-    }
+    out.push_str(&optional_lines(status, details, colors));
     out.push_str(&related_lines(status, related, now_ms, colors));
     for caveat in caveats(cluster, status, doubt.is_some()) {
         line(&mut out, "NOTE", &colors.tone(Tone::Warning, &caveat));
@@ -102,6 +86,32 @@ pub fn screen(
     if status.plan.len() > 1 {
         out.push_str("\nPLAN\n");
         out.push_str(&plan_lines(&status.plan));
+    }
+    out
+}
+
+/// Returns the lines that appear only if they have something to report.
+fn optional_lines(status: &ConsistentClusterStatus, details: &DetailsByMember, colors: Colors) -> String {
+    let mut out = String::new();
+    for change in &status.waiting_changes {
+        line(&mut out, "WAITING", &printable(change));
+    }
+    let optional = [
+        ("ROLE", role(status)),
+        ("SOURCE", failing_condition(status, "Following", colors)),
+        ("REPLICAS", failing_condition(status, "ReplicationSatisfied", colors)),
+        ("DATA", failing_condition(status, "DataConsistent", colors)),
+        ("TX", in_doubt(status, colors)),
+        ("TX", failing_condition(status, "ParticipantsReady", colors)),
+        ("TLS", tls(status, colors)),
+        ("SPACE", space(details, colors)),
+        (
+            "RESTORED",
+            status.last_restore.as_ref().map(|last| format!("at {} from {}", last.completion_time, last.data)),
+        ),
+    ];
+    for (label, text) in optional {
+        text.iter().for_each(|text| line(&mut out, label, text));
     }
     out
 }

@@ -7,18 +7,91 @@ use super::common::{edit, follower, names, object, open, pods, ready_reason, up,
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
 use crate::poll;
 
-/// A lower memory limit would make the quota smaller than the data. The plugin and the status give the same reason.
-pub async fn memory_lowered(cluster: &Cluster) -> Result<String> {
-    let (name, limit) = ("filled", |memory: &str| json!({"limits": {"memory": memory}}));
+fn limit(memory: &str) -> Value {
+    json!({"limits": {"memory": memory}})
+}
+
+/// Creates a cluster of one member with 512Mi of memory, and returns its manifest.
+async fn create(cluster: &Cluster, name: &str) -> Result<Value> {
     let mut manifest = open(name, 1, json!({"size": "1Gi"}));
     manifest["spec"]["resources"] = limit("512Mi");
     cluster.apply(&manifest).await?;
     up(cluster, name).await?;
-    let (endpoints, value) = (format!("--endpoints=http://{name}:2379"), "x".repeat(120_000));
-    let put = async || cluster.exec(&["/etcdctl", &endpoints, "put", "large", &value]).await;
-    for _ in 0..100 {
-        poll::until("a put", LIMIT, POLL, put).await?;
+    Ok(manifest)
+}
+
+/// Stores 12 MB, which is more than a memory limit of 36Mi allows.
+async fn fill(cluster: &Cluster, name: &str) -> Result<()> {
+    put(cluster, name).await?;
+    let endpoints = format!("--endpoints=http://{name}:2379");
+    cluster.exec(&["/etcd-benchmark", &endpoints, "put", "--total=100", "--val-size=120000"]).await.map(drop)
+}
+
+async fn put(cluster: &Cluster, name: &str) -> Result<()> {
+    let endpoints = format!("--endpoints=http://{name}:2379");
+    poll::until("a put", LIMIT, POLL, async || cluster.exec(&["/etcdctl", &endpoints, "put", "a", "b"]).await.map(drop))
+        .await
+}
+
+/// Waits until the pod has this memory limit. An empty limit means that there is no pod.
+async fn await_limit(cluster: &Cluster, name: &str, memory: &str) -> Result<()> {
+    let (selector, path) =
+        (format!("quorate.dev/cluster={name}"), "jsonpath={.items[*].spec.containers[0].resources.limits.memory}");
+    poll::until("the memory limit", LIMIT, POLL, async || {
+        let found = cluster.mine(&["get", "pod", "-l", &selector, "-o", path]).await?;
+        ensure!(found.trim() == memory, "it is {found:?} instead of {memory:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// An edit becomes unsafe while it waits for approval, and stays held through zero members.
+pub async fn judged_again(cluster: &Cluster) -> Result<String> {
+    let name = "judged";
+    create(cluster, name).await?;
+    edit(cluster, name, json!({"approval": "Disruptive", "resources": limit("36Mi")})).await?;
+    ready_reason(cluster, name, "WaitingForApproval").await?;
+    let planned = cluster.plugin(&["plan", name]).await?;
+    fill(cluster, name).await?;
+    edit(cluster, name, json!({"approval": "Automatic", "replicas": 0})).await?;
+    await_limit(cluster, name, "").await?;
+    edit(cluster, name, json!({"replicas": 1})).await?;
+    await_limit(cluster, name, "512Mi").await?;
+    put(cluster, name).await?;
+    let reported = ready_reason(cluster, name, "UnsafeEdit").await?;
+    ensure!(planned.contains("limits.memory: 512Mi -> 36Mi") && planned.contains("RestartMember judged-"), "{planned}");
+    cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
+    Ok(reported)
+}
+
+/// More memory and authentication take effect while a replication policy is held.
+pub async fn cured_while_held(cluster: &Cluster) -> Result<String> {
+    let name = "cured";
+    create(cluster, name).await?;
+    edit(cluster, name, json!({"replication": {"synchronous": "ANY 1 (zone-x)"}})).await?;
+    ready_reason(cluster, name, "UnsafeEdit").await?;
+    edit(cluster, name, json!({"resources": limit("1Gi"), "authentication": {"enabled": true}})).await?;
+    await_limit(cluster, name, "1Gi").await?;
+    let waiting = "spec.replication.synchronous: (absent) -> ANY 1 (zone-x)";
+    poll::until("authentication", LIMIT, POLL, async || {
+        let status = object(cluster, name).await?["status"].take();
+        ensure!(status["authenticationEnabled"] == true && status["waitingChanges"] == json!([waiting]), "{status}");
+        Ok(())
+    })
+    .await?;
+    for command in ["plan", "status"] {
+        let shown = cluster.plugin(&[command, name]).await?;
+        ensure!(shown.contains(waiting), "{shown}");
     }
+    cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
+    Ok(waiting.to_owned())
+}
+
+/// A lower memory limit would make the quota smaller than the data. The plugin and the status give the same reason.
+pub async fn memory_lowered(cluster: &Cluster) -> Result<String> {
+    let name = "filled";
+    let mut manifest = create(cluster, name).await?;
+    fill(cluster, name).await?;
     let identity = async || {
         cluster.mine(&["get", "pod", "-l", &format!("quorate.dev/cluster={name}"), "-o", "jsonpath={..uid}"]).await
     };
@@ -31,7 +104,7 @@ pub async fn memory_lowered(cluster: &Cluster) -> Result<String> {
     let reported = ready_reason(cluster, name, "UnsafeEdit").await?;
     ensure!(planned.contains(&reported) && reported.contains("limits.memory of 36Mi"), "{planned} against {reported}");
     warning(cluster, &format!("involvedObject.name={name}"), "UnsafeEdit").await?;
-    put().await?;
+    put(cluster, name).await?;
     edit(cluster, name, json!({"resources": limit("512Mi")})).await?;
     ready_reason(cluster, name, "Reconciled").await?;
     ensure!(identity().await? == before, "the member was restarted");

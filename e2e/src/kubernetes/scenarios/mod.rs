@@ -12,6 +12,7 @@ mod edits;
 mod fields;
 mod guarantees;
 mod held_edits;
+mod integrations;
 mod issuer;
 mod manual_requests;
 mod nodes;
@@ -23,9 +24,11 @@ mod plugin;
 mod pods;
 mod recovery;
 mod refused;
+mod repairs;
 mod replicas;
 mod repositories;
 mod service_levels;
+mod spreading;
 mod status_accuracy;
 mod tls;
 mod transactions;
@@ -106,7 +109,19 @@ pub const TABLE: &[Scenario] = &[
     required("config_roll_takes_the_leader_last", |c| Box::pin(edits::config_roll(c))),
     required("cpu_and_memory_change_without_a_restart", |c| Box::pin(held_edits::resized(c))),
     by_plugin(more("edit_that_would_stop_writes_is_held", |c| Box::pin(held_edits::memory_lowered(c)))),
+    by_plugin(more("edit_is_judged_again_after_approval_and_zero", |c| Box::pin(held_edits::judged_again(c)))),
+    by_plugin(more("edit_that_is_held_does_not_block_the_cure", |c| Box::pin(held_edits::cured_while_held(c)))),
     more("edit_that_is_invalid_does_not_stop_repairs", |c| Box::pin(held_edits::repaired_while_invalid(c))),
+    more("infeasible_request_stops_no_member", |c| Box::pin(repairs::infeasible_request(c))),
+    more("resize_by_another_tool_restarts_nothing", |c| Box::pin(repairs::foreign_resize(c))),
+    more("objects_without_labels_are_not_lost", |c| Box::pin(repairs::lost_labels(c))),
+    more("repair_does_not_wait_for_the_scheduler", |c| Box::pin(repairs::scheduler_retry(c))),
+    more("normal_operations_emit_no_warning", |c| Box::pin(repairs::normal_events(c))),
+    more("name_conflict_advises_no_deletion", |c| Box::pin(repairs::name_conflict(c))),
+    more("clients_spread_over_new_members", |c| Box::pin(spreading::scaled_out(c))),
+    on_nodes("network_policies_admit_only_what_the_manual_lists", |c| Box::pin(integrations::network_policies(c))),
+    on_nodes("production_example_is_restored_under_another_name", |c| Box::pin(repositories::production_restored(c))),
+    on_nodes("restore_from_an_empty_folder_names_the_others", |c| Box::pin(repositories::wrong_folder(c))),
     more("cause_cordoned_node_is_named", |c| Box::pin(causes::cordoned(c))),
     more("cause_dns_failure_is_named", |c| Box::pin(causes::dns_down(c))),
     blind(on_nodes("endpoints_survive_a_silent_node_and_a_replacement", |c| Box::pin(causes::endpoints(c)))),

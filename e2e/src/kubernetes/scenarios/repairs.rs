@@ -6,18 +6,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::common::{all_claims, beside, edit, nothing_left, object, ready_reason, restarting};
-use super::{Scenario, more};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
-
-pub const ROWS: &[Scenario] = &[
-    more("infeasible_request_stops_no_member", |c| Box::pin(infeasible_request(c))),
-    more("resize_by_another_tool_restarts_nothing", |c| Box::pin(foreign_resize(c))),
-    more("objects_without_labels_are_not_lost", |c| Box::pin(lost_labels(c))),
-    more("repair_does_not_wait_for_the_scheduler", |c| Box::pin(scheduler_retry(c))),
-    more("normal_operations_emit_no_warning", |c| Box::pin(normal_events(c))),
-    more("name_conflict_advises_no_deletion", |c| Box::pin(name_conflict(c))),
-];
 
 /// Creates a cluster, runs `check` with the name of its leader, and deletes the cluster even if the check fails.
 async fn with_cluster(

@@ -4,11 +4,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::common::{edit, nothing_left, open, up};
-use super::{Scenario, more};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
 use crate::poll;
-
-pub const ROWS: &[Scenario] = &[more("clients_spread_over_new_members", |c| Box::pin(scaled_out(c)))];
 
 const SIDE: &str = "widened";
 const SOURCE: &str = "widened-writer";

@@ -9,13 +9,15 @@ use std::fmt;
 use quorate_api::ConditionReason as Reason;
 use quorate_api::user::{ClusterAuthentication, NamespaceGrant};
 use quorate_api::{
-    Approval, BackupLocation, ChangePolicy, ClientService, ConsistentCluster, DataOrigin, EndpointServices,
+    Approval, BackupLocation, ChangePolicy, ClientService, ConsistentCluster, DataOrigin, DataStatus, EndpointServices,
     FailureDomainKey, ImagePullPolicy, IssuerRef, Metadata, NetworkPeer, NetworkPolicyMode, Options, PodAntiAffinity,
     PodDisruptionBudget, PodTemplate, PrivateKeyAlgorithm, ReclaimPolicy, Requests, ResourceAmounts, RestoredData,
     StoredIdentity, TlsMode, names, units,
 };
 use quorate_member::sizing::{self, ClusterVersion, MemberLimits, Sizing};
+use serde_json::Value;
 
+use super::changes::FieldChange;
 use super::defaults::Defaults;
 use super::inventory::ObjectGroup;
 use super::replica::ReplicaIntent;
@@ -188,13 +190,24 @@ pub struct ValidatedCluster {
     pub has_revoked_logins: bool,
     pub last_known: LastKnown,
     /// This spec as JSON, for `status.lastValidSpec`.
-    pub json: String,
-    /// The last accepted spec, if this spec is a newer edit.
-    pub previous: Option<Box<ValidatedCluster>>,
-    /// If set, this is the last accepted spec, and the resource has a newer one that is not applied.
+    pub json: Value,
+    /// `None` if the spec has not changed, or if no earlier spec is known.
+    pub history: Option<Box<SpecVersions>>,
+    /// If set, the resource has another spec, which is not applied in full.
     pub held: Option<HeldEdit>,
     /// Settings that are valid but probably not intended.
     pub warnings: Vec<String>,
+}
+
+/// The versions of a spec that is being changed, as JSON, from the oldest to the newest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SpecVersions {
+    /// What all members had before the change in progress.
+    pub applied: Value,
+    /// What the operator followed in its last pass.
+    pub accepted: Value,
+    /// What the resource has now.
+    pub edited: Value,
 }
 
 /// Why an edit of the spec is not applied.
@@ -205,13 +218,16 @@ pub enum HeldEdit {
     Unsafe(String),
 }
 
-/// Facts from the previous status. A recovery needs them when no member is left to report them.
+/// Facts from the previous status. They stand in while no member can report them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LastKnown {
     pub dataset_id: Option<String>,
     pub cluster_id: Option<String>,
     /// The incarnation of the data.
     pub incarnation: Option<i64>,
+    pub data: Option<DataStatus>,
+    pub has_unsafe_edit: bool,
+    pub cluster_version: Option<String>,
     pub participant_hashes: Vec<String>,
 }
 
@@ -221,6 +237,9 @@ impl LastKnown {
             dataset_id: status.dataset_id.clone(),
             cluster_id: status.cluster_id.clone(),
             incarnation: status.incarnation,
+            data: status.data.clone(),
+            has_unsafe_edit: status.conditions.iter().any(|found| found.reason == Reason::UnsafeEdit.as_str()),
+            cluster_version: status.cluster_version.clone(),
             participant_hashes: status.participant_hashes.clone(),
         })
     }
@@ -306,6 +325,16 @@ impl ValidatedCluster {
     /// The number of worker threads of a member, which changes only when it restarts. `None` if it depends on the node.
     pub fn worker_threads(&self) -> Option<usize> {
         self.limits.cpu.as_deref().and_then(worker_threads_at)
+    }
+
+    /// The changes in the resource that are held.
+    pub(crate) fn held_changes(&self) -> Vec<FieldChange> {
+        self.history.as_ref().map_or_else(Vec::new, |history| FieldChange::between(&self.json, &history.edited))
+    }
+
+    /// The accepted changes that may not have reached every member.
+    pub(crate) fn unfinished_changes(&self) -> Vec<FieldChange> {
+        self.history.as_ref().map_or_else(Vec::new, |history| FieldChange::between(&history.applied, &self.json))
     }
 
     pub fn quorum(&self) -> usize {

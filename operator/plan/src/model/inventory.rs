@@ -142,6 +142,8 @@ pub struct CopyContents {
     /// For a backup, the time at which the source cluster had this data.
     pub time: Option<String>,
     pub keys: u64,
+    /// For a backup, the size of its current keys and values. Zero if the program that read it is older than 0.6.
+    pub data_bytes: u64,
     pub registers: u64,
     pub voters: Vec<String>,
     pub warnings: Vec<String>,
@@ -163,8 +165,9 @@ fn null_as_empty<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error>
 
 impl CopyContents {
     pub(crate) fn of_fetch(outcome: Result<Box<BackupOutput>, BackupProblem>) -> Result<CopyContents, String> {
-        let BackupOutput { backup, history, revision, time, keys, warnings, empty, cluster_version, .. } =
-            *outcome.map_err(|problem| problem.to_string())?;
+        let BackupOutput {
+            backup, history, revision, time, keys, data_bytes, warnings, empty, cluster_version, ..
+        } = *outcome.map_err(|problem| problem.to_string())?;
         if empty {
             return Err(format!("the cluster had no data at revision {revision}"));
         }
@@ -175,6 +178,7 @@ impl CopyContents {
             revision,
             time,
             keys,
+            data_bytes,
             warnings,
             backup_name: backup.and_then(|backup| backup.name),
             cluster_version,

@@ -116,6 +116,10 @@ impl ValidatedCluster {
     pub fn plan_hash(&self, operation: &str, member: &str) -> String {
         let mut text = Text::default();
         text.part("plan/1").part(&self.identity.uid).part(&self.identity.generation.to_string());
+        // An approval that was given during a hold does not cover the held changes.
+        if self.held.is_some() {
+            text.part("held");
+        }
         text.part(operation).part(member).hash()
     }
 }

@@ -10,13 +10,13 @@ pub(crate) mod pods;
 pub(crate) mod quota;
 mod replica;
 pub(crate) mod repository;
+mod resource;
 pub(crate) mod settings;
 mod tls;
 mod transactions;
 mod warnings;
 
 use quorate_api::spec::{DEFAULT_IMAGE, NAME_BYTES_MAX, REPLICAS_MAX, REPLICAS_MIN};
-use quorate_api::user::{ANNOTATION_REVOKED, NamespaceGrant};
 use quorate_api::{
     AutoCompactionMode, ConsistentCluster, ConsistentClusterSpec, DataOrigin, FailureDomainKey, Options,
     PodAntiAffinity, ReclaimPolicy, Requests, ResourceAmounts, Resources, SecretRef, TimingProfile, Topology, names,
@@ -29,7 +29,7 @@ use crate::model::intent::{
     StorageIntent, TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
 };
 use crate::model::replica::ReplicaIntent;
-use authentication::{check_authentication, check_grant};
+use authentication::check_authentication;
 use pods::{check_annotations, check_labels, check_pods, is_name};
 use repository::check_location;
 
@@ -70,75 +70,34 @@ impl Intent {
                 is_orphaning: meta.finalizers.iter().flatten().any(|finalizer| finalizer == "orphan"),
             });
         }
-        let stored = cluster.status.as_ref().and_then(|status| status.last_valid_spec.as_deref());
-        let previous = stored.and_then(|json| serde_json::from_str::<ConsistentClusterSpec>(json).ok());
-        let previous = previous.and_then(|spec| Some(with_requests(validate(identity.clone(), &spec).ok()?, cluster)));
         let mut spec = cluster.spec.clone();
         let annotated = meta.annotations.as_ref().and_then(|all| all.get(names::ANNOTATION_MAX_CLUSTER_VERSION));
         spec.max_cluster_version = spec.max_cluster_version.or_else(|| annotated.cloned());
-        let previous = previous.map(|previous| with_urgent_fields(previous, &spec));
-        match (validate(identity, &spec), previous) {
-            (Ok(valid), previous) => {
-                let previous = previous.filter(|previous| previous.json != valid.json).map(Box::new);
-                Intent::Run(ValidatedCluster { previous, ..with_requests(valid, cluster) })
+        let history = resource::history(cluster, &spec);
+        let valid = match validate(identity, &spec) {
+            Ok(valid) => valid,
+            Err(refused) => {
+                let accepted = history.as_ref().and_then(|history| validate_json(&refused.identity, &history.accepted));
+                let Some(accepted) = accepted else {
+                    let certified = certified(&refused.identity, &cluster.spec).map(Box::new);
+                    return Intent::Refused(RefusedSpec { certified, ..refused });
+                };
+                ValidatedCluster { held: Some(HeldEdit::Invalid(refused.problems)), ..accepted }
             }
-            (Err(refused), Some(previous)) => {
-                Intent::Run(ValidatedCluster { held: Some(HeldEdit::Invalid(refused.problems)), ..previous })
-            }
-            (Err(refused), None) => {
-                let certified = certified(&refused.identity, &cluster.spec).map(Box::new);
-                Intent::Refused(RefusedSpec { certified, ..refused })
-            }
-        }
+        };
+        Intent::Run(ValidatedCluster { history, ..resource::with_requests(valid, cluster) })
     }
 }
 
-/// Adds the requests in the resource's annotations, and the facts in its status.
-fn with_requests(valid: ValidatedCluster, resource: &ConsistentCluster) -> ValidatedCluster {
-    let annotations = resource.metadata.annotations.as_ref();
-    let text = |key: &str| annotations.and_then(|all| all.get(key)).cloned();
-    ValidatedCluster {
-        asked: Requests::of(annotations),
-        approved: text(names::ANNOTATION_APPROVE),
-        rotate_ca: text(names::ANNOTATION_ROTATE_CA),
-        adopt: text(names::ANNOTATION_ADOPT),
-        has_revoked_logins: text(ANNOTATION_REVOKED).is_some(),
-        last_known: LastKnown::of(resource),
-        replica: valid.replica.map(|replica| ReplicaIntent {
-            failover: text(names::ANNOTATION_FAILOVER),
-            reseed: text(names::ANNOTATION_RESEED),
-            ..replica
-        }),
-        ..valid
+impl ValidatedCluster {
+    /// Returns the same resource with another spec, without defaults. Returns `None` if that spec is invalid.
+    pub(crate) fn with_spec(&self, spec: &serde_json::Value) -> Option<ValidatedCluster> {
+        Some(resource::with_requests_of(validate_json(&self.identity, spec)?, self.clone()))
     }
 }
 
-/// Copies the fields that take effect even if the rest of an edit does not. A mistake elsewhere must not keep a user from pausing the
-/// operator, keeping volumes or withdrawing a grant. A grant with an invalid quota keeps its previous quota, and one with
-/// invalid permissions keeps its previous value.
-fn with_urgent_fields(mut previous: ValidatedCluster, edit: &ConsistentClusterSpec) -> ValidatedCluster {
-    (previous.paused, previous.approval) = (edit.paused, edit.approval);
-    previous.storage.removed_member = edit.storage.removed_member;
-    previous.storage.on_cluster_delete = edit.storage.on_cluster_delete;
-    if let Some(authentication) = &mut previous.authentication {
-        let before = std::mem::take(&mut authentication.grants);
-        for grant in edit.authentication.iter().flat_map(|edited| &edited.grants) {
-            let is_valid = |grant: &NamespaceGrant| {
-                let mut problems = Vec::new();
-                check_grant("", grant, &mut problems);
-                problems.is_empty()
-            };
-            let earlier = before.iter().find(|earlier| earlier.namespace == grant.namespace);
-            authentication.grants.extend(if is_valid(grant) {
-                Some(grant.clone())
-            } else if is_valid(&NamespaceGrant { quota: None, ..grant.clone() }) {
-                earlier.map(|earlier| NamespaceGrant { quota: earlier.quota.clone(), ..grant.clone() })
-            } else {
-                earlier.cloned()
-            });
-        }
-    }
-    previous
+fn validate_json(identity: &ClusterIdentity, spec: &serde_json::Value) -> Option<ValidatedCluster> {
+    validate(identity.clone(), &serde_json::from_value(spec.clone()).ok()?).ok()
 }
 
 /// Parses a spec.
@@ -282,8 +241,8 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         adopt: None,
         has_revoked_logins: false,
         last_known: LastKnown::default(),
-        json: serde_json::json!(spec).to_string(),
-        previous: None,
+        json: serde_json::json!(spec),
+        history: None,
         held: None,
         warnings: warnings::of(spec),
     })

@@ -1,4 +1,4 @@
-//! Decides which steps need approval under `spec.approval`, and which wait while an edit is held.
+//! Decides which steps need approval under `spec.approval`.
 //!
 //! Only the first step of a change needs approval, so that no change is left half done. An approval is valid for one change and one
 //! generation of the spec, so it expires when the spec is edited.
@@ -6,11 +6,12 @@
 use quorate_api::Approval;
 
 use crate::concerns::health::runs;
-use crate::model::intent::HeldEdit;
 use crate::model::member::{MemberRecord, RetireReason};
 use crate::model::report::{Blocked, Decision, Operation};
 use crate::model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step};
 use crate::pass::Pass;
+
+const NAMED_CHANGES_MAX: usize = 3;
 
 pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decision {
     let waits = match (&decided, pass.cluster.approval) {
@@ -27,31 +28,30 @@ pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decis
     if !waits || pass.cluster.approved.as_ref() == Some(&hash) {
         return decided;
     }
-    Decision::Blocked(Blocked::ApprovalNeeded { step: step.name(), hash })
+    Decision::Blocked(Blocked::ApprovalNeeded { step: step.name(), hash, subject: subject(pass, step) })
 }
 
-/// While an edit is held, keeps back the disruptive steps that the earlier spec asks for, because the edit may have been meant to stop
-/// them. After an unsafe edit, members still return to the earlier template, in case some already have the new one.
-pub(crate) fn only_repairs(pass: &Pass<'_>, decided: Decision) -> Decision {
-    let Some(edit) = &pass.cluster.held else { return decided };
-    let is_kept_back = match &decided {
-        Decision::Steady
-        | Decision::Act(
-            Step::Member(MemberStep::ChangeRole { .. })
-            | Step::Object(ObjectStep::MarkRetiring { reason: RetireReason::VolumeChange, .. }),
-        ) => true,
-        Decision::Act(step) => match pass.report.operation {
-            Some(Operation::Upgrade) => matches!(edit, HeldEdit::Invalid(_)) && disrupts(pass, step),
-            Some(Operation::ScaleIn | Operation::ScaleToZero) => disrupts(pass, step),
-            _ => false,
-        },
-        Decision::Wait(_) | Decision::Blocked(_) => false,
+/// Describes what an approval permits: the operation, the members and the changed fields.
+fn subject(pass: &Pass<'_>, step: &Step) -> String {
+    let outdated = pass.records().into_iter().filter(|record| !runs(record, &pass.template_hash));
+    let members = match pass.report.operation {
+        Some(Operation::Upgrade) => outdated.map(|record| record.name.as_str()).collect(),
+        Some(Operation::ScaleToZero) => pass.view.records.keys().copied().collect(),
+        _ => Vec::from_iter(pass.report.member.as_deref().or(step.member())),
     };
-    if is_kept_back { Decision::Blocked(Blocked::EditHeld(edit.clone())) } else { decided }
+    let operation = pass.report.operation.map_or_else(|| step.name().to_string(), |kind| kind.as_str().to_owned());
+    let mut text = if members.is_empty() { operation } else { format!("{operation} of {}", members.join(", ")) };
+    let changes = Vec::from_iter(pass.cluster.unfinished_changes().iter().map(ToString::to_string));
+    match changes.len() {
+        0 => {}
+        1..=NAMED_CHANGES_MAX => text = format!("{text}; {}", changes.join("; ")),
+        count => text = format!("{text}; the {count} changes in status.waitingChanges"),
+    }
+    text
 }
 
 /// Whether the step stops a healthy voter, moves leadership, or marks a voter for removal.
-fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
+pub(super) fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
         // A leadership transfer that is not part of an operation was requested by the user, so it needs no further approval.
         Step::Member(MemberStep::TransferLeader { .. }) => pass.report.operation.is_some(),

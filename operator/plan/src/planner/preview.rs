@@ -2,6 +2,7 @@
 
 use crate::concerns::manual_requests::restart_is_asked;
 use crate::concerns::rollout::resize;
+use crate::edits::policy::needs_member;
 use crate::model::member::{MemberRecord, Running};
 use crate::model::report::{Decision, Operation, PlannedStep, UPCOMING_MAX, Waiting};
 use crate::model::step::StepName::{
@@ -74,6 +75,19 @@ pub(crate) fn preview(pass: &Pass<'_>, next: &Decision) -> Vec<PlannedStep> {
     }
     lines.truncate(UPCOMING_MAX);
     lines
+}
+
+/// Warns if the replication policy cannot be met while one of the members restarts.
+pub(crate) fn restart_warning(pass: &Pass<'_>, upcoming: &[PlannedStep]) -> Option<String> {
+    let restarted = upcoming.iter().filter(|line| line.step == RestartMember).filter_map(|line| line.member.as_deref());
+    let needed = Vec::from_iter(restarted.filter(|name| needs_member(pass.cluster, &pass.view, name)));
+    (!needed.is_empty()).then(|| {
+        format!(
+            "warning: writes fail during each restart of {}, because spec.replication.synchronous needs their failure \
+             domains; to avoid that, first add a voter to each, or require fewer domains",
+            needed.join(", ")
+        )
+    })
 }
 
 /// Returns the step that the given operation will take next when its wait is over.
