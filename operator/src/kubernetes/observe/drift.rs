@@ -44,8 +44,12 @@ pub(crate) fn service_repair(live: &Service, identity: &ClusterIdentity) -> Opti
         ports.retain(|port| !matches(port));
         ports.insert(at, ServicePort { node_port, app_protocol, ..wanted });
     }
-    let selector = spec.selector.as_ref().filter(|_| *name != names::leader_service(&identity.name));
-    let differs = spec.ports.as_ref() != Some(&ports) || spec.selector.as_ref() != selector;
+    let mut selector = spec.selector.clone().filter(|_| *name != names::leader_service(&identity.name));
+    // Releases before 0.6 did not select by this label, but their pods have it.
+    if let Some(selector) = &mut selector {
+        selector.insert(names::LABEL_CLUSTER.to_owned(), identity.name.clone());
+    }
+    let differs = spec.ports.as_ref() != Some(&ports) || spec.selector != selector;
     differs.then(|| json!({"metadata": {"resourceVersion": live.metadata.resource_version}, "spec": {"ports": ports, "selector": selector}}))
 }
 
@@ -104,6 +108,16 @@ mod tests {
             is_ours(&ObjectMeta::default(), POLICY),
             "an object without managedFields, as in the cache, must count as ours"
         );
+    }
+
+    #[test]
+    fn a_service_of_an_earlier_release_gets_the_cluster_name_in_its_selector() {
+        let identity = crate::kubernetes::testing::cluster().identity;
+        let mut service = crate::kubernetes::render::objects::member_service(&identity, "orders-b7xk2", "uid");
+        assert_eq!(service_repair(&service, &identity), None);
+        let wanted = json!(service)["spec"]["selector"].clone();
+        service.spec.as_mut().unwrap().selector.as_mut().unwrap().remove(names::LABEL_CLUSTER);
+        assert_eq!(service_repair(&service, &identity).unwrap()["spec"]["selector"], wanted);
     }
 
     #[test]
