@@ -1,7 +1,7 @@
 //! Small files that must survive a power loss, and the permissions of a data directory.
 
 use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -26,9 +26,12 @@ const OWN_NAMES: [&str; 17] = [
     crate::layout::ETCD_GUARD,
 ];
 const GROUP_AND_OTHERS: u32 = 0o077;
-/// A file that reserves space, so that small files can be written on a full volume.
+/// A file that reserves space, so that small files and a small checkpoint can be written on a full volume.
 const RESERVE_FILE: &str = "room";
-const RESERVE_FILE_BYTES: usize = 64 << 10;
+/// Less than the smallest log segment, so that the log cannot take this space when it is released.
+pub const RESERVE_FILE_BYTES: u64 = 512 << 10;
+/// The part of the reserve file that a checkpoint may not use.
+const SMALL_FILES_BYTES: u64 = 64 << 10;
 
 /// Creates the data directory, and makes the member's files accessible only to the user that runs the member. This includes files
 /// written by earlier releases. If the directory also contains unrelated files, the permissions of those files and of the directory are
@@ -82,15 +85,33 @@ fn close_one(path: &Path) {
     }
 }
 
-/// Reserves disk space in a data directory by creating the reserve file. If that fails, small files can be written only while the
+fn reserve_file_bytes(data_dir: &Path) -> u64 {
+    fs::metadata(data_dir.join(RESERVE_FILE)).map_or(0, |found| found.len())
+}
+
+/// The space that [`release_checkpoint_reserve`] would free.
+pub fn checkpoint_reserve_bytes(data_dir: &Path) -> u64 {
+    reserve_file_bytes(data_dir).saturating_sub(SMALL_FILES_BYTES)
+}
+
+/// Shrinks the reserve file to the part that small files need.
+pub fn release_checkpoint_reserve(data_dir: &Path) -> io::Result<()> {
+    if checkpoint_reserve_bytes(data_dir) == 0 {
+        return Ok(());
+    }
+    OpenOptions::new().write(true).open(data_dir.join(RESERVE_FILE))?.set_len(SMALL_FILES_BYTES)
+}
+
+/// Creates the reserve file, or extends it to its full size. If that fails, small files can be written only while the
 /// volume has free space.
 pub fn reserve_space(data_dir: &Path) {
-    let file = data_dir.join(RESERVE_FILE);
-    if fs::metadata(&file).is_ok_and(|found| found.len() == RESERVE_FILE_BYTES as u64) {
+    let missing_bytes = RESERVE_FILE_BYTES.saturating_sub(reserve_file_bytes(data_dir));
+    if missing_bytes == 0 {
         return;
     }
-    let made = File::create(&file).and_then(|mut file| {
-        file.write_all(&[0; RESERVE_FILE_BYTES])?;
+    let file = data_dir.join(RESERVE_FILE);
+    let made = OpenOptions::new().create(true).append(true).open(&file).and_then(|mut file| {
+        io::copy(&mut io::repeat(0).take(missing_bytes), &mut file)?;
         file.sync_all()
     });
     if let Err(error) = made {

@@ -113,6 +113,8 @@ pub struct VolumeUse {
     pub free_bytes: u64,
     /// The log's preallocated files.
     pub reserved_bytes: u64,
+    /// Space that only a full checkpoint may use. It remains when writes in flight have used the log's files.
+    pub checkpoint_reserve_bytes: u64,
     /// Replaced checkpoints that are being removed.
     pub retiring_bytes: u64,
     pub segment_bytes: u64,
@@ -156,7 +158,7 @@ pub struct CheckpointCosts {
 pub enum CheckpointPlan {
     Incremental,
     Full,
-    /// Plan again when this many bytes are free. Replaced checkpoints, or else the log's preallocated files, will provide them.
+    /// Plan again when this many bytes are free. Replaced checkpoints, or else the reserves, will provide them.
     AwaitSpace(u64),
     /// A checkpoint needs this many more bytes.
     NoSpace(u64),
@@ -185,6 +187,7 @@ impl CheckpointCosts {
     }
 
     fn plan_full(&self, volume: &VolumeUse) -> CheckpointPlan {
+        let volume = VolumeUse { reserved_bytes: volume.reserved_bytes + volume.checkpoint_reserve_bytes, ..*volume };
         volume.obstacle(self.full_bytes, self.current_bytes + self.log_bytes).unwrap_or(CheckpointPlan::Full)
     }
 }
@@ -204,7 +207,13 @@ mod tests {
 
     fn volume(free_mib: u64, retiring_mib: u64) -> VolumeUse {
         let (free_bytes, retiring_bytes) = (free_mib * MIB, retiring_mib * MIB);
-        VolumeUse { free_bytes, retiring_bytes, reserved_bytes: 8 * MIB, segment_bytes: 4 * MIB }
+        VolumeUse {
+            free_bytes,
+            retiring_bytes,
+            reserved_bytes: 8 * MIB,
+            segment_bytes: 4 * MIB,
+            ..VolumeUse::default()
+        }
     }
 
     fn costs(full: u64, incremental: Option<u64>, obsolete: u64, log: u64) -> CheckpointCosts {
@@ -242,6 +251,14 @@ mod tests {
         assert_eq!(plan(costs(1, Some(1), 80, 0)), AwaitSpace(MIB), "all keys were deleted");
         assert_eq!(plan(costs(80, Some(1), 1, 8)), AwaitSpace(MIB), "small writes filled the log");
         assert_eq!(plan(costs(80, Some(6), 6, 6)), NoSpace(6 * MIB));
+    }
+
+    #[test]
+    fn the_checkpoint_reserve_is_kept_for_the_rewrite_after_a_deletion() {
+        let volume = VolumeUse { reserved_bytes: 0, checkpoint_reserve_bytes: MIB, ..volume(0, 0) };
+        let plan = |costs: CheckpointCosts| costs.plan(&volume, &sizing(256 * MIB, 0));
+        assert_eq!(plan(costs(1, Some(1), 80, 0)), AwaitSpace(MIB));
+        assert_eq!(plan(costs(80, Some(1), 1, 8)), NoSpace(MIB));
     }
 
     #[test]

@@ -112,7 +112,8 @@ impl Sizing {
             data_by_volume,
             reserve_bytes,
             working_bytes,
-            large_commands_bytes: (memory / 32).min((memory / 64).clamp(32 * MIB, 128 * MIB)),
+            // Commands in flight are still written after the volume has filled up, so they must fit in the log's reserve.
+            large_commands_bytes: (memory / 32).min((memory / 64).clamp(32 * MIB, 128 * MIB)).min(volume / 128),
             registers_bytes: (memory / 16).min(256 * MIB),
             // A repair of the log reads whole segments into memory.
             segment_bytes: 1 << (volume / 64).min(memory / 16).clamp(MIB, 64 * MIB).ilog2(),

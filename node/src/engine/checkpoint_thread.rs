@@ -1,11 +1,13 @@
 //! The checkpoint thread. It makes the state durable so that the log can be truncated.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
 use anyhow::Result;
 use quorate_datadir::checkpoints::{Checkpoint, Snapshots};
+use quorate_datadir::durable_file;
 use quorate_member::MemberInput;
 use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan, VolumeUse};
 use quorate_process::size;
@@ -34,6 +36,7 @@ pub(crate) fn run(
     inbox: &Inbox,
     apply: &Sender<ApplyInput>,
     shared: &Shared,
+    data_dir: &Path,
 ) {
     let (progress, mut unwritten) = (&shared.checkpoints, None::<UnwrittenChanges>);
     while let Ok(mut checkpoint) = inputs.recv() {
@@ -46,7 +49,7 @@ pub(crate) fn run(
             tracing::warn!("cannot remove an abandoned snapshot transfer: {error:#}");
         }
         let kept = UnwrittenChanges { since: checkpoint.since, index: meta.index, changes: checkpoint.changes.clone() };
-        let written = match await_log_and_space(snapshots, &mut checkpoint, shared) {
+        let written = match await_log_and_space(snapshots, &mut checkpoint, shared, data_dir) {
             Ok(true) => snapshots.write(checkpoint),
             Ok(false) => return,
             Err(error) => Err(error),
@@ -75,7 +78,12 @@ pub(crate) fn run(
 struct MissingSpace(u64);
 
 /// Decides whether the checkpoint is full or incremental, and waits until it can be written. Returns false if the process is exiting.
-fn await_log_and_space(snapshots: &Snapshots, checkpoint: &mut Checkpoint, shared: &Shared) -> Result<bool> {
+fn await_log_and_space(
+    snapshots: &Snapshots,
+    checkpoint: &mut Checkpoint,
+    shared: &Shared,
+    data_dir: &Path,
+) -> Result<bool> {
     let (progress, index, pace) = (&shared.checkpoints, checkpoint.meta.index, checkpoint.pace.clone());
     let costs = snapshots.costs(checkpoint);
     let expect =
@@ -91,6 +99,13 @@ fn await_log_and_space(snapshots: &Snapshots, checkpoint: &mut Checkpoint, share
             CheckpointPlan::AwaitSpace(bytes) => {
                 expect(bytes);
                 progress.wanted_bytes.store(bytes.saturating_sub(retiring_bytes), Ordering::Relaxed);
+                // The file is briefly absent while another thread uses its space for a small file.
+                if volume.reserved_bytes + retiring_bytes == 0
+                    && let Err(error) = durable_file::release_checkpoint_reserve(data_dir)
+                    && error.kind() != std::io::ErrorKind::NotFound
+                {
+                    return Err(error.into());
+                }
             }
             CheckpointPlan::Incremental => break expect(costs.incremental_bytes.unwrap_or_default()),
             CheckpointPlan::Full => {

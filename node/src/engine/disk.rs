@@ -10,6 +10,7 @@ use quorate_member::checkpointing::VolumeUse;
 pub struct DiskHealth {
     free_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
+    pub(super) checkpoint_reserve_bytes: AtomicU64,
     segment_bytes: AtomicU64,
     log_bytes: AtomicU64,
     shortfall_bytes: AtomicU64,
@@ -57,6 +58,7 @@ impl DiskHealth {
         VolumeUse {
             free_bytes: self.free_bytes(),
             reserved_bytes: self.reserved_bytes(),
+            checkpoint_reserve_bytes: self.checkpoint_reserve_bytes.load(Ordering::Relaxed),
             retiring_bytes: 0,
             segment_bytes,
         }

@@ -1,10 +1,12 @@
 //! The thread that writes and flushes the log. During each flush, the driver fills the next batch.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use quorate_datadir::durable_file;
 use quorate_log::{Disk, ErrorVerdict, Log, LogError, VolumeSpace};
 use quorate_member::MemberInput;
 use quorate_member::checkpointing::VolumeUse;
@@ -64,11 +66,13 @@ pub(crate) fn run<D: Disk>(
     batches: &Receiver<Batch>,
     inbox: &Inbox,
     shared: &Arc<Shared>,
+    data_dir: &Path,
     sizes_segments: bool,
 ) {
     let mut thread = LogThread {
         log,
         shared,
+        data_dir,
         sizes_segments,
         is_sealed: true,
         quiet: QUIET,
@@ -87,6 +91,7 @@ pub(crate) fn run<D: Disk>(
 struct LogThread<'a, D> {
     log: Log<D>,
     shared: &'a Arc<Shared>,
+    data_dir: &'a Path,
     sizes_segments: bool,
     is_sealed: bool,
     /// How long the thread waits for a batch before it does idle work.
@@ -157,8 +162,8 @@ impl<D: Disk> LogThread<'_, D> {
     }
 
     fn measure_if_due(&mut self) -> Result<(), LogError> {
-        // A small volume can fill within the interval, so progress in the log counts too. Puts must stop before they
-        // need the reserve file, or no space would remain for the checkpoint that follows a deletion.
+        // A small volume can fill within the interval, so progress in the log counts too. Puts should stop before
+        // they need the log's reserve, so that the checkpoint that follows a deletion can use it.
         let is_due = clock::now().since(self.measured) >= MEASURE_EVERY_US
             || self.log.segment_count() != self.measured_segments
             || self.log.consumed_bytes() >= self.measure_at_bytes;
@@ -169,11 +174,18 @@ impl<D: Disk> LogThread<'_, D> {
         (self.measured, self.measured_segments) = (clock::now(), self.log.segment_count());
         self.measure_at_bytes = self.log.consumed_bytes() + self.shared.disk.volume().segment_bytes / 8;
         self.log.check_files()?;
-        self.log.lend_space(self.shared.checkpoints.wanted_bytes.load(Ordering::Relaxed))?;
+        let wanted_bytes = self.shared.checkpoints.wanted_bytes.load(Ordering::Relaxed);
+        self.log.lend_space(wanted_bytes)?;
         if self.sizes_segments {
             self.log.grow_segments(self.shared.memory.sizing().segment_bytes)?;
         }
-        measure(&mut self.log, self.shared)
+        measure(&mut self.log, self.shared)?;
+        if wanted_bytes == 0 && self.shared.disk.free_bytes() >= 2 * durable_file::RESERVE_FILE_BYTES {
+            durable_file::reserve_space(self.data_dir);
+        }
+        let reserve_bytes = durable_file::checkpoint_reserve_bytes(self.data_dir);
+        self.shared.disk.checkpoint_reserve_bytes.store(reserve_bytes, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Appends a batch, and retries while the volume is full. Retrying is safe because a rejected batch has no effect. During the

@@ -87,7 +87,7 @@ pub(crate) async fn at_start(
             }
         }
     }
-    Err(found).context("no other member could give this member a copy of its damaged entries; if this is the only copy, see docs/operate/salvage.md")
+    Err(found).context("no other member could give this member a copy of its damaged entries; if this is the only copy, see docs/operate/recovery.md#salvage-a-damaged-disk")
 }
 
 fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {

@@ -51,13 +51,15 @@ impl Threads<'_> {
         }
         {
             let (inbox, shared) = (self.inbox.clone(), self.shared.clone());
-            let sizes_segments = self.args.log_segment_bytes.is_none();
-            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &shared, sizes_segments))?;
+            let (dir, sizes_segments) = (self.args.data_dir.clone(), self.args.log_segment_bytes.is_none());
+            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &shared, &dir, sizes_segments))?;
         }
         {
             let (inbox, shared, apply) = (self.inbox.clone(), self.shared.clone(), apply_sender.clone());
-            let snapshots = self.snapshots.clone();
-            spawn("checkpoint", move || checkpoint_thread::run(&snapshots, &checkpoints, &inbox, &apply, &shared))?;
+            let (snapshots, dir) = (self.snapshots.clone(), self.args.data_dir.clone());
+            spawn("checkpoint", move || {
+                checkpoint_thread::run(&snapshots, &checkpoints, &inbox, &apply, &shared, &dir)
+            })?;
         }
         let (every, dir) = (self.args.snapshot_count, self.args.data_dir.clone());
         let applier =

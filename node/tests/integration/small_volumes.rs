@@ -12,15 +12,21 @@ const VALUE_BYTES: usize = 100_000;
 /// Three quarters of the default quota.
 const KEYS: usize = 160;
 
+const FLAGS: [&str; 2] = ["--log-segment-bytes=1048576", "--election-timeout=3000"];
+
+/// Starts a member on an empty volume, after running the shell commands `prepare` there.
+fn run_on_volume(cluster: &mut Cluster, at: usize, prepare: &str) {
+    let dir = cluster.data_dir(at);
+    std::fs::create_dir_all(&dir).expect("a directory");
+    let log = File::create(dir.with_extension("log")).expect("a log");
+    let dir = dir.display();
+    let mount = format!("mount -t tmpfs -o size=64m volume {dir} && (cd {dir} && {prepare}) && exec \"$0\" \"$@\"");
+    cluster.run_under(at, "new", &format!("exec unshare -Urm sh -c '{mount}' \"$0\" \"$@\""), log.into());
+}
+
 fn start(count: usize) -> Cluster {
-    let mut cluster = Cluster::unstarted(count, &["--log-segment-bytes=1048576", "--election-timeout=3000"]);
-    for at in 0..count {
-        let dir = cluster.data_dir(at);
-        std::fs::create_dir_all(&dir).expect("a directory");
-        let mount = format!("mount -t tmpfs -o size=64m volume {} && exec \"$0\" \"$@\"", dir.display());
-        let log = File::create(dir.with_extension("log")).expect("a log");
-        cluster.run_under(at, "new", &format!("exec unshare -Urm sh -c '{mount}' \"$0\" \"$@\""), log.into());
-    }
+    let mut cluster = Cluster::unstarted(count, &FLAGS);
+    (0..count).for_each(|at| run_on_volume(&mut cluster, at, "true"));
     cluster
 }
 
@@ -74,6 +80,33 @@ async fn data_below_the_quota_fits_and_deleting_it_frees_a_full_volume() {
         overwrite(member, 10).await.err().filter(|refused| refused.message().contains("space exceeded"))
     })
     .await;
+    delete_until_puts_resume(member).await;
+}
+
+#[tokio::test]
+#[ignore = "needs unshare and user namespaces: `cargo xtask test tools`"]
+async fn deleting_the_data_frees_a_full_volume_after_the_log_has_used_its_reserve() {
+    let mut cluster = Cluster::start(1, &[FLAGS[0], "--snapshot-count=20", "--snapshot-catchup-entries=1"]);
+    cluster.members[0].put_surely("a", "b").await;
+    overwrite(&cluster.members[0], 83).await.expect("the volume is large");
+    for _ in 0..40 {
+        cluster.members[0].put_surely("a", "b").await;
+    }
+    until("the log has no segment left to free", || async {
+        let files = std::fs::read_dir(cluster.data_dir(0).join("log")).ok()?.flatten();
+        (files.filter(|file| file.path().extension().is_some_and(|end| end == "seg")).count() == 1).then_some(())
+    })
+    .await;
+    assert!(cluster.members[0].terminate());
+    let saved = cluster.data_dir(0).with_extension("saved");
+    std::fs::rename(cluster.data_dir(0), &saved).expect("moved");
+    let prepare = format!("cp -a {}/. . && rm -f log/reserve log/*.new && ! cat /dev/zero > ballast", saved.display());
+    run_on_volume(&mut cluster, 0, &prepare);
+    cluster.leader().await;
+    delete_until_puts_resume(&cluster.members[0]).await;
+}
+
+async fn delete_until_puts_resume(member: &Member) {
     await_finding(member, "DiskFull").await;
     let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     member.kv().delete_range(all).await.expect("deletes are accepted");
