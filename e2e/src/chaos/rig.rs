@@ -17,10 +17,19 @@ const TOOL_LIMIT: Duration = Duration::from_secs(60);
 
 /// Runs a tool to completion and returns its standard output.
 pub async fn tool<S: AsRef<OsStr>>(program: &str, args: impl IntoIterator<Item = S>) -> Result<String> {
+    tool_within(TOOL_LIMIT, program, args).await
+}
+
+/// Like [`tool`], with another time limit.
+pub async fn tool_within<S: AsRef<OsStr>>(
+    limit: Duration,
+    program: &str,
+    args: impl IntoIterator<Item = S>,
+) -> Result<String> {
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null()).kill_on_drop(true);
     let shown = format!("{:?}", command.as_std());
-    let output = tokio::time::timeout(TOOL_LIMIT, command.output())
+    let output = tokio::time::timeout(limit, command.output())
         .await
         .with_context(|| format!("{shown} timed out"))?
         .with_context(|| format!("cannot start {program}: is it installed?"))?;

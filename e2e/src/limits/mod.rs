@@ -15,7 +15,7 @@ use clap::Args;
 use quorate_testbed::{initial_cluster, program};
 
 use crate::chaos::members::admin_status;
-use crate::chaos::rig::tool;
+use crate::chaos::rig::{tool, tool_within};
 use crate::scenario::ScenarioReport;
 use crate::{explore, poll};
 use pod::{LimitedPod, PodSize};
@@ -27,6 +27,8 @@ const OPERATIONS: usize = 3;
 const POLL: Duration = Duration::from_millis(100);
 /// Writes must resume this soon after keys were deleted and compacted, and a full volume must be reported this soon.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(10);
+/// An unoptimized build needs minutes to save and verify the largest store.
+const BACKUP_LIMIT: Duration = Duration::from_secs(900);
 /// One seed in this many has the largest pod, which takes minutes to fill.
 const LARGE_EVERY: u64 = 100;
 /// Some are just above a size class of the allocator, where they waste the most memory.
@@ -290,7 +292,13 @@ impl<'a> LimitExplorer<'a> {
 
     async fn backup_tool(&self, words: &[&str]) -> Result<()> {
         let endpoint = format!("--endpoints={}", self.pods.borrow()[0].member.client_url);
-        tool(&program("quorate-backup").display().to_string(), [endpoint.as_str()].iter().chain(words)).await.map(drop)
+        tool_within(
+            BACKUP_LIMIT,
+            &program("quorate-backup").display().to_string(),
+            [endpoint.as_str()].iter().chain(words),
+        )
+        .await
+        .map(drop)
     }
 
     /// Takes a backup under load and one at rest, and continues with a new cluster that is restored from the second.
@@ -306,7 +314,9 @@ impl<'a> LimitExplorer<'a> {
         }
         // A restore into a running cluster needs memory for two copies, which only the smaller default quota leaves.
         if self.size.memory_mib >= 2048 || self.draw(2) == 0 {
+            // Such a restore begins with one member.
             self.note("at startup".to_owned());
+            self.pods.borrow_mut().truncate(1);
             self.start(&[format!("--restore-from={file}")])?;
         } else {
             self.start(&[])?;
