@@ -1,4 +1,4 @@
-# A read-only replica of the cluster in orders.yaml. docs/operate/replicas-on-kubernetes.md describes switchover and failover.
+# A read-only replica of the cluster in orders.yaml. docs/operate/replicas.md describes switchover and failover.
 apiVersion: quorate.dev/v1alpha1
 kind: ConsistentCluster
 metadata:
