@@ -119,6 +119,7 @@ async fn a_deleted_base_snapshot_is_replaced_and_a_damaged_one_is_skipped() {
     rig.objects("-2.part-").iter().for_each(|part| fs::write(part, "").unwrap());
     let report = rig.succeed("fetch fetched.db");
     assert!(report["keys"] == 1 && report["warnings"][0].as_str().unwrap().contains("unusable"), "{report}");
+    assert_eq!(report["dataBytes"], 2, "one byte each for the key and its value");
 
     rig.objects(".registers").iter().for_each(|copy| fs::remove_file(copy).unwrap());
     assert_eq!(rig.run("fetch never.db")["reason"], "Corrupt");
