@@ -116,6 +116,8 @@ pub(crate) struct Space {
     limits: GrowthLimits,
     pub(crate) report_due: Time,
     configured_buffers: BufferLimits,
+    /// When this member last became the leader.
+    leading_since: Time,
     /// When this member last tried to hand over because its volume was full.
     handover_at: Option<Time>,
     /// The target of such a handover, while it is in progress. Writes wait for the next leader meanwhile.
@@ -134,6 +136,7 @@ impl Space {
             limits: GrowthLimits::default(),
             report_due: Time(0),
             configured_buffers,
+            leading_since: Time(0),
             handover_at: None,
             successor: None,
         }
@@ -181,6 +184,7 @@ impl Member {
             })
             .collect();
         self.space.quota.inherit(coming);
+        self.space.leading_since = now;
         // Discard the existing reports. They came from former leaders, so they describe the whole cluster and not individual members.
         // Followers send new reports to a new leader immediately.
         self.space.full = DiskSpaceReports::default();
@@ -271,7 +275,7 @@ impl Member {
         self.space.low.is_any_low(&self.config) && {
             let peers = self.node().status().progress;
             // A new leader has not heard from every peer yet.
-            let has_waited = now.since(self.serving_since) >= DISK_SPACE_REPORT_VALID_US;
+            let has_waited = now.since(self.space.leading_since) >= DISK_SPACE_REPORT_VALID_US;
             let inactive: Vec<_> =
                 peers.iter().filter(|peer| has_waited && !peer.is_active).map(|peer| peer.id).collect();
             self.space.low.must_refuse_growth(leader, &self.config, &inactive)

@@ -253,6 +253,16 @@ fn a_leader_with_a_full_volume_hands_over_only_if_a_majority_has_space() {
 }
 
 #[test]
+fn the_successor_of_a_full_leader_accepts_writes_before_it_has_heard_from_every_peer() {
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.pass(11_000_000);
+    bench.elect();
+    bench.hear(OTHER, PeerMessage::DiskSpace { is_low: true, is_full: false });
+    let output = bench.write(FIRST, "key", 1);
+    assert!(output.failed.is_empty() && output.appended == 1, "{output:?}");
+}
+
+#[test]
 fn tokens_and_fences_are_invalid_after_a_restore() {
     let token = SessionToken { cluster_id: 1, incarnation: 1, index: 5 };
     let (before, after) = (token.index_in(1, 1), token.index_in(1, 2));
