@@ -14,7 +14,7 @@ use quorate_api::{
     ConditionStatus, ConsistentCluster, ConsistentClusterStatus, ConsistentRecovery, EventReason, OperatorStatus,
     names, status_differs, units,
 };
-use quorate_plan::events::{self, EventDraft, Severity};
+use quorate_plan::events::{self, EventDraft, EventSeverity};
 use quorate_plan::recovery::{ClaimProvenance, FoundClaim};
 use quorate_plan::{ClusterIdentity, Intent, Presence};
 use serde_json::json;
@@ -160,8 +160,8 @@ impl Publisher {
     async fn publish(&self, cluster: &ConsistentCluster, note: &EventDraft) -> Result<(), kube::Error> {
         let event = Event {
             type_: match note.severity {
-                Severity::Normal => EventType::Normal,
-                Severity::Warning => EventType::Warning,
+                EventSeverity::Normal => EventType::Normal,
+                EventSeverity::Warning => EventType::Warning,
             },
             reason: note.reason.as_str().to_owned(),
 

@@ -9,7 +9,7 @@ use quorate_console::{
     ConsoleEndpoint, ConsoleEvent, ConsoleSource, Document, MemberRequest, MemberResponse, SourceResult,
 };
 use quorate_plan::Intent;
-use quorate_plan::events::{EventDraft, Severity};
+use quorate_plan::events::{EventDraft, EventSeverity};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
@@ -71,7 +71,7 @@ impl LocalConsole {
                 time_ms: now_ms,
                 reason: event.reason.as_str().to_owned(),
                 message: of_processes(&event.text),
-                is_warning: event.severity == Severity::Warning,
+                is_warning: event.severity == EventSeverity::Warning,
             });
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_api::{ConditionStatus, ConsistentClusterStatus, EventReason};
-use quorate_plan::events::{EventDraft, Severity};
+use quorate_plan::events::{EventDraft, EventSeverity};
 use quorate_plan::{Blocked, Decision, MemberReport};
 use quorate_process::Log;
 
@@ -163,8 +163,8 @@ impl Screen {
 
 fn note_line(note: &EventDraft) -> String {
     let mark = match note.severity {
-        Severity::Normal => "",
-        Severity::Warning => "! ",
+        EventSeverity::Normal => "",
+        EventSeverity::Warning => "! ",
     };
     format!("{mark}{}: {}", note.reason.as_str(), of_processes(&note.text))
 }

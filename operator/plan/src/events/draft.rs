@@ -21,20 +21,20 @@ pub struct EventInput<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventDraft {
-    pub severity: Severity,
+    pub severity: EventSeverity,
     pub reason: EventReason,
     pub text: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Severity {
+pub enum EventSeverity {
     Normal,
     Warning,
 }
 
 impl EventDraft {
     pub fn new(reason: EventReason, text: impl Into<String>) -> EventDraft {
-        let severity = if reason.tags() == ["Warning"] { Severity::Warning } else { Severity::Normal };
+        let severity = if reason.tags() == ["Warning"] { EventSeverity::Warning } else { EventSeverity::Normal };
         EventDraft { severity, reason, text: printable(&text.into()) }
     }
 }

@@ -13,5 +13,5 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-pub use draft::{EventDraft, EventInput, Severity};
+pub use draft::{EventDraft, EventInput, EventSeverity};
 pub use published::Published;

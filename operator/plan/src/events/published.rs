@@ -3,7 +3,7 @@
 use quorate_api::{ConditionStatus, ConsistentClusterStatus, EventReason, LeaderStatus, units};
 
 use super::changes::changes;
-use super::draft::{EventDraft, EventInput, Severity};
+use super::draft::{EventDraft, EventInput, EventSeverity};
 use super::outages::{ENDINGS, UNAVAILABLE, is_planned, outages};
 use super::steps::step_note;
 use crate::concerns::repair::RESTART_MS_MAX;
@@ -69,7 +69,9 @@ impl Published {
             self.found.faults.retain(|(reason, _)| ENDINGS.iter().any(|(warning, ..)| warning == reason));
         }
         let mut drafts = changes(&before, pass);
-        drafts.retain(|note| note.severity == Severity::Normal || self.found.add_fault(note.reason, cause(note, pass)));
+        drafts.retain(|note| {
+            note.severity == EventSeverity::Normal || self.found.add_fault(note.reason, cause(note, pass))
+        });
         drafts.retain(|note| !self.ahead.contains(note));
         if pass.plan.report.operation != Some(Operation::Delete) {
             drafts.extend(self.begun_outages(pass));

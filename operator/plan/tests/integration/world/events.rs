@@ -1,7 +1,7 @@
 //! Derives the Events of every scenario as the operator does, and checks that they are worth reading.
 
 use quorate_api::{ConsistentClusterStatus, EventReason};
-use quorate_plan::events::{EventDraft, EventInput, Published, Severity};
+use quorate_plan::events::{EventDraft, EventInput, EventSeverity, Published};
 use quorate_plan::{Decision, StatusInput, status};
 
 use super::run::run_with_events;
@@ -71,7 +71,7 @@ fn only_faults_emit_warnings_and_each_emits_them_once() {
     let mut failures = Vec::new();
     for scenario in scenarios::all() {
         let (name, outcome) = (scenario.name, run_with_events(&scenario).unwrap_or_else(|text| panic!("{text}")));
-        let warnings = outcome.events.iter().filter(|event| event.severity == Severity::Warning);
+        let warnings = outcome.events.iter().filter(|event| event.severity == EventSeverity::Warning);
         let warnings = Vec::from_iter(warnings.map(|event| event.reason.as_str())).join(" ");
         if warnings != WARNINGS.iter().find(|(known, _)| *known == name).map_or("", |(_, expected)| expected) {
             failures.push(format!("({name:?}, {warnings:?}),"));
