@@ -12,6 +12,7 @@ mod process;
 mod programs;
 mod proxy;
 pub mod s3;
+mod shifted_clock;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,6 +24,7 @@ pub use ports::{MemberPorts, free_port};
 pub use process::OwnedProcess;
 pub use programs::{program, tool};
 pub use proxy::{Breakpoint, PausedConnection, TcpProxy};
+pub use shifted_clock::ShiftedClock;
 
 pub const LOOPBACK: &str = "127.0.0.1";
 
