@@ -1,4 +1,6 @@
 //! A cache of verified tokens, so that a signature is checked once and not with every request.
+//!
+//! All times in the cache, including the expiries, are times since boot.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -7,14 +7,17 @@ mod jwt;
 mod passwords;
 mod queue;
 mod simple;
+mod token_clock;
 
 use std::fmt;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use quorate_member::decode_proposal;
+use quorate_process::locked;
 use quorate_raft::types::{Entry, Index, Payload};
 use quorate_state::auth::AuthStore;
 use quorate_state::request::access::{TokenRefusal, token_caller};
@@ -22,14 +25,23 @@ use quorate_state::{AuthCommand, Caller, Command, Overview};
 use tonic::Status;
 
 use crate::config::auth::{AuthArgs, AuthSettings, TokenType};
+use crate::system::clock;
+use crate::system::clock_steps::ClockReading;
 use cache::TokenCache;
 #[cfg(feature = "jwt")]
 use jwt::JwtKeys;
 pub(crate) use passwords::{PasswordPool, significant_part};
 use simple::SimpleSigner;
+use token_clock::TokenClock;
 
 /// Longer tokens are rejected without being parsed. This bounds the size of the token cache.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
+/// A token that outlives a new token by more than this causes a warning.
+const EXCESS_WARNING_MS: u64 = 10_000;
+/// A simple token that outlives a new token by more than this is refused. The margin allows for members whose
+/// `--auth-token-ttl` differs.
+const EXCESS_MAX_MS: u64 = 86_400_000;
+const WARNING_INTERVAL_MS: u64 = 3_600_000;
 
 /// The contents of a token whose signature is valid.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,6 +62,9 @@ pub struct Authenticator {
     scheme: TokenScheme,
     ttl_ms: u64,
     cache: TokenCache,
+    clock: Mutex<TokenClock>,
+    /// The time since boot from which the next warning about a token's expiry may be logged.
+    next_warning_ms: AtomicU64,
     flag_error: Option<String>,
     last_logged_users: AtomicU64,
     last_logged_restore: AtomicU64,
@@ -91,6 +106,8 @@ impl Authenticator {
             scheme,
             ttl_ms,
             cache,
+            clock: Mutex::default(),
+            next_warning_ms: AtomicU64::new(0),
             flag_error: None,
             last_logged_users: AtomicU64::new(0),
             last_logged_restore: AtomicU64::new(0),
@@ -170,25 +187,74 @@ impl Authenticator {
 
     /// Issues a token for `user`. `store` must be the state against which the password was checked. Signing the token can take
     /// milliseconds.
-    pub(crate) fn issue(&self, store: &AuthStore, user: Bytes, now_ms: u64) -> Result<String, Status> {
-        let claims = TokenClaims { user, revision: store.revision(), expires_ms: now_ms.saturating_add(self.ttl_ms) };
-        match &self.scheme {
-            TokenScheme::Simple(signer) => Ok(signer.sign(store, &claims)),
+    pub(crate) fn issue(&self, store: &AuthStore, user: Bytes, wall_ms: u64) -> Result<String, Status> {
+        let boot_ms = clock::now().0 / 1_000;
+        let now_ms = self.now_ms(boot_ms, wall_ms);
+        let (expires_ms, is_repeated_time) = locked(&self.clock).expiry_ms(now_ms, self.ttl_ms);
+        let claims = TokenClaims { user, revision: store.revision(), expires_ms };
+        let token = match &self.scheme {
+            TokenScheme::Simple(signer) => signer.sign(store, &claims),
             #[cfg(feature = "jwt")]
-            TokenScheme::Jwt(keys) => keys.sign(&claims),
+            TokenScheme::Jwt(keys) => keys.sign(&claims)?,
+        };
+        if is_repeated_time {
+            // Remember the token, because it could be mistaken for one from before the step.
+            let claims = TokenClaims { expires_ms: boot_ms.saturating_add(self.ttl_ms), ..claims };
+            let _ = self.cache.get_or_verify(token.as_bytes(), boot_ms, || Ok(claims));
         }
+        Ok(token)
+    }
+
+    /// See [`TokenClock::observe`].
+    pub(crate) fn observe_clocks(&self, peers_ms: &[i64], members: usize) -> Option<i64> {
+        locked(&self.clock).observe(&ClockReading::now(), peers_ms, members)
+    }
+
+    /// The time by which tokens expire. Until the clocks have been observed, it is this member's time, `wall_ms`.
+    fn now_ms(&self, boot_ms: u64, wall_ms: u64) -> u64 {
+        locked(&self.clock).now_ms(boot_ms).unwrap_or(wall_ms)
+    }
+
+    /// Converts the expiry of a token to a time since boot.
+    fn deadline_ms(&self, expires_ms: u64, now_ms: u64, boot_ms: u64) -> u64 {
+        let stated_ms = boot_ms.saturating_add(expires_ms.saturating_sub(now_ms));
+        let before_step_ms = locked(&self.clock).deadline_before_step_ms(expires_ms, self.ttl_ms);
+        let deadline_ms = stated_ms.min(before_step_ms.unwrap_or(u64::MAX));
+        let excess_ms = deadline_ms.saturating_sub(boot_ms).saturating_sub(self.ttl_ms);
+        if deadline_ms <= boot_ms && boot_ms < stated_ms && self.may_warn(boot_ms) {
+            tracing::warn!("refused a token that expired before the clock stepped back: the client must log in again");
+        } else if excess_ms > EXCESS_WARNING_MS && self.may_warn(boot_ms) {
+            tracing::warn!(
+                "a token expires {}s later than a new token would: check the clock and the token lifetime of its issuer",
+                excess_ms / 1_000
+            );
+        }
+        if excess_ms > EXCESS_MAX_MS && matches!(self.scheme, TokenScheme::Simple(_)) { 0 } else { deadline_ms }
+    }
+
+    fn may_warn(&self, boot_ms: u64) -> bool {
+        let is_due = boot_ms >= self.next_warning_ms.load(Ordering::Relaxed);
+        if is_due {
+            self.next_warning_ms.store(boot_ms + WARNING_INTERVAL_MS, Ordering::Relaxed);
+        }
+        is_due
     }
 
     /// Checks the token's signature and expiry. Each permission check later verifies that the user's password has not changed since the
     /// token was issued.
-    pub(crate) fn verify(&self, token: &[u8], overview: &Overview, now_ms: u64) -> Result<Caller, TokenRefusal> {
+    pub(crate) fn verify(&self, token: &[u8], overview: &Overview, wall_ms: u64) -> Result<Caller, TokenRefusal> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(TokenRefusal::Invalid);
         }
-        let TokenClaims { user, revision, .. } = self.cache.get_or_verify(token, now_ms, || match &self.scheme {
-            TokenScheme::Simple(signer) => signer.verify(token, overview),
-            #[cfg(feature = "jwt")]
-            TokenScheme::Jwt(keys) => keys.verify(token, now_ms).ok_or(TokenRefusal::Invalid),
+        let boot_ms = clock::now().0 / 1_000;
+        let TokenClaims { user, revision, .. } = self.cache.get_or_verify(token, boot_ms, || {
+            let now_ms = self.now_ms(boot_ms, wall_ms);
+            let claims = match &self.scheme {
+                TokenScheme::Simple(signer) => signer.verify(token, overview)?,
+                #[cfg(feature = "jwt")]
+                TokenScheme::Jwt(keys) => keys.verify(token, now_ms).ok_or(TokenRefusal::Invalid)?,
+            };
+            Ok(TokenClaims { expires_ms: self.deadline_ms(claims.expires_ms, now_ms, boot_ms), ..claims })
         })?;
         token_caller(overview, user, revision)
     }
@@ -237,5 +303,12 @@ mod tests {
         let store = AuthStore::default();
         assert!(restarted(&[install()], 0).check_flags(&store).is_ok());
         assert!(restarted(&[Command::Auth(AuthCommand::Enable), install()], 0).check_flags(&store).is_err());
+    }
+
+    #[test]
+    fn a_token_from_a_clock_that_was_years_ahead_is_refused_after_a_restart() {
+        let authenticator = restarted(&[], 0);
+        let deadlines = [61_000, 100_000_000_000].map(|expires_ms| authenticator.deadline_ms(expires_ms, 1_000, 5));
+        assert_eq!(deadlines, [60_005, 0]);
     }
 }

@@ -27,10 +27,10 @@ use quorate_state::request::provenance::{ChangeAuthor, TimeMark};
 use quorate_state::{Applied, ClusterVersion, Command, KeyValue, Machine, StateTurn, StateWriter, View};
 use tokio::sync::oneshot;
 
+use crate::engine::checkpoint_policy;
 use crate::engine::shared::Shared;
 use crate::engine::timeline::RevisionTimeline;
 use crate::engine::transaction_notices::TransactionNotice;
-use crate::engine::{checkpoint_policy, journal};
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
 use crate::system::clock;
@@ -218,8 +218,8 @@ impl Applier {
     }
 
     fn apply_batch(&mut self, entries: Vec<Entry>, turn: &mut StateTurn<'_>, pending_replies: &mut PendingReplies) {
-        let (before, committed_us) = (turn.machine().applied_index(), journal::unix_us());
-        let complete_us = journal::unix_us_at(Time(self.shared.current_at_us.load(Ordering::Acquire)));
+        let (before, committed_us) = (turn.machine().applied_index(), clock::now().0);
+        let complete_us = self.shared.current_at_us.load(Ordering::Acquire).min(committed_us);
         if turn.machine().catalog().site().followed().is_some_and(|followed| followed.fence.is_some()) {
             // The source cluster has been demoted, so this replica cluster may soon be promoted. Retain the entries, because the former
             // primary will then need this cluster's log from the promotion onward.
@@ -285,7 +285,7 @@ impl Applier {
                     self.shared.findings.note_hash(index, turn.machine().state_hash());
                 }
                 if !applied.events.is_empty() {
-                    self.shared.journal.lock().timeline.record_author(applied.revision, &author);
+                    self.shared.journal.record_author(applied.revision, &author);
                     let events = std::mem::take(&mut applied.events);
                     self.shared.key_changes.note(&events);
                     self.changes.extend(events.iter().map(|event| event.kv.clone()));
@@ -389,7 +389,7 @@ impl Applier {
             self.shared.journal.lock().timeline = RevisionTimeline::default();
         }
         self.shared.published_revision.store(overview.revision(), Ordering::Relaxed);
-        let installed = TimeMark { revision: overview.revision(), applied_us: journal::unix_us(), complete_us: 0 };
+        let installed = TimeMark { revision: overview.revision(), applied_us: clock::now().0, complete_us: 0 };
         self.shared.journal.lock().timeline.record_time(installed);
         // Free the replaced state on another thread, because freeing a large state is slow.
         beside(move || drop(replaced));

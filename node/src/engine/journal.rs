@@ -3,6 +3,8 @@
 //! The time and state hash at a log index form a log mark. Log marks are always recorded, so that an archiver that reconnects late
 //! still learns when each write happened. The entries themselves are kept only while an archiver is active. The Raft log is not enough
 //! for this, because under load it is truncated faster than an archiver can switch to another member.
+//!
+//! Times are recorded as time since boot, and are returned as Unix time by the current setting of the wall clock.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,10 +12,10 @@ use std::time::SystemTime;
 
 use quorate_proto::quorate::v1::LogMark;
 use quorate_raft::types::{Entry, Index, Time};
-use quorate_state::request::provenance::TimeMark;
+use quorate_state::request::provenance::{ChangeAuthor, TimeMark};
 
 use super::timeline::RevisionTimeline;
-use crate::system::clock;
+use crate::system::clock_steps::ClockReading;
 
 /// The maximum number of log marks that are kept. Each has the time and state hash at one index. Together they take 3 MiB.
 const MARKS_MAX: usize = 1 << 16;
@@ -24,17 +26,20 @@ pub(crate) fn unix_us() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Converts a reading of the driver's clock to wall-clock time, rounded down. 0 is returned unchanged.
-pub(super) fn unix_us_at(time: Time) -> u64 {
-    if time.0 == 0 { 0 } else { unix_us().saturating_sub(clock::now().since(time)) }
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct SharedJournal(Mutex<ApplyJournal>);
 
 impl SharedJournal {
+    /// Locks the journal, and updates its setting of the wall clock.
     pub(crate) fn lock(&self) -> MutexGuard<'_, ApplyJournal> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut journal = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        journal.timeline.clock.observe(&ClockReading::now());
+        journal
+    }
+
+    /// This runs for every write, so it reads no clock.
+    pub(super) fn record_author(&self, revision: i64, author: &ChangeAuthor) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).timeline.record_author(revision, author);
     }
 }
 
@@ -91,7 +96,20 @@ impl ApplyJournal {
 
     pub(crate) fn marks(&self, first: Index, last: Index) -> Vec<LogMark> {
         let start = self.marks.partition_point(|mark| mark.index < first);
-        self.marks.range(start..).take_while(|mark| mark.index <= last).copied().collect()
+        let clock = self.timeline.setting();
+        let in_unix_time = |mark: &LogMark| LogMark {
+            committed_us: clock.unix_us(mark.committed_us),
+            complete_us: clock.unix_us(mark.complete_us),
+            ..*mark
+        };
+        self.marks.range(start..).take_while(|mark| mark.index <= last).map(in_unix_time).collect()
+    }
+
+    /// Returns how far the wall clock has stepped since the entry after `index` was applied.
+    pub(crate) fn step_after(&self, index: Index) -> i64 {
+        let Some(mark) = self.marks.get(self.marks.partition_point(|mark| mark.index <= index)) else { return 0 };
+        let then = self.timeline.clock.earlier().find(|setting| mark.committed_us < setting.to_us);
+        then.map_or(0, |then| self.timeline.setting().offset_us - then.offset_us)
     }
 
     /// Returns consecutive entries from `first`, or none if the entry at `first` is not retained.

@@ -1,9 +1,14 @@
 //! The times and authors of recent revisions, for the History service. They are kept in memory only, in up to about 5 MiB.
+//!
+//! Times are recorded as time since boot, so they never decrease. Queries and their results use Unix time.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quorate_proto::quorate::v1::RevisionAtTime;
 use quorate_state::request::provenance::{self, ChangeAuthor, TimeMark};
+
+use crate::system::clock_steps::{ClockSetting, ClockSteps, STEP_MIN_US};
 
 /// The number of write batches whose time is kept exactly.
 const RECENT_MAX: usize = 1 << 16;
@@ -27,6 +32,7 @@ pub(crate) struct RevisionTimeline {
     older: VecDeque<TimeMark>,
     recent: VecDeque<TimeMark>,
     authors: VecDeque<AuthorRun>,
+    pub(super) clock: ClockSteps,
 }
 
 impl Default for RevisionTimeline {
@@ -37,11 +43,16 @@ impl Default for RevisionTimeline {
             older: VecDeque::with_capacity(OLDER_MAX),
             recent: VecDeque::with_capacity(RECENT_MAX),
             authors: VecDeque::with_capacity(AUTHOR_RUNS_MAX),
+            clock: ClockSteps::default(),
         }
     }
 }
 
 impl RevisionTimeline {
+    pub(super) fn setting(&self) -> ClockSetting {
+        self.clock.current().unwrap_or_default()
+    }
+
     /// Records that the latest revision was still current at `complete_us`.
     pub(super) fn confirm(&mut self, complete_us: u64) {
         if let Some(last) = self.recent.back_mut() {
@@ -101,16 +112,39 @@ impl RevisionTimeline {
     /// The earliest and the latest time at which `revision` may have been committed. An unknown bound is 0.
     pub(crate) fn time_bounds(&self, revision: i64) -> (u64, u64) {
         let mut marks = self.marks_from(|mark| mark.revision < revision);
-        match marks.next() {
+        let (earliest_us, latest_us) = match marks.next() {
             Some(previous) if previous.revision < revision => {
                 (previous.complete_us, marks.next().map_or(0, |mark| mark.applied_us))
             }
             first => (0, first.map_or(0, |mark| mark.applied_us)),
-        }
+        };
+        (self.setting().unix_us(earliest_us), self.setting().unix_us(latest_us))
     }
 
-    /// See [`provenance::revision_at`].
-    pub(crate) fn revision_at(&self, time_us: u64) -> Option<(i64, u64)> {
+    /// Resolves a time by the current setting of the clock, and by each earlier setting that it may refer to. The
+    /// member cannot know whether a step corrected its clock or made it wrong.
+    pub(crate) fn resolve(&self, unix_us: u64) -> Option<RevisionAtTime> {
+        let current = self.setting();
+        let time_us = current.boot_us(unix_us);
+        let others = self.clock.earlier().filter_map(|setting| {
+            let other_us = setting.boot_us(unix_us);
+            let applies = time_us.min(other_us) <= setting.to_us && time_us.max(other_us) >= setting.from_us;
+            (applies && other_us <= current.to_us && other_us.abs_diff(time_us) > STEP_MIN_US).then_some(other_us)
+        });
+        let mut found = [time_us].into_iter().chain(others).filter_map(|at_us| Some((at_us, self.revision_at(at_us)?)));
+        let (first_us, (revision, mut uncertainty_us)) = found.next()?;
+        let mut range = None;
+        for (other_us, (other, _)) in found.filter(|(_, (other, _))| *other != revision) {
+            let (earliest, latest) = range.unwrap_or((revision, revision));
+            range = Some((other.min(earliest), other.max(latest)));
+            uncertainty_us = uncertainty_us.max(other_us.abs_diff(first_us));
+        }
+        let (earliest_revision, latest_revision) = range.unwrap_or_default();
+        Some(RevisionAtTime { revision, uncertainty_us, earliest_revision, latest_revision })
+    }
+
+    /// See [`provenance::revision_at`]. `time_us` is a time since boot.
+    fn revision_at(&self, time_us: u64) -> Option<(i64, u64)> {
         provenance::revision_at(self.marks_from(|mark| mark.applied_us <= time_us), time_us)
     }
 
@@ -128,6 +162,7 @@ mod tests {
     use quorate_state::request::provenance::ChangeCause;
 
     use super::*;
+    use crate::system::clock_steps::ClockReading;
 
     #[test]
     fn older_revision_times_are_kept_with_one_second_precision() {
@@ -153,5 +188,34 @@ mod tests {
             [1, 3, 4, 9, 10].map(|revision| timeline.author(revision).is_some()),
             [false, true, false, true, false]
         );
+    }
+
+    /// Revision `n` is written in second `n` since boot, when the clock shows `1_000_000 + n + error(n)` seconds.
+    fn resolved(error: fn(i64) -> i64, second: u64) -> (i64, i64, i64) {
+        let mut timeline = RevisionTimeline::default();
+        for revision in 1..=100_i64 {
+            let applied_us = revision.cast_unsigned() * SECOND_US;
+            timeline.clock.observe(&ClockReading::exact(applied_us, (1_000_000 + error(revision)) * 1_000_000));
+            timeline.record_time(TimeMark { revision, applied_us, complete_us: applied_us });
+        }
+        assert!((1..=100).map(|revision| timeline.time_bounds(revision).1).is_sorted());
+        let at = timeline.resolve((1_000_000 + second) * SECOND_US).unwrap();
+        (at.revision, at.earliest_revision, at.latest_revision)
+    }
+
+    #[test]
+    fn a_time_near_a_step_names_both_revisions() {
+        assert_eq!(resolved(|n| if n > 50 { -20 } else { 0 }, 40), (60, 40, 60));
+        assert_eq!(resolved(|n| if n > 50 { 20 } else { 0 }, 60), (40, 40, 60));
+        assert_eq!(resolved(|n| if n > 50 { 0 } else { 20 }, 80), (80, 0, 0));
+    }
+
+    #[test]
+    fn a_corrected_jump_leaves_no_trace() {
+        for second in [10, 45, 90] {
+            let exact = (i64::try_from(second).unwrap(), 0, 0);
+            assert_eq!(resolved(|n| if n / 10 == 4 { 300_000_000 } else { 0 }, second), exact);
+            assert_eq!(resolved(|n| if n / 10 == 4 { -900_000 } else { 0 }, second), exact);
+        }
     }
 }

@@ -11,4 +11,5 @@ pub(crate) mod publish;
 pub(crate) mod registers;
 pub(crate) mod tenants;
 pub(crate) mod transactions;
+pub(crate) mod wall_clock;
 pub mod watch;

@@ -2,6 +2,7 @@
 
 pub(crate) mod bounded;
 pub(crate) mod clock;
+pub(crate) mod clock_steps;
 pub(crate) mod connection_shares;
 pub(crate) mod connections;
 pub(crate) mod durations;

@@ -4,6 +4,7 @@
 mod audit_keys;
 mod audit_log;
 mod backups;
+mod clocks;
 mod consistency_check;
 mod credentials;
 mod floods;

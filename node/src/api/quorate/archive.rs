@@ -192,7 +192,9 @@ impl Call<ArchiveApi> {
         let mut marks = self.handle().shared.journal.lock().marks(after, last);
         marks.retain(|mark| mark.index < end.index);
         marks.extend((last == end.index).then_some(end));
-        Ok(ReadLogResponse { history: Some(history), entries, marks, is_leader: self.handle().term_led().is_some() })
+        let is_leader = self.handle().term_led().is_some();
+        let step_us = self.handle().shared.journal.lock().step_after(after);
+        Ok(ReadLogResponse { history: Some(history), entries, marks, is_leader, now_us: unix_us(), step_us })
     }
 
     /// Returns at least one committed entry, starting at index `first`. The entry at index `last` must already be applied.

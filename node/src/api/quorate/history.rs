@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::request::{Call, ReadPath, Scans, convert, status};
 use crate::api::response::kv::KvResponder;
+use crate::engine::journal::unix_us;
 
 /// A page ends after the event that brings it to this size.
 const PAGE_BYTES: usize = 1 << 20;
@@ -56,11 +57,9 @@ impl Call<HistoryApi> {
         // Each lookup locks the journal of change times and authors only briefly, because the apply thread needs that lock too.
         let journal = &self.handle().shared.journal;
         page.timed_revision = journal.lock().timeline.first_known_revision().unwrap_or(view.revision() + 1);
-        let at_time = if time_us > 0 { journal.lock().timeline.revision_at(time_us) } else { None };
-        page.at_time = at_time.map(|(revision, uncertainty_us)| RevisionAtTime {
-            revision: revision.min(view.revision()),
-            uncertainty_us,
-        });
+        let at_time = if time_us > 0 { journal.lock().timeline.resolve(time_us) } else { None };
+        page.at_time = at_time.map(|at| RevisionAtTime { revision: at.revision.min(view.revision()), ..at });
+        page.now_us = unix_us();
         for changes in &mut page.revisions {
             let journal = journal.lock();
             (changes.earliest_us, changes.applied_us) = journal.timeline.time_bounds(changes.revision);

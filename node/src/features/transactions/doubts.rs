@@ -20,6 +20,12 @@ use crate::system::tasks;
 /// Timeout for one request to a coordinator.
 const FATE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The age of a time in the log. A time far in the future comes from a wrong clock, and counts as old. Acting early is
+/// safe, whereas waiting for that time could keep keys locked for years.
+fn age_ms(since_ms: u64) -> u64 {
+    unix_ms().abs_diff(since_ms)
+}
+
 impl Transactions {
     /// While this member is the leader, polls the coordinator of each prepared transaction until the outcome is known. Each transaction
     /// has its own task, so an unreachable coordinator does not delay other transactions.
@@ -49,7 +55,7 @@ impl Transactions {
     /// Aborts transactions that are still waiting for locks although their coordinator's timeout must have expired. This is safe
     /// because this participant has not voted on them yet.
     async fn forget_waiting(&self, overview: &Overview) {
-        let is_old = |since_ms: u64| Duration::from_millis(unix_ms().saturating_sub(since_ms)) > 2 * PREPARE_TIMEOUT;
+        let is_old = |since_ms: u64| Duration::from_millis(age_ms(since_ms)) > 2 * PREPARE_TIMEOUT;
         let waiting = overview.catalog().waiting_for_locks(TransactionId::default());
         for (id, _) in waiting.filter(|(_, waiting)| is_old(waiting.since_ms)) {
             // Address the abort to the default `ClusterHistory` instead of a real cluster identity. Such an abort has no effect if this
@@ -77,7 +83,7 @@ impl Transactions {
             Ok(Fate::Commit | Fate::Abort | Fate::Undecided) => {}
             Err(status) => tracing::warn!(%id, "in doubt: {}", status.message()),
         }
-        match after_asking(&prepared, fate.ok(), unix_ms()) {
+        match after_asking(&prepared, fate.ok(), prepared.since_ms.saturating_add(age_ms(prepared.since_ms))) {
             DoubtMove::End { commits } => self.end_here(id, prepared.history, commits).await,
             DoubtMove::TakeOver if can_take_over => {
                 let acceptors = prepared.acceptor.as_ref().map_or(&[][..], |acceptor| &acceptor.acceptors[..]);

@@ -100,6 +100,8 @@ pub enum Feature {
     ParticipantLists,
     /// Other users cannot use a lease in a way that blocks its owner.
     LeaseOwners,
+    /// A replica discards a time of completeness that was recorded while the clocks were ahead.
+    CorrectedClocks,
 }
 
 impl Feature {
@@ -126,7 +128,7 @@ impl Feature {
             | Feature::Replicas
             | Feature::RecordedRestores => ClusterVersion::V0_4,
             Feature::FoundingIds | Feature::DeferredReads | Feature::NamedAdministrators => ClusterVersion::V0_5,
-            Feature::ParticipantLists | Feature::LeaseOwners => ClusterVersion::V0_6,
+            Feature::ParticipantLists | Feature::LeaseOwners | Feature::CorrectedClocks => ClusterVersion::V0_6,
         }
     }
 }

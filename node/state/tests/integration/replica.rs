@@ -634,3 +634,16 @@ fn an_etcd_revision_that_does_not_continue_the_history_is_not_applied() {
         assert_eq!((site.followed().halt, site.machine.revision(), site.events.len()), (Some(halt), 1, 0));
     }
 }
+
+#[test]
+fn a_corrected_jump_of_the_clocks_does_not_hide_replication_lag() {
+    let primary = TestSite::primary(1);
+    let mut replica = TestSite::replica_of(2, &primary);
+    for time_us in [9_000_000_000, 1_000] {
+        let progress = SourceProgress { source_revision: 1, complete_us: time_us, contact_us: time_us, delay_ms: 0 };
+        let (source, position) = (Some(primary.identity()), replica.followed().position);
+        let report = FollowerReport { source, position, progress, ..Default::default() };
+        assert!(replica.run(ReplicaCommand::Report { report }).is_ok());
+    }
+    assert_eq!(replica.followed().lag_us(1_500), Some(500));
+}

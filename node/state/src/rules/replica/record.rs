@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::model::cluster_version::Feature;
 use crate::model::command::replica::FollowerReport;
 use crate::model::hash;
 use crate::model::layout::StoredField;
@@ -13,6 +14,9 @@ use crate::storage::catalog::Table;
 use crate::storage::catalog::site::SITE_KEY;
 use crate::storage::state::State;
 use crate::storage::store::Store;
+
+/// A recorded time that is further in the future than this came from a wrong clock, and would hide replication lag.
+const CLOCK_ERROR_US: u64 = 5_000_000;
 
 pub(super) fn ensure(holds: bool, otherwise: ReplicaRefusal) -> Result<(), ReplicaRefusal> {
     if holds { Ok(()) } else { Err(otherwise) }
@@ -125,6 +129,11 @@ impl<S: Store> State<S> {
         let has_reached_source = report.progress.source_revision > 0;
         ensure(is_current || (report.halt.is_none() && !has_reached_source), ReplicaRefusal::OtherPosition)?;
         if is_current && has_reached_source {
+            let is_in_future =
+                followed.progress.complete_us > report.progress.contact_us.saturating_add(CLOCK_ERROR_US);
+            if is_in_future && self.require(Feature::CorrectedClocks).is_ok() {
+                followed.progress.complete_us = 0;
+            }
             // Limit `complete_us` to the time of the last contact with the source. Otherwise a follower process whose clock is ahead
             // could hide later replication lag.
             let complete_us =
