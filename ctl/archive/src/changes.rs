@@ -15,8 +15,9 @@ use crate::error::{ArchiveError, damaged};
 use crate::listing::ArchiveListing;
 use crate::name::ArchiveObjectKind;
 use crate::replay::{check_mark, check_version, command_of};
-use crate::segment::LogSegment;
+use crate::segment::{LogSegment, complete_after};
 use crate::target::RestoreTarget;
+use crate::time_search::JUMP_MIN_US;
 
 /// The target number of events per page when reading the changes that a base snapshot contains. A page can be larger, because it always
 /// ends with a complete revision.
@@ -102,6 +103,10 @@ pub struct ChangeReplay {
     last: i64,
     /// All entries that have not been applied yet were acknowledged at or after this time.
     complete_us: u64,
+    /// The time of the last reported revision.
+    applied_us: u64,
+    /// The warnings for the next page.
+    warnings: Vec<String>,
 }
 
 impl ChangeReplay {
@@ -114,6 +119,8 @@ impl ChangeReplay {
             next: query.first_revision,
             last: query.last_revision,
             complete_us: mark.complete_us,
+            applied_us: 0,
+            warnings: Vec::new(),
         }
     }
 
@@ -158,7 +165,11 @@ impl ChangeReplay {
                 revisions.extend(self.apply(entry, mark)?);
             }
             check_mark(&self.machine, mark)?;
-            self.complete_us = self.complete_us.max(mark.complete_us);
+            self.complete_us = if mark.index == applied {
+                self.complete_us.max(mark.complete_us)
+            } else {
+                complete_after(self.complete_us, mark)
+            };
         }
         Ok(self.page_until(self.machine.revision(), revisions))
     }
@@ -177,12 +188,26 @@ impl ChangeReplay {
         let events: Vec<_> = events.map(|event| self.wire_event(&event.kv, event.replaced)).collect();
         Ok((!events.is_empty()).then(|| RevisionChanges {
             revision: applied.revision,
-            earliest_us: self.complete_us,
-            applied_us: mark.committed_us,
+            earliest_us: self.complete_us.min(mark.committed_us),
+            applied_us: self.ordered_time(applied.revision, mark.committed_us),
             cause: author.cause as i32,
             user: Bytes::copy_from_slice(&author.user),
             events,
         }))
+    }
+
+    /// Keeps the reported times in order. After a jump it warns instead, because all later times would be wrong.
+    fn ordered_time(&mut self, revision: i64, time_us: u64) -> u64 {
+        let setback_us = self.applied_us.saturating_sub(time_us);
+        if setback_us > JUMP_MIN_US {
+            self.warnings.push(format!(
+                "the archive's clock stepped back by {}s before revision {revision}: select changes by revision",
+                setback_us / 1_000_000
+            ));
+            self.applied_us = 0;
+        }
+        self.applied_us = self.applied_us.max(time_us);
+        self.applied_us
     }
 
     fn page_until(&mut self, revision: i64, mut revisions: Vec<RevisionChanges>) -> Option<ChangePage> {
@@ -192,7 +217,8 @@ impl ChangeReplay {
         }
         self.next = last_revision + 1;
         revisions.retain(|changes| changes.revision <= last_revision);
-        Some(ChangePage { first_revision, last_revision, revisions, ..ChangePage::default() })
+        let warnings = std::mem::take(&mut self.warnings);
+        Some(ChangePage { first_revision, last_revision, revisions, warnings, ..ChangePage::default() })
     }
 
     fn wire_event(&self, version: &KeyValue, previous: Option<KeyValue>) -> mvccpb::Event {

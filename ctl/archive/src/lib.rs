@@ -4,6 +4,7 @@
 //! index. A *segment* holds the committed entries between two marks. A *timeline* is a series of bases and segments that was archived
 //! without interruption. Objects of different timelines are never combined.
 
+mod ambiguity;
 mod base;
 mod changes;
 mod cut;
@@ -14,7 +15,9 @@ mod name;
 mod replay;
 mod segment;
 mod target;
+mod time_search;
 
+pub use ambiguity::{add_candidate, ambiguity};
 pub use base::{BaseLoader, BaseManifest, BasePart};
 pub use changes::{ChangePage, ChangeQuery, ChangeReplay};
 pub use cut::{CutSource, SettledCluster, consistent_cut};
@@ -22,6 +25,7 @@ pub use error::ArchiveError;
 pub use format::{decode_object, encode_object};
 pub use listing::{ArchiveListing, ReplayPlan};
 pub use name::{ArchiveName, ArchiveObjectKind};
-pub use replay::{LogReplay, ReplayedState, backup_of};
+pub use replay::{LogReplay, ReplayedState, UNCERTAINTY_MAX_US, UNCERTAINTY_WARNING_US, backup_of};
 pub use segment::LogSegment;
 pub use target::{ArchiveWindow, RestoreTarget, timestamp};
+pub use time_search::{TimePass, TimeSearch};

@@ -46,13 +46,29 @@ impl ReplayPlan {
 struct LogChain {
     links: Vec<ArchiveName>,
     end: ArchiveName,
+    /// The time of `end`, or the start of a chain that continues the log, if a wrong clock made that earlier.
+    ended_us: u64,
 }
 
 impl LogChain {
     fn window(&self) -> ArchiveWindow {
         let (first, end) = (self.links[0], self.end);
-        let to_us = end.time_us.max(first.time_us);
-        ArchiveWindow { from_revision: first.revision, to_revision: end.revision, from_us: first.time_us, to_us }
+        // A base that is dated after the end was stored while the clock was ahead.
+        let dated = self.links.iter().find(|name| is_base(name) && name.time_us <= end.time_us);
+        let from_us = dated.unwrap_or(&first).time_us;
+        let to_us = end.time_us.max(from_us);
+        ArchiveWindow { from_revision: first.revision, to_revision: end.revision, from_us, to_us }
+    }
+
+    /// The bases whose time is plausible: not after `now_us`, and not before that of an earlier base.
+    fn dated_bases(&self, now_us: u64) -> Vec<ArchiveName> {
+        let mut bases = Vec::<ArchiveName>::new();
+        for base in self.links.iter().filter(|name| is_base(name) && name.time_us <= now_us) {
+            if bases.last().is_none_or(|last| last.time_us <= base.time_us) {
+                bases.push(*base);
+            }
+        }
+        bases
     }
 
     fn plan_from(&self, base: ArchiveName) -> ReplayPlan {
@@ -136,12 +152,18 @@ impl ArchiveListing {
                 None if is_base(&name) => {
                     let spanning = loose.drain(..).filter(|other| other.timeline == timeline && other.index >= first);
                     let links: Vec<_> = [name].into_iter().chain(spanning).collect();
-                    chains.push(LogChain { end: links.iter().copied().fold(name, Ord::max), links });
+                    chains.push(LogChain { end: links.iter().copied().fold(name, Ord::max), links, ended_us: 0 });
                 }
                 None => loose.push(name),
             }
         }
-        chains.sort_by_key(|chain| chain.end.time_us);
+        for position in 0..chains.len() {
+            let end = chains[position].end;
+            let continues = |later: &&LogChain| later.links[0].index >= end.index && later.end.index > end.index;
+            let starts = chains[position + 1..].iter().filter(continues).map(|later| later.window().from_us);
+            chains[position].ended_us = starts.fold(end.time_us, u64::min);
+        }
+        chains.sort_by_key(|chain| chain.ended_us);
         chains
     }
 
@@ -171,6 +193,15 @@ impl ArchiveListing {
         Ok(bases.into_iter().rev().map(move |base| chain.plan_from(base)))
     }
 
+    /// Returns a plan from the first base of each window that has objects from before and after `time_us`, newest first.
+    pub fn plans_spanning(&self, time_us: u64) -> Vec<ReplayPlan> {
+        let spans = |chain: &&LogChain| {
+            chain.links.iter().any(|name| name.time_us <= time_us)
+                && chain.links.iter().any(|name| name.time_us >= time_us)
+        };
+        self.chains().iter().rev().filter(spans).map(|chain| chain.plan_from(chain.links[0])).collect()
+    }
+
     /// The replay plan for the newest base of a timeline and the segments that follow it without a gap.
     pub fn current_plan(&self, timeline: u64) -> Option<ReplayPlan> {
         let chain =
@@ -181,7 +212,7 @@ impl ArchiveListing {
     /// The revision of the latest base or segment, whether or not a window contains it.
     pub fn last_revision(&self) -> Option<i64> {
         let links = self.names.iter().filter(|name| first_index(name).is_some());
-        links.max_by_key(|name| (name.time_us, name.revision)).map(|name| name.revision)
+        ArchiveName::newest(links).map(|name| name.revision)
     }
 
     /// The last base or segment in the timeline of `name`.
@@ -212,6 +243,20 @@ impl ArchiveListing {
         copies.filter(|name| name.time_us <= time_us).max_by_key(|name| name.time_us).copied()
     }
 
+    /// Lengthens the retention period `keep_us` by each pause of more than `pause_max_us` between the objects in it.
+    /// Such a pause may be a jump of the clock, which must not expire everything before it.
+    pub fn period_with_pauses(&self, mut keep_us: u64, pause_max_us: u64) -> u64 {
+        let Some(now_us) = self.chains().last().map(|chain| chain.end.time_us) else { return keep_us };
+        let links = self.names.iter().filter(|name| first_index(name).is_some());
+        let ages: BTreeSet<u64> = links.filter_map(|name| now_us.checked_sub(name.time_us)).collect();
+        for (newer_us, older_us) in ages.iter().zip(ages.iter().skip(1)) {
+            if *newer_us < keep_us && older_us - newer_us > pause_max_us {
+                keep_us = keep_us.saturating_add(older_us - newer_us);
+            }
+        }
+        keep_us
+    }
+
     /// Returns the objects that are not needed to restore any point in the last `keep_us`. They are ordered so that their deletion can
     /// safely be interrupted.
     pub fn expired(&self, keep_us: u64) -> Vec<ArchiveName> {
@@ -220,11 +265,16 @@ impl ArchiveListing {
         let horizon_us = now_us.saturating_sub(keep_us);
         // A base that may be damaged must not cause the preceding base to expire.
         let intact = self.intact();
-        let can_start =
-            |name: &&ArchiveName| is_base(name) && name.time_us <= horizon_us && intact.names.contains(*name);
-        let oldest_needed = |chain: &LogChain| *chain.links.iter().rfind(can_start).unwrap_or(&chain.links[0]);
-        let kept: Vec<_> = chains.iter().filter(|chain| chain.end.time_us >= horizon_us).map(oldest_needed).collect();
-        let registers = kept.iter().map(|base| base.time_us).min().and_then(|time_us| self.registers_at(time_us));
+        let can_start = |name: &ArchiveName| name.time_us <= horizon_us && intact.names.contains(name);
+        let oldest_needed =
+            |chain: &LogChain| chain.dated_bases(now_us).into_iter().rfind(can_start).unwrap_or(chain.links[0]);
+        // The window that follows a chain may have begun while the clock was behind, so `ended_us` can be too early.
+        let is_recent = |chain: &&LogChain| {
+            horizon_us <= if chain.end.time_us > now_us { chain.ended_us } else { chain.end.time_us }
+        };
+        let kept: Vec<_> = chains.iter().filter(is_recent).map(oldest_needed).collect();
+        let starts = kept.iter().map(|base| if base.time_us > now_us { 0 } else { base.time_us });
+        let registers = starts.min().and_then(|time_us| self.registers_at(time_us));
         let is_needed = |name: &ArchiveName| {
             kept.iter()
                 .any(|base| base.timeline == name.timeline && (name.index, name.time_us) >= (base.index, base.time_us))

@@ -59,6 +59,17 @@ impl ArchiveName {
         }
     }
 
+    /// Returns the last written of `names`, which must be sorted. A clock may have been wrong, so times decide only
+    /// between timelines whose log positions do not show their order.
+    pub fn newest<'a>(names: impl IntoIterator<Item = &'a ArchiveName>) -> Option<&'a ArchiveName> {
+        let mut ends = Vec::<&ArchiveName>::new();
+        for name in names {
+            ends.retain(|end| end.timeline != name.timeline && end.index >= name.index);
+            ends.push(name);
+        }
+        ends.into_iter().max_by_key(|name| (name.time_us, name.revision))
+    }
+
     /// The text that sorts directly before all names with this timeline and index.
     pub fn sort_prefix(&self) -> String {
         format!("{:016}-{:016}", self.timeline, self.index)

@@ -19,14 +19,14 @@ use quorate_state::{ClusterVersion, Command, Machine, View};
 
 use crate::error::{ArchiveError, damaged};
 use crate::name::ArchiveName;
-use crate::segment::LogSegment;
+use crate::segment::{LogSegment, complete_after};
 use crate::target::{RestoreTarget, timestamp};
 
 /// A restore to a target time logs a warning if the first write that it omits may have been committed more than this long before that
 /// time.
-const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
+pub const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
 /// A restore to a target time fails if the first write that it omits may have been committed more than this long before that time.
-const UNCERTAINTY_MAX_US: u64 = 10_000_000;
+pub const UNCERTAINTY_MAX_US: u64 = 10_000_000;
 
 pub(crate) fn check_version(machine: &Machine) -> Result<(), ArchiveError> {
     let version = machine.cluster_version();
@@ -86,6 +86,8 @@ pub struct ReplayedState {
 pub struct LogReplay {
     machine: Machine,
     target: RestoreTarget,
+    /// Times are ignored before this revision.
+    revision_min: i64,
     /// The last log mark whose state hash was verified.
     mark: LogMark,
     /// The state at the restore target. The replay continues beyond this state to the next revision, because the log mark of that
@@ -99,7 +101,13 @@ pub struct LogReplay {
 
 impl LogReplay {
     pub fn new(machine: Machine, mark: LogMark, target: RestoreTarget) -> LogReplay {
-        LogReplay { machine, target, mark, chosen: None, next: None, recent: VecDeque::new() }
+        LogReplay { machine, target, revision_min: 0, mark, chosen: None, next: None, recent: VecDeque::new() }
+    }
+
+    /// Makes a replay to a time continue at least to `revision`, past any writes that a wrong clock dated later.
+    #[must_use]
+    pub fn at_least_to(self, revision: i64) -> LogReplay {
+        LogReplay { revision_min: revision, ..self }
     }
 
     /// Returns the log mark of the last verified state that is not beyond the target's revision.
@@ -148,7 +156,9 @@ impl LogReplay {
             let is_candidate = match self.target {
                 RestoreTarget::Latest => false,
                 RestoreTarget::Revision(revision) => self.machine.revision() == revision && mark.revision > revision,
-                RestoreTarget::Time(time_us) => self.chosen.is_none() && mark.committed_us > time_us,
+                RestoreTarget::Time(time_us) => {
+                    self.chosen.is_none() && mark.committed_us > time_us && self.machine.revision() >= self.revision_min
+                }
             };
             if is_candidate {
                 self.chosen = Some(self.machine.view());
@@ -160,7 +170,10 @@ impl LogReplay {
         if self.chosen.as_ref().is_some_and(|chosen| mark.revision > chosen.revision()) {
             self.next = Some(*mark);
         } else {
-            self.mark = LogMark { complete_us: mark.complete_us.max(self.mark.complete_us), ..*mark };
+            let known_us = self.mark.complete_us;
+            let complete_us =
+                if entries.is_empty() { known_us.max(mark.complete_us) } else { complete_after(known_us, mark) };
+            self.mark = LogMark { complete_us, ..*mark };
         }
         Ok(())
     }
@@ -171,7 +184,7 @@ impl LogReplay {
             _ if self.is_done() => true,
             RestoreTarget::Latest => false,
             RestoreTarget::Revision(revision) => self.mark.revision == revision,
-            RestoreTarget::Time(time_us) => self.mark.complete_us >= time_us,
+            RestoreTarget::Time(time_us) => self.mark.complete_us >= time_us && self.mark.revision >= self.revision_min,
         }
     }
 

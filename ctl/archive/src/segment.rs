@@ -10,6 +10,17 @@ use quorate_state::replica::ReplicaCommand;
 use crate::error::{ArchiveError, damaged};
 use crate::name::{ArchiveName, ArchiveObjectKind};
 
+/// Times that are out of order by at most this much are not evidence of a step.
+pub(crate) const CLOCK_TOLERANCE_US: u64 = 2_000_000;
+
+/// The time until which the log is known to be complete at `mark`, if it was `known_us` at an earlier index. It
+/// decreases only if the clock stepped back. Otherwise one time in the future would hide all later times.
+pub(crate) fn complete_after(known_us: u64, mark: &LogMark) -> u64 {
+    let latest_us = mark.committed_us.max(mark.complete_us);
+    let has_stepped = mark.complete_us > 0 && latest_us.saturating_add(CLOCK_TOLERANCE_US) < known_us;
+    if has_stepped { mark.complete_us } else { known_us.max(mark.complete_us) }
+}
+
 /// Consecutive log entries and their log marks. A stored segment ends with a mark, but a segment that is still being received may have
 /// entries after its last mark.
 #[derive(Clone, PartialEq, Message)]
@@ -21,11 +32,17 @@ pub struct LogSegment {
     pub entries: Vec<CommittedEntry>,
     #[prost(message, repeated, tag = "3")]
     pub marks: Vec<LogMark>,
+    /// The furthest that a member's clock was ahead of the archiver's, or behind it. Times are by the archiver's clock.
+    #[prost(sint64, tag = "4")]
+    pub skew_us: i64,
+    /// The largest forward step of the archiver's clock. Backward steps show in the marks.
+    #[prost(sint64, tag = "5")]
+    pub step_us: i64,
 }
 
 impl LogSegment {
     pub fn after(start: LogMark) -> LogSegment {
-        LogSegment { start, entries: Vec::new(), marks: Vec::new() }
+        LogSegment { start, ..LogSegment::default() }
     }
 
     pub fn end(&self) -> LogMark {
@@ -70,16 +87,16 @@ impl LogSegment {
         let last_index = self.entries.last().map_or(self.start.index, |entry| entry.index);
         for mark in marks {
             let end = self.marks.last_mut().unwrap_or(&mut self.start);
-            let complete_us = end.complete_us.max(mark.complete_us);
             if mark.index > last_index {
                 return Err(ArchiveError::Gap { revision: end.revision });
             } else if mark.index > end.index {
+                let complete_us = complete_after(end.complete_us, mark);
                 self.marks.push(LogMark { complete_us, ..*mark });
             } else if mark.index == end.index {
                 if (mark.term, mark.state_hash) != (end.term, end.state_hash) {
                     return Err(differs(mark.index));
                 }
-                end.complete_us = complete_us;
+                end.complete_us = end.complete_us.max(mark.complete_us);
             }
         }
         Ok(())
@@ -89,7 +106,9 @@ impl LogSegment {
     pub fn seal(&mut self) -> LogSegment {
         let end = self.end();
         let entries = self.entries.split_off(self.entries.partition_point(|entry| entry.index <= end.index));
-        std::mem::replace(self, LogSegment { entries, ..LogSegment::after(end) })
+        // A segment without entries is never read, so the next segment must report its clock errors.
+        let (skew_us, step_us) = if self.marks.is_empty() { (self.skew_us, self.step_us) } else { (0, 0) };
+        std::mem::replace(self, LogSegment { entries, skew_us, step_us, ..LogSegment::after(end) })
     }
 
     /// Checks a segment that was stored under `name`.

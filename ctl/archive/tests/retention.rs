@@ -151,3 +151,29 @@ fn the_followers_of_a_base_snapshot_end_at_the_next_base_of_its_timeline() {
     assert_eq!(listing.followers(base(1)), [segment(1, 2), segment(2, 3)]);
     assert_eq!(listing.followers(base(5)), [segment(3, 7)]);
 }
+
+#[test]
+fn a_jump_of_the_clock_does_not_expire_the_objects_before_it() {
+    let names = [base(1), segment(1, 3), base(3), segment(3, 5), base(5), at(90_000 * HOUR, segment(5, 6))];
+    let expired = |hours| listing(&names).expired(listing(&names).period_with_pauses(hours * HOUR, 2 * HOUR));
+    assert_eq!([3, 2].map(expired), [vec![], vec![base(1)]]);
+}
+
+#[test]
+fn a_base_snapshot_with_a_wrong_time_neither_expires_others_nor_stays_forever() {
+    for time_us in [1, 90_000 * HOUR] {
+        let (old, new) = ([base(2), at(time_us, base(4)), segment(2, 5)], [base(7), segment(5, 9)]);
+        assert_retention(6, &[&old[..], &new].concat(), &[]);
+        assert_retention(2, &new, &old);
+    }
+}
+
+#[test]
+fn a_window_that_ends_in_the_future_precedes_the_window_that_continues_its_log() {
+    let (old, new) = ([base(1), at(90_000 * HOUR, segment(1, 4))], [on(2, base(6)), on(2, segment(6, 9))]);
+    let whole = listing(&[old, new].concat());
+    assert_eq!(whole.plans(RestoreTarget::Latest).unwrap().next().unwrap().end, new[1]);
+    assert_eq!(whole.last_revision(), Some(9));
+    assert_retention(3, &[old, new].concat(), &[]);
+    assert_retention(2, &new, &old);
+}

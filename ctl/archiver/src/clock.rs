@@ -1,18 +1,22 @@
-//! Protects the archive from a member whose clock is wrong.
+//! Dates the archive by one clock, the archiver's, whichever member supplies the log.
 //!
-//! A single timestamp far in the future would permanently extend the restore window to that time. Retention would then treat the start
-//! of the window as expired and delete it.
+//! The archiver cannot know which of two clocks is right. Each segment therefore records how far they differed, and a
+//! restore to a time considers both. A member before release 0.6 does not send its clock with the log, so only its
+//! times in the future are replaced.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use jiff::Timestamp;
-use quorate_proto::quorate::v1::LogMark;
+use quorate_proto::quorate::v1::{LogMark, ReadLogResponse};
 use quorate_repository::FailureReason::InvalidConfiguration;
 use quorate_repository::Result;
 
 /// The maximum tolerated clock skew between a member and the archiver. It is much longer than a response can take, so a slow response
 /// is not mistaken for skew.
 const SKEW_MAX_US: u64 = 30_000_000;
+/// Clocks that differ by at most this much count as equal.
+pub(crate) const TOLERANCE_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct ClockGuard {
@@ -24,10 +28,69 @@ pub fn unix_us() -> u64 {
     Timestamp::now().as_microsecond().try_into().unwrap_or_default()
 }
 
-impl ClockGuard {
-    pub fn limit(time_us: u64) -> u64 {
+/// Returns the time of a response by the archiver's clock. The request was sent at `asked_us`.
+pub(crate) fn own_time(time_us: u64, asked_us: u64) -> u64 {
+    let now_us = unix_us();
+    if (asked_us.saturating_sub(TOLERANCE_US)..=now_us + TOLERANCE_US).contains(&time_us) { time_us } else { now_us }
+}
+
+/// Like [`own_time`], for the mark of a member's current state.
+pub(crate) fn own_mark(mark: LogMark, asked_us: u64) -> LogMark {
+    match own_time(mark.complete_us, asked_us) {
+        time_us if time_us == mark.complete_us => mark,
+        now_us => LogMark { committed_us: now_us, complete_us: asked_us.min(now_us), ..mark },
+    }
+}
+
+/// Converts the messages of one read of the log to the archiver's clock.
+pub(crate) struct MemberClock {
+    asked: Instant,
+    /// How far the member's clock is ahead.
+    pub skew_us: i64,
+}
+
+impl MemberClock {
+    pub fn before_request() -> MemberClock {
+        MemberClock { asked: Instant::now(), skew_us: 0 }
+    }
+
+    pub fn convert(&mut self, message: &mut ReadLogResponse) {
         let now_us = unix_us();
-        if time_us > now_us + SKEW_MAX_US { now_us } else { time_us }
+        let asked_us = now_us.saturating_sub(self.asked.elapsed().as_micros() as u64);
+        let sent_us = message.now_us.saturating_add_signed(-self.skew_us);
+        if message.now_us > 0 && own_time(sent_us, asked_us) != sent_us {
+            self.skew_us = message.now_us.cast_signed().saturating_sub(now_us.cast_signed());
+        }
+        let times = message.marks.iter_mut().flat_map(|mark| [&mut mark.committed_us, &mut mark.complete_us]);
+        for time_us in times.filter(|time_us| **time_us > 0) {
+            *time_us = ClockGuard::limit(time_us.saturating_add_signed(-self.skew_us));
+        }
+    }
+}
+
+/// Detects forward steps of the archiver's clock.
+pub(crate) struct StepDetector(Instant, u64);
+
+impl StepDetector {
+    pub fn start() -> StepDetector {
+        StepDetector(Instant::now(), unix_us())
+    }
+
+    /// The size of the step since the previous call, or 0.
+    pub fn take_step_us(&mut self) -> i64 {
+        let StepDetector(then, then_us) = std::mem::replace(self, StepDetector::start());
+        let step_us = self.1.saturating_sub(then_us).saturating_sub(then.elapsed().as_micros() as u64);
+        if step_us > TOLERANCE_US { step_us.cast_signed() } else { 0 }
+    }
+}
+
+impl ClockGuard {
+    pub fn is_in_future(time_us: u64) -> bool {
+        time_us > unix_us() + SKEW_MAX_US
+    }
+
+    pub fn limit(time_us: u64) -> u64 {
+        if Self::is_in_future(time_us) { unix_us() } else { time_us }
     }
 
     pub fn limit_mark(mark: LogMark) -> LogMark {

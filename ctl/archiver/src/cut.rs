@@ -51,7 +51,7 @@ impl CutReader<'_> {
     async fn catch_up(&self, log: &mut LogSegment) -> Result<u64> {
         let after = log.end();
         let receive =
-            |message: ReadLogResponse| Ok(ControlFlow::Continue(log.extend(message.entries, &message.marks)?));
+            |message: ReadLogResponse, _| Ok(ControlFlow::Continue(log.extend(message.entries, &message.marks)?));
         let read = self.source.read_log(self.history, after, READ_TIMEOUT, receive).await;
         read.map(|_| log.end().index).map_err(self.cluster.add_cluster_name())
     }

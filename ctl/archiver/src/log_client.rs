@@ -26,7 +26,7 @@ use quorate_state::snapshot::{self, RunPosition};
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
-use crate::clock::ClockGuard;
+use crate::clock::{ClockGuard, MemberClock, TOLERANCE_US, own_time, unix_us};
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a poll of all members waits for further responses after the first response.
@@ -180,14 +180,23 @@ impl ClusterLogClient {
     }
 
     /// Like [`ClusterLogClient::read_entries`], but reports `LogDiverged` as `LogGap`, because either error ends the timeline.
+    /// Times are by the archiver's clock, and `receive` also gets how far the member's clock is ahead.
     pub(crate) async fn read_log(
         &self,
         history: HistoryId,
         after: LogMark,
         message_timeout: Duration,
-        receive: impl FnMut(ReadLogResponse) -> Result<ControlFlow<()>>,
+        mut receive: impl FnMut(ReadLogResponse, i64) -> Result<ControlFlow<()>>,
     ) -> Result<ControlFlow<()>> {
-        let result = self.read_entries(history, after, message_timeout, receive).await;
+        let mut clock = MemberClock::before_request();
+        let convert = |mut message: ReadLogResponse| {
+            clock.convert(&mut message);
+            // Entries that waited during a step were written when the member's clock showed another time.
+            let skew_us = clock.skew_us.saturating_sub(message.step_us);
+            let skew_us = if skew_us.unsigned_abs() > TOLERANCE_US { skew_us } else { clock.skew_us };
+            receive(message, skew_us)
+        };
+        let result = self.read_messages(history, after, message_timeout, convert).await;
         result.map_err(|error| if error.reason == LogDiverged { LogGap.error(error.message) } else { error })
     }
 
@@ -195,6 +204,20 @@ impl ClusterLogClient {
     /// Entries are read from the members that responded to the last poll. Fails with `LogGap` or `LogDiverged` only if none of those
     /// members can continue from `after`.
     pub async fn read_entries(
+        &self,
+        history: HistoryId,
+        after: LogMark,
+        message_timeout: Duration,
+        mut receive: impl FnMut(ReadLogResponse) -> Result<ControlFlow<()>>,
+    ) -> Result<ControlFlow<()>> {
+        let limit = |mut message: ReadLogResponse| {
+            message.marks.iter_mut().for_each(|mark| *mark = ClockGuard::limit_mark(*mark));
+            receive(message)
+        };
+        self.read_messages(history, after, message_timeout, limit).await
+    }
+
+    async fn read_messages(
         &self,
         history: HistoryId,
         mut after: LogMark,
@@ -207,8 +230,7 @@ impl ClusterLogClient {
                 let request = ReadLogRequest { history: wire(history), after: Some(after) };
                 let mut messages =
                     within(message_timeout, self.client(&url).await?.read_log(request)).await?.into_inner();
-                while let Some(mut message) = within(message_timeout, messages.message()).await? {
-                    message.marks.iter_mut().for_each(|mark| *mark = ClockGuard::limit_mark(*mark));
+                while let Some(message) = within(message_timeout, messages.message()).await? {
                     after = message.marks.last().copied().unwrap_or(after);
                     if receive(message)?.is_break() {
                         return Ok(ControlFlow::Break(()));
@@ -238,10 +260,11 @@ impl ClusterLogClient {
 
     pub async fn registers(&self, history: HistoryId) -> Result<ReadRegistersResponse> {
         let mut client = self.bulk_client().await?;
+        let asked_us = unix_us();
         let mut messages = within(BULK_TIMEOUT, client.read_registers(ReadRegistersRequest {})).await?.into_inner();
         let mut copy = within(BULK_TIMEOUT, messages.message()).await?.ok_or_else(incomplete)?;
         check_history(copy.history, history)?;
-        copy.time_us = ClockGuard::limit(copy.time_us);
+        copy.time_us = own_time(copy.time_us, asked_us);
         while let Some(message) = within(BULK_TIMEOUT, messages.message()).await? {
             copy.registers.extend(message.registers);
         }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, BasePart};
+use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, BasePart, ReplayPlan};
 use quorate_process::locked;
 use quorate_proto::quorate::v1::ReadRegistersResponse;
 use quorate_repository::FailureReason::{AccessDenied, Corrupt, DeletionRefused};
@@ -19,6 +19,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::archiver::RETRY_PAUSE;
+use crate::clock::{ClockGuard, own_mark, unix_us};
 use crate::log_client::BaseDownload;
 use crate::shipping::TimelineWriter;
 use crate::status::{ArchiverActivity, BackupScan};
@@ -32,6 +33,9 @@ const SCANS_PER_END_CHECK: u32 = 10;
 /// The time after which the deletion of locked objects is tried again.
 const LOCKED_RETRY: Duration = Duration::from_hours(1);
 const READABILITY_INTERVAL_MIN: Duration = Duration::from_secs(60);
+
+/// Retention does not count a pause in the archive that exceeds twice `--base-every` by this much.
+const PAUSE_MARGIN_US: u64 = 60_000_000;
 
 /// The name and contents of the most recently uploaded copy of the quorum registers.
 type RegisterCopy = Mutex<Option<(ArchiveName, ReadRegistersResponse)>>;
@@ -47,6 +51,15 @@ struct ScanMemory {
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Whether a new base is needed. A base that is dated in the future is replaced, because a restore to a time cannot use
+/// it. While the window ends in the future, times do not count, because every new base would look old.
+fn needs_new_base(plan: &ReplayPlan, interval_us: u64) -> bool {
+    if ClockGuard::is_in_future(plan.end.time_us) {
+        return plan.is_base_due(u64::MAX);
+    }
+    plan.is_base_due(interval_us) || ClockGuard::is_in_future(plan.base.time_us)
 }
 
 /// Returns the number of scans between complete listings of the log archive. The number grows with the size of the archive, so that the
@@ -151,7 +164,8 @@ impl TimelineWriter<'_> {
     async fn needs_no_repair(&self, log: &mut LogScanner, copied: &RegisterCopy) -> Result<bool> {
         let (restorable, shipped) = (self.archiver.state().restorable(), self.shipped.borrow().index);
         let base_every_us = micros(self.archiver.options.base_every);
-        let Some(plan) = restorable.current_plan(self.timeline).filter(|plan| !plan.is_base_due(base_every_us)) else {
+        let Some(plan) = restorable.current_plan(self.timeline).filter(|plan| !needs_new_base(plan, base_every_us))
+        else {
             return Ok(false);
         };
         let from_us = restorable.windows().pop().map(|window| window.from_us);
@@ -210,9 +224,12 @@ impl TimelineWriter<'_> {
     async fn copy_registers(&self, copied: &RegisterCopy) -> Result<()> {
         let mut previous = copied.lock().await;
         let copy = self.archiver.source.registers(self.folder.history).await?;
+        // After a backward step of the clock, a restore could otherwise prefer an older copy with a later time.
+        let preferred = self.archiver.state().listing.registers_at(copy.time_us);
         let is_stored = previous.as_ref().is_some_and(|(name, stored)| {
             (&stored.registers, &stored.warnings) == (&copy.registers, &copy.warnings)
                 && copy.time_us.saturating_sub(name.time_us) < micros(self.archiver.options.base_every)
+                && preferred == Some(*name)
                 && self.is_intact(name)
         });
         if !is_stored {
@@ -283,11 +300,13 @@ impl TimelineWriter<'_> {
             state.gaps += 1;
         }
         state.needs_base = current.is_none();
-        state.wants_base || current.is_none_or(|plan| plan.is_base_due(micros(options.base_every)))
+        state.wants_base || current.is_none_or(|plan| needs_new_base(&plan, micros(options.base_every)))
     }
 
     async fn store_base(&self) -> Result<()> {
-        let download = self.archiver.source.snapshot(self.folder.history).await?;
+        let asked_us = unix_us();
+        let mut download = self.archiver.source.snapshot(self.folder.history).await?;
+        download.mark = own_mark(download.mark, asked_us);
         let name = ArchiveName::base(self.timeline, &download.mark);
         let mut manifest = BaseManifest { mark: download.mark, parts: 0 };
         let (taken, is_first) = (Some(Instant::now()), self.archiver.state().needs_base);
@@ -346,7 +365,11 @@ impl TimelineWriter<'_> {
     }
 
     async fn prune(&self) -> Result<()> {
-        let expired = self.archiver.state().listing.expired(micros(self.archiver.options.keep_for));
+        let expired = {
+            let (options, state) = (self.archiver.options, self.archiver.state());
+            let pause_max_us = micros(options.base_every).saturating_mul(2).saturating_add(PAUSE_MARGIN_US);
+            state.listing.expired(state.listing.period_with_pauses(micros(options.keep_for), pause_max_us))
+        };
         if expired.is_empty() {
             return Ok(());
         }
@@ -385,5 +408,13 @@ mod tests {
         assert!(has_lost_points(&from(0), &from(1), 1, 60));
         assert!(!has_lost_points(&from(0), &from(1), 1, 40));
         assert!(!has_lost_points(&from(0), &from(0), 1, 100));
+    }
+
+    #[test]
+    fn a_corrected_jump_of_the_clock_causes_one_new_base() {
+        let name = |time_us| ArchiveName { timeline: 1, index: 1, time_us, revision: 1, kind: ArchiveObjectKind::Base };
+        let (now, future) = (name(unix_us()), name(2 * unix_us()));
+        let is_needed = |(base, end)| needs_new_base(&ReplayPlan { base, segments: Vec::new(), end }, 1_000);
+        assert_eq!([(now, future), (future, now), (now, now)].map(is_needed), [false, true, false]);
     }
 }

@@ -13,8 +13,8 @@
 //!   read are not archived.
 //! - The cluster's volumes are rolled back: It begins a new window. If two windows have a revision,
 //!   the newer is used; `--to-time` reaches the older.
-//! - Its clock and the leader's differ by over 30 seconds: It continues, reports an error, and
-//!   replaces times in the future with its own.
+//! - Its clock and the leader's differ: It continues by its own clock, and records the difference.
+//!   Beyond 30 seconds, it also reports an error.
 //! - A segment is missing or damaged: Points from there to the next base cannot be restored. Once
 //!   the damage is found, the window begins at a later or a new base.
 //! - A base is damaged: A restore replays from an earlier base. If there is none, the next scan
@@ -28,6 +28,7 @@ use quorate_repository::{ArchiveFolder, HistoryId, Result};
 use tokio::time::{sleep, timeout};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
+use crate::clock::{own_mark, unix_us};
 use crate::shipping::TimelineWriter;
 use crate::status::ArchiverActivity;
 
@@ -78,7 +79,9 @@ impl Archiver {
 
     async fn try_open(&self, ended: Option<TimelineEnd>) -> Result<TimelineWriter<'_>> {
         self.state().waits_for_cluster = true;
+        let asked_us = unix_us();
         let (history, now) = self.source.survey().await?;
+        let now = own_mark(now, asked_us);
         self.state().waits_for_cluster = false;
         let folder = ArchiveFolder { repository: self.repository.clone(), history };
         let listing = folder.summary().await?;

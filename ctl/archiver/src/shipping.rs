@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::archiver::{Archiver, RETRY_PAUSE};
+use crate::clock::StepDetector;
 use crate::status::ArchiverActivity;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,6 +56,7 @@ pub(crate) struct ShippedLog {
 
 struct UnshippedLog {
     segment: LogSegment,
+    steps: StepDetector,
     bytes: usize,
     /// The instant at which the most recent complete read began. A read is complete if it reached the end of the log.
     read_at: Option<Instant>,
@@ -75,8 +77,13 @@ fn time_limit(failures: u32) -> Duration {
 
 impl TimelineWriter<'_> {
     pub fn new(archiver: &Archiver, folder: ArchiveFolder, timeline: u64, start: LogMark) -> TimelineWriter<'_> {
-        let buffer =
-            Mutex::new(UnshippedLog { segment: LogSegment::after(start), bytes: 0, read_at: None, is_final: false });
+        let buffer = Mutex::new(UnshippedLog {
+            segment: LogSegment::after(start),
+            steps: StepDetector::start(),
+            bytes: 0,
+            read_at: None,
+            is_final: false,
+        });
         let shipped =
             watch::Sender::new(ShippedLog { index: start.index, read_at: None, writes_until: None, is_final: false });
         TimelineWriter {
@@ -150,15 +157,23 @@ impl TimelineWriter<'_> {
             return Ok(());
         }
         let (began, after) = (Instant::now(), locked(&self.buffer).segment.end());
-        let reading = self.archiver.source.read_log(self.folder.history, after, limit, |message| self.receive(message));
+        let receive = |message, skew_us| self.receive(message, skew_us);
+        let reading = self.archiver.source.read_log(self.folder.history, after, limit, receive);
         if reading.await?.is_continue() {
             locked(&self.buffer).read_at = Some(began);
         }
         Ok(())
     }
 
-    fn receive(&self, ReadLogResponse { entries, marks, .. }: ReadLogResponse) -> Result<ControlFlow<()>> {
+    fn receive(
+        &self,
+        ReadLogResponse { entries, marks, .. }: ReadLogResponse,
+        skew_us: i64,
+    ) -> Result<ControlFlow<()>> {
         let mut buffer = locked(&self.buffer);
+        let step_us = buffer.steps.take_step_us();
+        buffer.segment.step_us = buffer.segment.step_us.max(step_us);
+        buffer.segment.skew_us = std::cmp::max_by_key(buffer.segment.skew_us, skew_us, |skew| skew.unsigned_abs());
         // Copy each proposal, because a slice would retain the whole receive buffer of its call.
         let copy = |entry: CommittedEntry| CommittedEntry { proposal: entry.proposal.to_vec().into(), ..entry };
         buffer.bytes +=

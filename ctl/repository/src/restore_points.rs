@@ -176,7 +176,10 @@ impl RestorePoints {
             }
             (RestorePoint::Backup(backup), format!("backup {}", backup.manifest.name), backup.window())
         };
-        ensure_not_rolled_back(&source, window, &self.ends())?;
+        // A point that is dated far in the future shows a wrong clock and not a rollback, unless this clock is behind.
+        let (now, mut ends) = (Timestamp::now(), self.ends());
+        ends.retain(|end| window.to_time > now || end.time.duration_since(now).as_hours() < 24);
+        ensure_not_rolled_back(&source, window, &ends)?;
         self.inventory.ensure_readable_since(window.to_time, selector.history)?;
         Ok(Some(point))
     }

@@ -28,6 +28,11 @@ const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
 /// The largest assumed error of the local clock. After this additional time, the local clock alone decides that an upload is abandoned.
 /// This is needed because a full bucket gets no new objects whose timestamps would show the storage's current time.
 const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_hours(23);
+/// A shorter pause between backups is part of a normal schedule.
+const PAUSE_MIN: SignedDuration = SignedDuration::from_hours(8 * 24);
+/// A backup that is dated this long before one of a lower revision was taken by a clock that had been reset. Smaller
+/// differences also arise when the volumes are rolled back.
+const RESET_MIN: SignedDuration = SignedDuration::from_hours(365 * 24);
 
 // The retention policy. A backup is kept if either `--keep` or `--keep-for` retains it. Without these flags, all backups are kept.
 #[derive(clap::Args, Clone, Copy, Default, Debug)]
@@ -75,13 +80,35 @@ impl RetentionPolicy {
             .chain(last_taken(|backup| backup.health.is_verified()))
             .chain(last_taken(|backup| !backup.health.is_failed()))
             .collect();
-        let is_recent = |backup: &StoredBackup| {
-            let age = Duration::try_from(now.duration_since(backup.manifest.created_at)).unwrap_or_default();
-            self.keep_for.is_some_and(|period| age <= period)
-        };
-        let unprotected = (0..backups.len()).filter(|index| !kept.contains(index));
-        unprotected.map(|index| backups[index]).filter(|backup| !is_recent(backup)).collect()
+        let ages = ages(backups, self.keep_for.unwrap_or_default(), now);
+        let is_recent = |index: &usize| self.keep_for.is_some_and(|period| ages[*index] <= period);
+        let expired = (0..backups.len()).filter(|index| !kept.contains(index) && !is_recent(index));
+        expired.map(|index| backups[index]).collect()
     }
+}
+
+/// Returns the age of each of `backups`, which are in the order of their revisions, allowing for wrong clocks.
+fn ages(backups: &[&StoredBackup], period: Duration, now: Timestamp) -> Vec<Duration> {
+    let mut times: Vec<_> = backups.iter().map(|backup| backup.manifest.created_at).chain([now]).collect();
+    // A backup that is dated in the future is as old as the next one.
+    for index in (0..backups.len()).rev() {
+        if times[index] > now {
+            times[index] = times[index + 1];
+        }
+    }
+    for index in 1..times.len() {
+        if times[index - 1].duration_since(times[index]) > RESET_MIN {
+            times[index] = times[index - 1];
+        }
+    }
+    // The last pause that would expire all earlier backups at once does not count, because the clock may have jumped.
+    let mut pauses = times.windows(2).map(|pair| (pair[0], pair[1].duration_since(pair[0])));
+    let pause = pauses.rfind(|(_, length)| *length > PAUSE_MIN && length.unsigned_abs() > period);
+    let age = |time: &Timestamp| {
+        let skipped = pause.filter(|(start, _)| time <= start).map_or(SignedDuration::ZERO, |(_, length)| length);
+        (now.duration_since(*time) - skipped).unsigned_abs()
+    };
+    times[..backups.len()].iter().map(age).collect()
 }
 
 /// Returns the unfinished uploads that count as abandoned by both the local clock and the storage service's clock.
@@ -201,6 +228,24 @@ mod tests {
             let unfinished = vec![BackupFolder { modified: hour(0), ..BackupFolder::default() }];
             let inventory = Inventory { unfinished, modified: hour(storage), ..Inventory::default() };
             assert_eq!(abandoned(&inventory, hour(local)).len(), usize::from(is_abandoned), "{storage} {local}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_clock_neither_expires_recent_backups_nor_keeps_old_ones() {
+        let policy = RetentionPolicy { keep_for: Some(Duration::from_hours(2)), ..RetentionPolicy::default() };
+        for (case, hours, now, removed) in [
+            ("a prune after a jump", [0, 1, 2, 3], 90_000, &[0][..]),
+            ("a backup after a jump", [0, 2, 3, 90_000], 90_000, &[0]),
+            ("the period has passed since the jump", [0, 1, 90_000, 90_003], 90_003, &[0, 1, 2]),
+            ("a corrected jump", [0, 90_000, 2, 3], 3, &[0]),
+            ("an old corrected jump", [0, 90_000, 2, 9], 9, &[0, 1, 2]),
+            ("a clock that was reset", [0, 2, -90_000, 4], 4, &[0]),
+        ] {
+            let mut inventory = hourly("vvvv");
+            inventory.backups.iter_mut().zip(hours).for_each(|(backup, at)| backup.manifest.created_at = hour(at));
+            let expired = policy.expired(&inventory, HISTORY, hour(now));
+            assert_eq!(Vec::from_iter(expired.iter().map(|backup| backup.manifest.revision)), removed, "{case}");
         }
     }
 }

@@ -190,7 +190,10 @@ async fn revision_of(reader: &mut ChangeReader<'_>, flag: &str, given: Option<Gi
 
 async fn revision_at(reader: &mut ChangeReader<'_>, flag: &str, time: Timestamp) -> Result<i64> {
     if time > Timestamp::now() {
-        return Err(UsageError::new(format!("{flag} {time} is in the future: check the time zone")).into());
+        return Err(UsageError::new(format!(
+            "{flag} {time} is in the future: check the time zone and this machine's clock"
+        ))
+        .into());
     }
     let remedy = "find the revision with `history`, and use --revision";
     let known = reader.revision_at(text::unix_us(time)).await?;

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_archive::{ChangePage, ChangeQuery};
+use quorate_archive::{ChangePage, ChangeQuery, add_candidate, ambiguity, timestamp};
 use quorate_client::{Client, ClientConfig, Reason};
 use quorate_process::note;
 use quorate_proto::quorate::v1::{ChangesRequest, ChangesResponse, LogHistory, RevisionAtTime, RevisionChanges};
@@ -71,6 +72,16 @@ fn request_for(range: &KeyRange) -> ChangesRequest {
     ChangesRequest { key: range.key.clone(), range_end: range.range_end.clone(), ..ChangesRequest::default() }
 }
 
+fn now_us() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_micros() as u64)
+}
+
+/// How far a member's clock is ahead of this machine's, or 0 if the duration of the call can explain the difference.
+fn skew_us(response: &ChangesResponse, asked_us: u64) -> i64 {
+    let skew_us = response.now_us.cast_signed() - response.now_us.max(asked_us).min(now_us()).cast_signed();
+    if response.now_us > 0 && skew_us.unsigned_abs() > UNCERTAINTY_WARNING_US { skew_us } else { 0 }
+}
+
 impl LiveChanges {
     async fn call(&self, request: &ChangesRequest) -> Result<ChangesResponse> {
         let mut tried = 0;
@@ -107,12 +118,45 @@ impl LiveChanges {
     /// The revision that was current at a time, from the member that knows it most precisely.
     async fn revision_at(&mut self, time_us: u64) -> Result<Option<RevisionAtTime>> {
         let request = ChangesRequest { time_us, ..request_for(&self.keys.ranges()[0]) };
-        let known = self.call(&request).await?.at_time;
-        if known.is_some_and(|at| at.uncertainty_us <= UNCERTAINTY_WARNING_US) {
+        let asked_us = now_us();
+        let response = self.call(&request).await?;
+        let known = match skew_us(&response, asked_us) {
+            0 => response.at_time,
+            skew_us => self.by_both_clocks(&request, response.at_time, skew_us).await?,
+        };
+        if known.is_some_and(|at| at.uncertainty_us <= UNCERTAINTY_WARNING_US || at.latest_revision > 0) {
             return Ok(known);
         }
-        let others = self.others.ask(&request, &self.head).await.into_iter().filter_map(|response| response.at_time);
+        let others = self.others.ask(&request, &self.head).await.into_iter();
+        let others = others.filter(|other| skew_us(other, asked_us) == 0).filter_map(|other| other.at_time);
         Ok(known.into_iter().chain(others).min_by_key(|at| at.uncertainty_us))
+    }
+
+    /// Resolves the time of `request` by this machine's clock too, because the user may have read it from either clock.
+    async fn by_both_clocks(
+        &self,
+        request: &ChangesRequest,
+        by_member: Option<RevisionAtTime>,
+        skew_us: i64,
+    ) -> Result<Option<RevisionAtTime>> {
+        let time_us = request.time_us.saturating_add_signed(skew_us).max(1);
+        let by_own = self.call(&ChangesRequest { time_us, ..request.clone() }).await?.at_time;
+        let seconds = (skew_us.unsigned_abs() + 500_000) / 1_000_000;
+        let warning = format!("warning: the clocks of the member and this machine differ by {seconds}s");
+        let Some(mut at) = by_own.or(by_member) else {
+            note(&format!("{warning}; the archive resolves the time by the archiver's clock"));
+            return Ok(None);
+        };
+        if let Some(other) = by_member {
+            add_candidate(&mut at, other.revision, skew_us.unsigned_abs());
+        }
+        note(&format!(
+            "{warning}; by {} clock, {} is revision {}",
+            if by_own.is_some() { "this machine's" } else { "the member's" },
+            timestamp(request.time_us),
+            at.revision
+        ));
+        Ok(Some(at))
     }
 
     /// Continues `scan` up to `last`, and stops early if its next revision is compacted.
@@ -230,14 +274,20 @@ impl<'a> ChangeReader<'a> {
         Ok(pages.recv().await.unwrap_or_default())
     }
 
-    /// The revision that was current at a time, if a member or the archive knows it.
+    /// The revision that was current at a time, if a member or the archive knows it. Prints a warning if a clock makes
+    /// the time ambiguous.
     pub async fn revision_at(&mut self, time_us: u64) -> Result<Option<RevisionAtTime>> {
         let mut known = None;
         if !self.is_earlier_history {
             known = self.live.revision_at(time_us).await?;
         }
-        if known.is_none_or(|at| at.uncertainty_us > UNCERTAINTY_MAX_US) {
-            known = self.describe_archive(time_us).await?.at_time.or(known);
+        if known.is_none_or(|at| at.uncertainty_us > UNCERTAINTY_MAX_US && at.latest_revision == 0) {
+            let page = self.describe_archive(time_us).await?;
+            page.warnings.iter().for_each(|why| note(&format!("warning: {}: {why}", timestamp(time_us))));
+            known = page.at_time.or(known);
+        }
+        if let Some(why) = known.as_ref().and_then(ambiguity) {
+            note(&format!("warning: {}: {why}", timestamp(time_us)));
         }
         Ok(known.map(|at| RevisionAtTime { revision: at.revision.min(self.last_revision), ..at }))
     }

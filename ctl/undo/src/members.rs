@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures::future::join_all;
@@ -50,6 +51,14 @@ fn merge(changes: &mut RevisionChanges, other: &RevisionChanges) {
     if uncertainty_us(other) < uncertainty_us(changes) {
         (changes.earliest_us, changes.applied_us) = (other.earliest_us, other.applied_us);
     }
+}
+
+/// How far the clock of the member that sent `other` is ahead of that of `main`, which arrived `elapsed` earlier. A
+/// small difference counts as 0.
+fn skew_between(main: &ChangesResponse, other: &ChangesResponse, elapsed: Duration) -> i64 {
+    let later_us = other.now_us.cast_signed() - main.now_us.cast_signed();
+    let skew_us = later_us - later_us.clamp(0, elapsed.as_micros() as i64);
+    if main.now_us.min(other.now_us) > 0 && skew_us.unsigned_abs() > UNCERTAINTY_WARNING_US { skew_us } else { 0 }
 }
 
 /// Whether both responses number their revisions alike. The dataset ID is not compared, because the cluster's first backup can assign
@@ -185,6 +194,7 @@ impl OtherMembers {
         let mut missing = page.revisions.iter().filter(|changes| detail.is_missing_from(changes));
         let Some(first) = missing.next().map(|changes| changes.revision) else { return };
         let end_revision = missing.next_back().map_or(first, |changes| changes.revision);
+        let began = Instant::now();
         let read = async |client: &Client| {
             let (mut start_revision, mut known) = (first, Vec::new());
             while start_revision <= end_revision {
@@ -193,9 +203,14 @@ impl OtherMembers {
                 let answer = call_within(client, &request, page).await?;
                 // The first event of a revision is enough, so a revision that continues on the next page is not read to its end.
                 start_revision = (answer.next_revision + i64::from(answer.next_skip > 0)).max(start_revision + 1);
-                known.extend(
-                    answer.revisions.into_iter().map(|changes| RevisionChanges { events: Vec::new(), ..changes }),
-                );
+                let skew_us = skew_between(page, &answer, began.elapsed());
+                let convert = |time_us: u64| if time_us == 0 { 0 } else { time_us.saturating_add_signed(-skew_us) };
+                known.extend(answer.revisions.into_iter().map(|changes| RevisionChanges {
+                    earliest_us: convert(changes.earliest_us),
+                    applied_us: convert(changes.applied_us),
+                    events: Vec::new(),
+                    ..changes
+                }));
             }
             Ok(known)
         };

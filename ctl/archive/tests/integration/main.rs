@@ -6,3 +6,4 @@ mod cut;
 mod listing;
 mod recorder;
 mod replay;
+mod time_search;

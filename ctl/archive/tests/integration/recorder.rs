@@ -56,6 +56,6 @@ impl LogRecorder {
 
     pub fn segment(&self, after: usize, last: usize) -> LogSegment {
         let marks = (after + 1..=last).map(|index| self.mark(index)).collect();
-        LogSegment { start: self.mark(after), entries: self.entries[after..last].to_vec(), marks }
+        LogSegment { entries: self.entries[after..last].to_vec(), marks, ..LogSegment::after(self.mark(after)) }
     }
 }

@@ -6,8 +6,6 @@ use futures::{StreamExt, stream};
 use quorate_archive::{
     ArchiveListing, ArchiveName, BaseLoader, BasePart, ChangePage, ChangeQuery, ChangeReplay, RestoreTarget,
 };
-use quorate_proto::quorate::v1::{LogMark, RevisionAtTime};
-use quorate_state::request::provenance::{TimeMark, revision_at};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{Instant, sleep};
 
@@ -78,37 +76,17 @@ impl ArchiveFolder {
             other.dataset_id == self.history.dataset_id && other.incarnation < self.history.incarnation
         });
         earlier.sort_by_key(|other| std::cmp::Reverse(other.incarnation));
+        let resolved = self.resolve_time(listing, time_us).await?;
+        if let Some(error) = resolved.unreadable.filter(|_| resolved.at.is_none()) {
+            return Err(error);
+        }
         Ok(ChangePage {
             last_revision: listing.last_revision().unwrap_or_default(),
-            at_time: self.revision_at(listing, time_us).await?,
+            at_time: resolved.at,
+            warnings: Vec::from_iter(resolved.warning),
             earlier_histories: earlier.iter().map(HistoryId::to_string).collect(),
             ..ChangePage::default()
         })
-    }
-
-    /// Finds the revision at a given time without replaying the log. It uses the log marks in the segments around that time, which
-    /// record revisions and their times.
-    async fn revision_at(&self, listing: &ArchiveListing, time_us: u64) -> Result<Option<RevisionAtTime>> {
-        let Some(plan) = listing.plans(RestoreTarget::Time(time_us)).ok().and_then(|mut plans| plans.next()) else {
-            return Ok(None);
-        };
-        let time_mark = |mark: &LogMark| TimeMark {
-            revision: mark.revision,
-            applied_us: mark.committed_us,
-            complete_us: mark.complete_us,
-        };
-        let mut marks = vec![self.base(plan.base).await?.mark];
-        let first = plan.segments.iter().rposition(|name| name.time_us <= time_us).unwrap_or_default();
-        for name in &plan.segments[first..] {
-            let (segment, known) = (self.segment(*name).await?, marks[marks.len() - 1].index);
-            marks.extend([segment.start].into_iter().chain(segment.marks).filter(|mark| mark.index >= known));
-            let resolved = revision_at(marks.iter().map(time_mark), time_us);
-            if resolved.is_some_and(|(revision, _)| revision < name.revision) {
-                break;
-            }
-        }
-        let resolved = revision_at(marks.iter().map(time_mark), time_us);
-        Ok(resolved.map(|(revision, uncertainty_us)| RevisionAtTime { revision, uncertainty_us }))
     }
 
     /// Replays the log from the nearest readable base snapshot at or before `start` up to the first gap, and sends the changes. Returns

@@ -8,6 +8,7 @@ mod reader;
 mod replay;
 mod retention;
 mod scan;
+mod times;
 
 use quorate_archive::ArchiveError;
 

@@ -48,7 +48,7 @@ impl ArchiveFolder {
             found.records.push(record);
             found.cause = Some(error);
         };
-        let last_segment = listing.names.iter().copied().filter(has_entries).max_by_key(|name| name.time_us);
+        let last_segment = ArchiveName::newest(listing.names.iter().filter(|name| has_entries(name))).copied();
         for base in listing.bases() {
             let followers = listing.followers(base);
             let segments = followers.iter().copied().filter(has_entries);
@@ -134,8 +134,8 @@ impl Repository {
     pub(crate) async fn archive_key_evidence(&self, history: HistoryId) -> Result<Vec<KeyEvidence>> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let (listing, mut evidence) = (folder.summary().await?, Vec::new());
-        let segment = listing.names.iter().copied().filter(has_entries).max_by_key(|name| name.time_us);
-        for name in listing.bases().into_iter().max_by_key(|base| base.time_us).into_iter().chain(segment) {
+        let segment = ArchiveName::newest(listing.names.iter().filter(|name| has_entries(name))).copied();
+        for name in ArchiveName::newest(&listing.bases()).copied().into_iter().chain(segment) {
             match self.get(&folder.path(name)).await {
                 Err(error) if error.reason != WrongKey => drop(self.isolate(error).await?),
                 read => evidence.push((timestamp(name.time_us), read.map(drop))),

@@ -121,7 +121,7 @@ impl ArchiveReader {
                 names.insert(name);
             }
         }
-        let newest = names.iter().max_by_key(|name| name.time_us).copied();
+        let newest = ArchiveName::newest(&names).copied();
         self.revision = newest.map_or(self.revision, |name| name.revision);
         let confirmed_us = self.last.map_or(0, |(name, _)| name.time_us);
         let upcoming = continuation(&names, index, confirmed_us);
@@ -152,7 +152,7 @@ fn contains(name: &ArchiveName, index: u64) -> bool {
 fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) -> Result<VecDeque<ArchiveName>> {
     let timelines: BTreeSet<u64> =
         names.iter().filter(|name| contains(name, index)).map(|name| name.timeline).collect();
-    let newest = names.iter().filter(|name| timelines.contains(&name.timeline)).max_by_key(|name| name.time_us);
+    let newest = ArchiveName::newest(names.iter().filter(|name| timelines.contains(&name.timeline)));
     let segments = names.iter().filter(|name| name.kind != ArchiveObjectKind::Base);
     let (mut chosen, mut reached) = (VecDeque::new(), (index, confirmed_us));
     for name in segments.clone().filter(|name| newest.is_some_and(|newest| newest.timeline == name.timeline)) {
@@ -163,7 +163,7 @@ fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) ->
     }
     // Only a later segment proves a gap. A later base snapshot does not, because a base can be stored before the segment that precedes
     // it.
-    match segments.max_by_key(|name| name.time_us) {
+    match ArchiveName::newest(segments) {
         Some(last) if chosen.is_empty() && first_index(last) > Some(index) => {
             Err(LogGap.error(format!("the archive does not have log entry {}", index + 1)))
         }
@@ -207,5 +207,10 @@ mod tests {
     fn entries_that_a_rollback_discarded_are_not_read() {
         let names = [segment(1, 0, 100, 1), base(2, 50, 9)];
         assert_eq!(ends(&names, 50, 0), Some(vec![]));
+    }
+
+    #[test]
+    fn a_segment_that_is_dated_in_the_future_does_not_hide_a_gap() {
+        assert_eq!(ends(&[segment(1, 0, 10, 900), segment(1, 20, 30, 2)], 10, 900), None);
     }
 }

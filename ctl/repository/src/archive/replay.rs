@@ -5,13 +5,13 @@ use std::path::Path;
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_archive::{
     ArchiveListing, ArchiveName, ArchiveObjectKind, BaseLoader, BasePart, LogReplay, ReplayPlan, ReplayedState,
-    RestoreTarget, backup_of, timestamp,
+    RestoreTarget, UNCERTAINTY_MAX_US, UNCERTAINTY_WARNING_US, ambiguity, backup_of, timestamp,
 };
 use quorate_backup::{Backup, Contents};
 use quorate_proto::quorate::v1::{ArchivedRegister, ReadRegistersResponse};
 
 use super::folder::ArchiveFolder;
-use crate::error::FailureReason::{Corrupt, Failed};
+use crate::error::FailureReason::{Corrupt, Failed, TargetOutsideWindow};
 use crate::error::Result;
 use crate::history::HistoryId;
 use crate::manifest::BackupManifest;
@@ -41,17 +41,31 @@ impl Repository {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let listing = folder.list().await?;
         let (mut warnings, mut reason) = (Vec::new(), None);
-        for plan in listing.plans(target)? {
+        let expected = folder.expected_revision(&listing, target, &mut warnings).await?;
+        let mut plans = listing.plans(target)?.peekable();
+        while let Some(plan) = plans.next() {
+            // A base that was dated by a slow clock contains writes from after its time.
+            if expected.is_some_and(|(revision, is_exact)| is_exact && plan.base.revision > revision)
+                && plans.peek().is_some()
+            {
+                continue;
+            }
             let replay = match folder.load_base(plan.base, target).await {
                 Err(error) if error.is_unreadable_object() => {
                     reason.get_or_insert(error.reason);
                     warnings.push(format!("a base snapshot in the archive is unusable: {error}"));
                     continue;
                 }
-                loaded => loaded?,
+                loaded => loaded?.at_least_to(expected.map_or(0, |(revision, _)| revision)),
             };
             let ReplayedState { view, time_us, warnings: of_replay } = folder.apply_segments(replay, plan).await?;
             warnings.extend(of_replay);
+            if let Some((revision, true)) = expected.filter(|(revision, _)| *revision != view.revision()) {
+                warnings.push(format!(
+                    "{target}: the result has revision {}, but by another clock this time is revision {revision}",
+                    view.revision()
+                ));
+            }
             let (mut registers, path) = (folder.registers(listing, time_us, target).await?, path.to_owned());
             if let Some(backup) = last_backup.filter(|backup| has_later_registers(backup, &registers, time_us)) {
                 match self.registers_of(backup, &path).await {
@@ -116,6 +130,26 @@ pub fn write_backup(backup: &Backup, path: &Path) -> Result<Contents> {
 }
 
 impl ArchiveFolder {
+    /// If the target is a time, returns its revision according to the log marks, and whether the marks are precise.
+    /// Fails if the revision depends on the choice between clocks that are far apart.
+    async fn expected_revision(
+        &self,
+        listing: &ArchiveListing,
+        target: RestoreTarget,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<(i64, bool)>> {
+        let RestoreTarget::Time(time_us) = target else { return Ok(None) };
+        let resolved = self.resolve_time(listing, time_us).await?;
+        let Some(at) = resolved.at else { return Ok(None) };
+        let doubt = ambiguity(&at);
+        if let Some(why) = doubt.as_ref().filter(|_| at.uncertainty_us > UNCERTAINTY_MAX_US) {
+            let remedy = "find the revision with `quoratectl history`, and use --to-revision";
+            return Err(TargetOutsideWindow.error(format!("{target}: {why}: {remedy}")));
+        }
+        warnings.extend(doubt.or(resolved.warning).map(|why| format!("{target}: {why}")));
+        Ok(Some((at.revision, at.uncertainty_us <= UNCERTAINTY_WARNING_US)))
+    }
+
     async fn load_base(&self, name: ArchiveName, target: RestoreTarget) -> Result<LogReplay> {
         let (manifest, mut loader) = (self.base(name).await?, BaseLoader::default());
         let mut parts = stream::iter(0..manifest.parts).map(|number| self.get(name.part(number))).buffered(2);

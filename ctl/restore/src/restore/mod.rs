@@ -83,7 +83,8 @@ pub struct RestoreOptions {
     /// leases, locks and watches end
     #[arg(long)]
     pub overwrite: bool,
-    /// List what the restore would change or terminate, without installing the backup
+    /// List what the restore would change or terminate, without installing the backup. Like a restore, this ends any
+    /// other upload of a backup to the cluster
     #[arg(long)]
     pub dry_run: bool,
     /// The hexadecimal ID of the cluster that the backup is from. Required to restore another cluster's data into a cluster that

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 mod buckets;
+mod clocks;
 mod cut;
 mod faults;
 mod lost;

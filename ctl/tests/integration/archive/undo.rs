@@ -10,7 +10,7 @@ use super::{ArchiveRig, all_keys, connect, put};
 use crate::quoratectl::undo::{enable_auth, forget_writes};
 
 /// Runs `quoratectl` with the rig's repository. Returns the printed objects, or else the error output.
-fn quoratectl(rig: &ArchiveRig, cluster: &Testbed, words: &str) -> Result<Vec<Value>, String> {
+pub(super) fn quoratectl(rig: &ArchiveRig, cluster: &Testbed, words: &str) -> Result<Vec<Value>, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quoratectl"));
     command.env_clear().envs(rig.env.clone()).env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(","));
     let output = command.args(words.split_whitespace()).args(["-w", "json"]).output().unwrap();
