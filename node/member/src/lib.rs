@@ -75,6 +75,7 @@ pub mod checkpointing;
 pub mod cluster_version;
 mod consistency;
 pub mod disk_space;
+pub mod health;
 mod identity;
 pub mod io;
 mod lessor;
