@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
-use quorate_api::FindingStatus;
 use quorate_plan::{Intent, MemberId, ObjectStep, Observation, Step};
 use quorate_proto::admin::v1::TlsPlane;
 
@@ -23,8 +22,6 @@ pub struct ObservedCluster {
     pub admin_tls: BTreeMap<String, AdminTls>,
     /// The certificates that each member reports using, by member name.
     pub tls: BTreeMap<String, Vec<TlsPlane>>,
-    /// The problems that the members report.
-    pub findings: Vec<FindingStatus>,
     /// Terminating pods that still receive client traffic.
     pub ending: Vec<TerminatingPod>,
     /// Volumes that have the label by which GitOps tools select objects to prune. Such tools would mistake these volumes for their own

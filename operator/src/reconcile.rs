@@ -122,7 +122,6 @@ fn with_status(intent: &Intent, mut pass: PassResult, previous: Option<&Consiste
         now_ms: clock::now_ms(),
         failure: pass.failure().as_deref(),
     });
-    pass.status.findings.clone_from(&pass.seen.findings);
     pass
 }
 

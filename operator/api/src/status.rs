@@ -124,7 +124,8 @@ pub struct ConsistentClusterStatus {
     /// The size and quota of the data, as the members last reported them. They are updated about twice a minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataStatus>,
-    /// The warnings and critical findings that the members report, as `quoratectl status` shows them. The most severe come first.
+    /// The warnings and critical findings of the members' diagnosis, in the order of `quoratectl status`. The effects
+    /// of planned restarts and membership changes are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 15))]
     pub findings: Vec<FindingStatus>,
@@ -450,11 +451,15 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     for step in &mut status.plan {
         step.have = None;
     }
+    // The text of a finding has sizes and the latest error, which can change in every pass.
     for finding in &mut status.findings {
-        finding.message = without_digits(&finding.message);
+        finding.message.clear();
+        finding.remedy.clear();
     }
+    status.findings.sort_by(|one, other| (&one.reason, &one.member).cmp(&(&other.reason, &other.member)));
     for condition in &mut status.conditions {
-        condition.message = without_digits(&condition.message);
+        let quotes_finding = condition.reason == crate::ConditionReason::FaultDiagnosed;
+        condition.message = if quotes_finding { String::new() } else { without_digits(&condition.message) };
     }
     status
 }

@@ -140,6 +140,8 @@ vocabulary! {
         AllCaughtUp [Degraded],
         /// A voter is down or behind, or there is no leader.
         MemberUnhealthy [Degraded],
+        /// The members report a fault that no other reason covers. `status.findings` has its cause and remedy.
+        FaultDiagnosed [Degraded],
         /// The node of a member does not respond to Kubernetes.
         NodeNotReady [Ready, Degraded],
         /// A member cannot be scheduled, because the node that it needs is cordoned.

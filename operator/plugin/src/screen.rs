@@ -11,6 +11,7 @@ use quorate_api::{
     names, printable, printable_copy,
 };
 use quorate_ctl::left_aligned;
+use quorate_plan::NEARLY_FULL_PERCENT;
 
 use crate::colors::{Colors, Tone};
 use crate::details::{DetailsByMember, Figures, MemberDetails};
@@ -23,8 +24,6 @@ const LABEL: usize = 10;
 const UNKNOWN: &str = "-";
 /// The maximum number of unresponsive members for which a reason is shown.
 const EXPLAINED_MAX: usize = 3;
-/// The quota usage, in percent, at which the screen starts to show a warning.
-const NEARLY_FULL: u64 = 90;
 
 /// Renders the status screen of one cluster.
 pub fn screen(
@@ -207,6 +206,10 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
         (_, _, Some(degraded)) if degraded.reason != "ReconcileFailed" => {
             format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), degraded.message)
         }
+        // An operator before release 0.6 reports findings without setting Degraded.
+        (_, _, None) if let Some(found) = status.findings.first() => {
+            format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), found.message)
+        }
         _ if is(status, "Ready") == ConditionStatus::True => labelled(Tone::Good, "Ready", message(ready)),
         _ => format!("{}, and serving", colors.tone(Tone::Warning, reason)),
     }
@@ -323,7 +326,7 @@ fn space(details: &DetailsByMember, colors: Colors) -> Option<String> {
     let percent = state.saturating_mul(100) / quota;
     let tone = match percent {
         100.. => Tone::Bad,
-        NEARLY_FULL.. => Tone::Warning,
+        NEARLY_FULL_PERCENT.. => Tone::Warning,
         _ => Tone::Good,
     };
     let free = figures().filter_map(|f| f.disk_free).min();

@@ -12,11 +12,12 @@ use quorate_plan::Intent;
 use quorate_plan::events::{EventDraft, EventSeverity};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tower::ServiceExt;
 
 use super::words::of_processes;
 use crate::clock;
+use crate::members::connection;
 use crate::reconcile::PassResult;
 
 /// How many Events the timeline keeps.
@@ -60,9 +61,9 @@ impl LocalConsole {
         shown.members.retain(|member, (url, _)| urls.get(member) == Some(&*url));
         for (member, url) in urls {
             if !shown.members.contains_key(member)
-                && let Ok(endpoint) = Endpoint::from_shared(url.clone())
+                && let Ok(channel) = connection::open(url, None)
             {
-                shown.members.insert(member.clone(), (url.clone(), endpoint.connect_lazy()));
+                shown.members.insert(member.clone(), (url.clone(), channel));
             }
         }
         for event in events {

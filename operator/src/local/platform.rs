@@ -157,6 +157,7 @@ fn shared_objects(cluster: Option<&ClusterFile>) -> SharedObjects {
         operator_image: String::new(),
         founding_image: None,
         home: String::new(),
+        enforces_limits: false,
         applied_hash: cluster.objects_hash.clone(),
         unserved: Vec::new(),
         endpoints: std::collections::BTreeMap::new(),

@@ -4,6 +4,7 @@
 //! This module never retries a call.
 
 mod alarms;
+pub(crate) mod connection;
 mod findings;
 mod largest_prefixes;
 mod replica;
@@ -11,7 +12,7 @@ mod stalls;
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -23,9 +24,8 @@ use quorate_plan::{
 };
 use quorate_proto::admin::v1 as wire;
 use quorate_proto::admin::v1::admin_client::AdminClient;
-use quorate_proto::quorate::v1::ClusterFinding;
-use quorate_trust::{ServerCheck, ServerVerifier, TrustStore, parse_certificates};
-use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
+use quorate_trust::{TrustStore, parse_certificates};
+use tonic::transport::{Channel, Identity};
 use tonic::{Code, Status};
 
 use crate::auth::AuthAdministrator;
@@ -40,7 +40,7 @@ const CHANGE_LIMIT: Duration = Duration::from_secs(5);
 /// The maximum number of cached connections. Each connection takes 54 KiB of memory, as measured with TLS. Members whose connections do
 /// not fit need a new handshake in every pass.
 const CHANNELS_MAX: usize = 96;
-/// A connection that is unused for this long may be evicted from the cache. Every managed cluster is polled more often than this.
+/// A connection that is unused for this long is closed. Every managed cluster is polled more often than this.
 const UNUSED: Duration = Duration::from_secs(60);
 
 /// Connections to members.
@@ -55,18 +55,17 @@ pub struct MemberClients {
 struct Channels(HashMap<String, (Channel, Instant)>);
 
 impl Channels {
+    /// Also evicts unused channels, such as those of deleted pods and of replaced certificates.
     fn get(&mut self, known_as: &str, now: Instant) -> Option<Channel> {
+        self.0.retain(|_, (_, used)| now.duration_since(*used) < UNUSED);
         let (channel, used) = self.0.get_mut(known_as)?;
         *used = now;
         Some(channel.clone())
     }
 
-    /// Caches the channel if there is space after evicting unused channels. LRU eviction would not work: clusters are polled in turn,
+    /// Caches the channel if there is space. LRU eviction would not work: clusters are polled in turn,
     /// so the least recently used channel is the next one that is needed.
     fn keep(&mut self, known_as: String, channel: Channel, now: Instant) {
-        if self.0.len() >= CHANNELS_MAX {
-            self.0.retain(|_, (_, used)| now.duration_since(*used) < UNUSED);
-        }
         if self.0.len() < CHANNELS_MAX {
             self.0.insert(known_as, (channel, now));
         }
@@ -194,7 +193,7 @@ struct MemberAnswer {
     /// The connection on which the member answered. The pass reuses it, because the cache may have had no space for it.
     channel: Channel,
     tls_listeners: Vec<wire::TlsPlane>,
-    findings: Vec<ClusterFinding>,
+    findings: findings::ReportedFindings,
 }
 
 impl MemberAnswer {
@@ -241,7 +240,7 @@ impl MemberClients {
         for (name, answer) in join_all(answers).await {
             match answer {
                 Ok(mut answer) => {
-                    all_findings.append(&mut answer.findings);
+                    all_findings.push(std::mem::take(&mut answer.findings));
                     listeners.push((name, std::mem::take(&mut answer.tls_listeners)));
                     reported.push(answer);
                 }
@@ -253,7 +252,7 @@ impl MemberClients {
                 pod.out_of_reach = out_of_reach.remove(&record.name).flatten();
             }
         }
-        seen.findings = findings::for_status(all_findings);
+        seen.observation.findings = findings::merged(all_findings);
         seen.tls = listeners.into_iter().collect();
         let alarms = join_all(reported.iter().map(MemberAnswer::alarms));
         let (probe, authentication, alarms) = tokio::join!(probe(&reported), authentication(&reported), alarms);
@@ -283,7 +282,7 @@ impl MemberClients {
             Ok(Ok(response)) => {
                 let mut response = response.into_inner();
                 let tls_listeners = std::mem::take(&mut response.tls);
-                let findings = std::mem::take(&mut response.findings);
+                let findings = findings::ReportedFindings::take_from(&mut response);
                 let positions = stalls::LogPositions::of(&response);
                 let mut report = member_report(response, record, pod_uid).ok_or(None)?;
                 let mut timers = self.stalls.lock().expect("the lock is not poisoned");
@@ -337,16 +336,7 @@ impl MemberClients {
         if let Some(channel) = channels.get(&known_as, now) {
             return Ok(channel);
         }
-        let mut endpoint = Endpoint::from_shared(url.to_owned())
-            .map_err(|error| ActError::Failed(format!("admin URL {url:?}: {error}")))?;
-        if let Some(AdminTls { host, access }) = tls {
-            let config = ClientTlsConfig::new().domain_name(host).identity(access.own.clone());
-            let verifier = Arc::new(ServerVerifier::new(access.trusted.clone(), ServerCheck::Full));
-            endpoint = endpoint
-                .tls_config_with_verifier(config, verifier)
-                .map_err(|error| ActError::Failed(format!("admin URL {url:?}: TLS: {error}")))?;
-        }
-        let channel = endpoint.connect_timeout(STATUS_LIMIT).tcp_nodelay(true).connect_lazy();
+        let channel = connection::open(url, tls)?;
         channels.keep(known_as, channel.clone(), now);
         Ok(channel)
     }
@@ -526,17 +516,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_connection_cache_evicts_only_unused_connections() {
+    async fn the_connection_cache_evicts_exactly_the_unused_connections() {
         let mut channels = Channels::default();
-        let channel = || Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
+        let channel = || connection::open("http://127.0.0.1:1", None).unwrap();
         let start = Instant::now();
         (0..CHANNELS_MAX).for_each(|n| channels.keep(n.to_string(), channel(), start));
         let soon = start + UNUSED / 2;
         channels.keep("one more".to_owned(), channel(), soon);
         assert!(channels.get("one more", soon).is_none(), "the cache is full");
         assert!(channels.get("0", soon).is_some());
+        assert!(channels.get("one more", start + UNUSED).is_none());
         channels.keep("one more".to_owned(), channel(), start + UNUSED);
         assert_eq!(channels.0.keys().map(String::as_str).collect::<BTreeSet<_>>(), ["0", "one more"].into());
+        assert!(channels.get("one more", soon + UNUSED).is_some());
+        assert_eq!(channels.0.len(), 1, "eviction does not wait until the cache is full");
     }
 
     #[test]

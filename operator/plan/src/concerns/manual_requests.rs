@@ -4,9 +4,10 @@
 //! stops. A request that has to wait does not block repairs.
 
 use super::health::{is_up, runs};
+use super::links::needed_as_link;
 use super::node_fit::closed_node;
 use super::repair::pending_loss;
-use super::rollout::restart;
+use super::rollout::{restart, restart_rank};
 use crate::model::member::{MemberRecord, Running, record_ref};
 use crate::model::report::{Blocked, Decision, Waiting};
 use crate::model::step::{MemberStep, ObjectStep};
@@ -39,7 +40,7 @@ pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
         {
             continue;
         }
-        if let Some(waiting) = fence_must_wait(pass, leader, record) {
+        if let Some(waiting) = fence_must_wait(pass, leader, record).or_else(|| needed_as_link(pass, leader, record)) {
             pass.aside.push(waiting);
             continue;
         }
@@ -63,7 +64,7 @@ fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
 
 /// Restarts the requested pods, the leader last.
 pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
+    let rank = |r: &&MemberRecord| restart_rank(pass, leader, r);
     // Do not restart a member whose volume or StatefulSet was deleted. It would lose its data before its replacement has a copy.
     let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && pending_loss(pass, leader, r).is_none();
     let record = pass.kept_voters(leader).into_iter().filter(may_restart).min_by_key(rank)?;

@@ -9,6 +9,7 @@ pub(crate) mod delete;
 pub(crate) mod endpoints;
 pub(crate) mod growth;
 pub(crate) mod health;
+mod links;
 pub(crate) mod manual_requests;
 mod node_fit;
 mod placement;

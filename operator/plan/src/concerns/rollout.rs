@@ -6,6 +6,7 @@
 //! A member is skipped if its next pod is known to be unable to run.
 
 use super::health::{is_bound_to_nodes, is_up, runs};
+use super::links::needed_as_link;
 use super::node_fit::{closed_node, lacks_capacity, unsuitable_node};
 use super::records::{is_needed_to_wake, recreate_pod};
 use super::repair::pending_loss;
@@ -69,7 +70,7 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
             return Some(canary(record, works));
         }
     }
-    let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
+    let rank = |r: &&MemberRecord| restart_rank(pass, leader, r);
     // A member that is down is not skipped, because no other member may stop before it is back.
     let is_skipped = |r: &MemberRecord| obstacle(pass, r).is_some() && is_up(pass, leader, r);
     let record =
@@ -79,6 +80,17 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     clear.or_else(|| {
         act(ObjectStep::ApplyTemplate { record: record_ref(record), template_hash: pass.template_hash.clone() })
     })
+}
+
+/// Orders members for a restart. The ends of a broken link precede a member that connects them, because their restart
+/// is safe and may repair the link.
+pub(super) fn restart_rank(
+    pass: &Pass<'_>,
+    leader: ConfirmedLeader<'_>,
+    record: &MemberRecord,
+) -> (bool, bool, bool, String) {
+    let is_needed = needed_as_link(pass, leader, record).is_some();
+    (is_needed, record.member_id == Some(leader.id()), is_up(pass, leader, record), record.name.clone())
 }
 
 /// Returns why the member's node keeps it from getting the current template.
@@ -177,6 +189,9 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
     };
     if caught_up < needed {
         return Some(Decision::Wait(Waiting::NoMargin { member: record.name.clone(), caught_up, needed }));
+    }
+    if let Some(waiting) = needed_as_link(pass, leader, record) {
+        return Some(Decision::Wait(waiting));
     }
     let leads = record.member_id == Some(leader.id());
     (leads && voters > 1).then(|| pass.transfer_away(leader))

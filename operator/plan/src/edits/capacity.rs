@@ -1,16 +1,17 @@
 //! Compares the size of the data with what a spec allows, and with what the members have now.
 
 use quorate_api::DataStatus;
+use quorate_member::health::NEARLY_FULL_PERCENT;
 use quorate_member::sizing::ClusterVersion;
 
 use crate::model::intent::ValidatedCluster;
 use crate::model::member::MemberRecord;
-use crate::model::member_report::AlarmReport;
+use crate::model::member_report::{AlarmReport, number};
 use crate::parse::parse_cluster_version;
 use crate::view::ClusterView;
 
 /// The data may fill at most this part of a lowered bound, so that it can still grow during the rolling update.
-const FILL_PERCENT_MAX: u64 = 90;
+const FILL_PERCENT_MAX: u64 = NEARLY_FULL_PERCENT;
 
 /// A field of the spec, its value, and how many bytes of data it allows.
 struct DataBound {
@@ -77,7 +78,6 @@ fn reported<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a AlarmReport>
 /// Returns the size and the quota of the data. Without a leader, the members that answer may be behind or still
 /// replaying their logs, so the last known size can only rise.
 pub(crate) fn known_data(last_known: Option<&DataStatus>, view: &ClusterView<'_>) -> Option<DataStatus> {
-    let number = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let kept = last_known.filter(|_| view.leader.is_none_or(|leader| leader.report.alarms.is_none()));
     let sizes = reported(view).map(|alarms| number(alarms.size_bytes)).chain(kept.map(|data| data.size_bytes));
     let smallest = reported(view).map(|alarms| number(alarms.quota_bytes)).filter(|bytes| *bytes != 0).min();
@@ -135,13 +135,8 @@ pub(crate) fn restart_objection(
 pub(crate) fn start_objection(spec: &ValidatedCluster, view: &ClusterView<'_>) -> Option<String> {
     let data = spec.last_known.data.as_ref()?;
     let ([_, memory, _], size) = (bounds(spec, spec.storage.size_bytes, view), data.size_bytes.unsigned_abs());
-    (size > memory.bytes && memory.is_below(data.quota_bytes.unsigned_abs()) && enforces_limits(view))
+    (size > memory.bytes && memory.is_below(data.quota_bytes.unsigned_abs()) && view.observed.objects.enforces_limits)
         .then(|| format!("{}, and the data uses {} Mi; raise it", memory.describe(), size >> 20))
-}
-
-/// False in local mode.
-fn enforces_limits(view: &ClusterView<'_>) -> bool {
-    !view.observed.objects.home.is_empty()
 }
 
 /// Explains why a member's data would not fit on a new volume.
@@ -152,7 +147,8 @@ pub(crate) fn move_objection(spec: &ValidatedCluster, record: &MemberRecord, vie
 }
 
 fn member_objection(bound: &DataBound, record: &MemberRecord, view: &ClusterView<'_>) -> Option<String> {
-    let data = known_data(None, view).filter(|_| enforces_limits(view) && view.report(record).is_some())?;
+    let data =
+        known_data(None, view).filter(|_| view.observed.objects.enforces_limits && view.report(record).is_some())?;
     bound.outgrown_by(data.size_bytes.unsigned_abs()).filter(|_| bound.is_below(data.quota_bytes.unsigned_abs()))
 }
 

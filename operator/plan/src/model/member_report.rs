@@ -5,6 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::member::{ClusterId, ConfigId, MemberId};
 use super::replica::ReplicaReport;
 
+/// Converts a reported number for the status, whose integers are signed.
+pub(crate) fn number(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
 /// A member's response to the status request of the current reconciliation pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {

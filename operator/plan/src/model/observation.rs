@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_api::FindingStatus;
+
 use super::defaults::Defaults;
 use super::host::MemberHost;
 use super::intent::{ClusterKey, TransactionsIntent};
@@ -32,6 +34,8 @@ pub struct Observation {
     pub hosts: BTreeMap<String, MemberHost>,
     /// The report of each member that answered in this pass.
     pub reports: Vec<MemberReport>,
+    /// The warnings and critical findings of the members' diagnosis, which can be a few seconds older than `reports`.
+    pub findings: Vec<FindingStatus>,
     /// The result of the linearizable read with which this pass probed the cluster. `None` if no member answered.
     pub probe: Option<Probe>,
     /// The members' authentication status. `None` if no member responded, or below cluster version 0.3.
@@ -85,8 +89,10 @@ pub struct SharedObjects {
     pub policy_hash: Option<String>,
     /// The defaults recorded on the peer Service or the NetworkPolicy. None if neither exists.
     pub defaults: Option<Defaults>,
-    /// The operator's namespace. Empty in local mode.
+    /// The operator's namespace. Empty in local mode, and if the plugin cannot determine it.
     pub home: String,
+    /// Whether the platform limits the members' memory and volumes as the spec says. Local mode does not.
+    pub enforces_limits: bool,
     /// The operator's image. Empty if unknown.
     pub operator_image: String,
     /// The image of the operator that created the cluster, as recorded on the peer Service.

@@ -92,8 +92,8 @@ impl ReplicaReport {
     /// Returns the part of the lag that the configured replication delay does not explain. The delay never explains the time since the
     /// last contact with the source. Otherwise, the loss of an idle source would go unnoticed for the whole delay.
     pub fn excess_lag_ms(&self) -> Option<u64> {
-        let lag_at_contact_ms = self.contact_us.saturating_sub(self.complete_us) / 1_000;
-        self.lag_ms.map(|lag_ms| lag_ms.saturating_sub(self.delay_ms.min(lag_at_contact_ms)))
+        let lag_ms = self.lag_ms?;
+        Some(quorate_member::health::excess_lag_ms(lag_ms, self.delay_ms, self.complete_us, self.contact_us))
     }
 
     pub(crate) fn awaits_copy(&self) -> bool {

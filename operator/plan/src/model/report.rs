@@ -135,6 +135,8 @@ pub enum Waiting {
     LearnerBehind { member: String, entries_behind: u64, entries_max: u64 },
     /// Too few voters are caught up for the operator to stop a voter.
     NoMargin { member: String, caught_up: usize, needed: usize },
+    /// The other voters might not form a quorum, because some cannot reach each other.
+    LinkDown { member: String, why: String },
     /// A membership change would leave no live, caught-up majority.
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
     /// The new member would give one failure domain a majority.
@@ -184,6 +186,7 @@ impl Waiting {
             Waiting::MemberSilent { .. } => "MemberSilent",
             Waiting::LearnerBehind { .. } => "LearnerBehind",
             Waiting::NoMargin { .. } => "NoMargin",
+            Waiting::LinkDown { .. } => "LinkDown",
             Waiting::QuorumAtRisk { .. } => "QuorumAtRisk",
             Waiting::DomainMajority { .. } => "DomainMajority",
             Waiting::OneAtATime { .. } => "OneAtATime",
@@ -224,6 +227,7 @@ impl Waiting {
             | Waiting::PlacementUnknown { .. }
             | Waiting::VoterUnscheduled { .. }
             | Waiting::OneAtATime { .. }
+            | Waiting::LinkDown { .. }
             | Waiting::NoSuccessor { .. }
             | Waiting::NodeUnschedulable { .. }
             | Waiting::AuthenticationPending { .. }
@@ -281,6 +285,7 @@ impl fmt::Display for Waiting {
             Waiting::OneAtATime { member, other } => {
                 write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
             }
+            Waiting::LinkDown { member, why } => write!(f, "{member} is not taken down: {why}"),
             Waiting::NoSuccessor { leader } => write!(f, "no caught-up follower can take over from leader {leader}"),
             Waiting::NodeUnschedulable { member, why } => write!(f, "{member} is not restarted: {why}"),
             Waiting::AuthenticationPending { why } => write!(f, "spec.authentication is pending: {why}"),

@@ -1,12 +1,13 @@
 //! Assembles the conditions, and derives `Ready` and `Degraded` from the others.
 
 use quorate_api::{Condition, ConditionReason as Reason, ConditionStatus, ConditionType, FailureDomainKey, units};
+use quorate_member::health::IN_DOUBT_MS_MAX;
 
 use super::availability::{available, not_led};
 use super::progress::{progressing, stalled};
 use super::storage::storage_healthy;
 use super::writable::writable;
-use super::{ConditionText, StatusFacts, no, places, replica, unknown, voters, yes};
+use super::{ConditionText, StatusFacts, findings, no, places, replica, unknown, voters, yes};
 use crate::concerns::authentication::supports_authentication;
 use crate::model::intent::Intent;
 use crate::model::member::MemberRecord;
@@ -18,8 +19,6 @@ use crate::participants::{Standing, unconfirmed};
 use crate::topology::{domain_of, majority_domain};
 use crate::view::quorum;
 
-/// A prepared transaction is reported as in doubt only after this time. Until then, waiting is normal.
-const DOUBT_MS_MIN: u64 = 10_000;
 /// Audits run every few seconds. After this long without an audit, the condition DataConsistent is Unknown.
 const AUDIT_AGE_MS_MAX: u64 = 300_000;
 
@@ -283,7 +282,7 @@ fn transactions_in_doubt(facts: &StatusFacts<'_>) -> ConditionText {
     let Some(TransactionsReport { in_doubt, in_doubt_since_ms, .. }) = &leader.report.transactions else {
         return unknown(Reason::NotTold, "the leader does not report cross-cluster transactions");
     };
-    let is_long = |since: &u64| facts.input.now_ms.saturating_sub(*since) >= DOUBT_MS_MIN;
+    let is_long = |since: &u64| facts.input.now_ms.saturating_sub(*since) >= IN_DOUBT_MS_MAX;
     match in_doubt_since_ms.filter(is_long) {
         None => no(Reason::NoneInDoubt, "no transaction with another cluster waits for its outcome"),
         Some(since) => yes(
@@ -448,6 +447,7 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
     // unnoticed.
     match facts.input.observed.tls.as_ref().and_then(|report| report.fault.clone()) {
         Some(fault) => yes(Reason::CertificateFault, fault),
+        None if let Some(found) = findings::faults(facts).next() => yes(Reason::FaultDiagnosed, found.message.clone()),
         None => no(Reason::AllCaughtUp, "every voter is caught up"),
     }
 }

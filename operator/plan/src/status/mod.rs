@@ -7,6 +7,7 @@
 mod availability;
 mod conditions;
 mod defaults;
+mod findings;
 mod progress;
 mod replica;
 mod restore;
@@ -24,7 +25,7 @@ use crate::edits::capacity::known_data;
 use crate::edits::{accepted_spec, applied_spec};
 use crate::model::intent::Intent;
 use crate::model::member::{MemberId, MemberRecord, Pod};
-use crate::model::member_report::{ConfigMember, MemberReport, Role};
+use crate::model::member_report::{ConfigMember, MemberReport, Role, number};
 use crate::model::observation::Observation;
 use crate::model::report::{Plan, Waiting};
 use crate::participants::{FoundParticipant, Standing, participant_hashes, participants};
@@ -110,8 +111,7 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         waiting_changes: input.plan.report.waiting_changes.clone(),
         data: known_data(previous.and_then(|p| p.data.as_ref()), &facts.view),
         defaults: defaults::in_effect(&facts),
-        // The members derive the findings, and the caller adds them.
-        findings: Vec::new(),
+        findings: findings::faults(&facts).cloned().collect(),
         conditions: conditions::conditions(&facts),
     }
 }
@@ -192,10 +192,6 @@ impl<'a> StatusFacts<'a> {
 
 fn voters(report: &MemberReport) -> impl Iterator<Item = &ConfigMember> {
     report.members.iter().filter(|m| !m.is_learner && !m.is_outgoing)
-}
-
-fn number(value: u64) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 fn count(value: usize) -> i32 {

@@ -5,6 +5,7 @@
 
 use quorate_api::replica::{ClusterReplicaStatus, ObservedRole};
 use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, units};
+use quorate_member::health::{REPLICA_INTERRUPTION_MS_MAX, is_follower_error_lasting, replica_lag_ms_max};
 
 use super::{ConditionText, StatusFacts, no, number, unknown, yes};
 use crate::concerns::replica::follower::{current_follower, follower_error, source_report};
@@ -15,11 +16,6 @@ use crate::model::member_report::MemberReport;
 use crate::model::replica::{FollowerError, HaltCause, ReplicaReport, SourceIntent, SourceReport, SourceRole};
 use crate::model::report::{Decision, Waiting};
 
-/// The time within which a replica is expected to catch up again after an election or the replacement of its follower pod.
-const INTERRUPTION_MS_MAX: u64 = 10_000;
-const LAG_MS_MAX: u64 = 30_000;
-/// The tolerated lag of a replica that follows an archive. The archiver of an idle cluster uploads only about once a minute.
-const ARCHIVE_LAG_MS_MAX: u64 = 180_000;
 /// How long a new follower pod may take to respond before this counts as a fault.
 const STARTUP_MS: u64 = 60_000;
 
@@ -112,7 +108,8 @@ fn of_primary(facts: &StatusFacts<'_>, cluster: &ValidatedCluster, leader: &Memb
     let since_ms = before
         .filter(|before| before.status == ConditionStatus::False)
         .and_then(|before| units::unix_ms(&before.last_transition_time));
-    let is_settled = since_ms.is_some_and(|since_ms| facts.input.now_ms.saturating_sub(since_ms) > INTERRUPTION_MS_MAX);
+    let is_settled =
+        since_ms.is_some_and(|since_ms| facts.input.now_ms.saturating_sub(since_ms) > REPLICA_INTERRUPTION_MS_MAX);
     let is_second_primary = |source: &SourceReport| {
         source.role == SourceRole::Primary
             && source.predecessor_cluster_id == leader.cluster_id.0
@@ -161,9 +158,9 @@ fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
         .lag_ms
         .map_or_else(|| "the lag is not known yet".to_owned(), |ms| format!("it is {} s behind", ms / 1_000));
     let may_be_archive = matches!(facts.source(), None | Some(SourceIntent::Repository { .. }));
-    let lag_ms_max = if may_be_archive { ARCHIVE_LAG_MS_MAX } else { LAG_MS_MAX };
+    let lag_ms_max = replica_lag_ms_max(may_be_archive);
     match (state.excess_lag_ms(), failure(facts, state)) {
-        (lag_ms, Some((reason, why))) if lag_ms.is_none_or(|ms| ms > INTERRUPTION_MS_MAX) => {
+        (lag_ms, Some((reason, why))) if is_follower_error_lasting(lag_ms) => {
             no(reason, format!("the replica cannot follow {source}: {why}"))
         }
         (None, _) if state.is_seeded => no(Reason::Copying, format!("the replica has a copy of {source}, but {lag}")),
@@ -205,6 +202,15 @@ pub(super) fn fault(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         (ConditionStatus::False, Reason::Primary | Reason::Demoted | Reason::Copying, _) => None,
         (ConditionStatus::False, _, message) => Some(yes(Reason::NotFollowing, message)),
         (ConditionStatus::True | ConditionStatus::Unknown, ..) => None,
+    }
+}
+
+/// Whether the cluster is known to have no fault as a replica: it follows its source, is no longer a replica, or waits
+/// for a follower that the operator runs.
+pub(super) fn is_on_course(facts: &StatusFacts<'_>) -> bool {
+    match following(facts) {
+        Some((_, Reason::Copying, _)) => facts.source().is_some(),
+        _ => fault(facts).is_none(),
     }
 }
 

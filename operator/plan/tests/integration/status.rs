@@ -1,7 +1,7 @@
 //! Tests the status over time: transitions, timestamps and deadlines.
 
 use crate::world::World;
-use quorate_api::{ConsistentClusterStatus, names, status_differs};
+use quorate_api::{ConsistentClusterStatus, FindingStatus, names, status_differs};
 use quorate_plan::{Plan, StatusInput, TlsReport, plan, status};
 
 fn status_of(
@@ -266,4 +266,23 @@ fn condition_reference_lists_every_reason_that_the_scripts_produce() {
         }
     }
     assert!(checked > 100, "only {checked} conditions were found");
+}
+
+#[test]
+fn a_broken_link_is_reported_once_the_cluster_has_settled_and_is_written_once() {
+    let world = settled();
+    let diagnosed = |previous: &ConsistentClusterStatus, after_ms: u64, error: &str| {
+        let (intent, mut observed, now_ms) = (world.intent(), world.observe(), world.now_ms + after_ms);
+        let message = format!("{}: {error}", world.followers().join(" cannot reach "));
+        observed.findings.push(FindingStatus { reason: "LinkDown".to_owned(), message, ..FindingStatus::default() });
+        let (made, previous) = (plan(&intent, &observed, now_ms, names::seed("c1")), Some(previous));
+        status(StatusInput { intent: &intent, observed: &observed, plan: &made, previous, now_ms, failure: None })
+    };
+    let finished = status_of(&world, None, None);
+    assert!(!status_differs(&finished, &diagnosed(&finished, 4_000, "timed out")));
+    let broken = diagnosed(&finished, 15_000, "timed out");
+    assert_eq!(reason(&broken, "Degraded"), "True FaultDiagnosed");
+    assert_eq!(reason(&broken, "Ready"), "True Reconciled");
+    assert!(status_differs(&finished, &broken));
+    assert!(!status_differs(&broken, &diagnosed(&broken, 16_000, "connection refused")));
 }

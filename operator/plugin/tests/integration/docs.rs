@@ -42,7 +42,7 @@ fn every_alert_has_a_runbook_section_and_vice_versa() {
     let groups = rules["groups"].as_array().unwrap();
     let rules: Vec<&Value> = groups.iter().flat_map(|group| group["rules"].as_array().unwrap()).collect();
     let mut alerts = Vec::new();
-    for rule in rules {
+    for rule in rules.into_iter().filter(|rule| rule["record"].is_null()) {
         let name = rule["alert"].as_str().unwrap();
         let (_, text) =
             sections.iter().find(|(head, _)| *head == name).unwrap_or_else(|| panic!("{name} has no section"));

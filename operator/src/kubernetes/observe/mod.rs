@@ -254,6 +254,7 @@ pub(super) fn read(
     }
     shared_objects(&services, budget.as_deref(), policy.as_deref(), identity, &mut seen);
     let objects = &mut seen.observation.objects;
+    objects.enforces_limits = true;
     objects.home = home.map(str::to_owned).or_else(|| network::home(policy.as_deref()?)).unwrap_or_default();
     objects.policy_hash = policy
         .filter(|p| is_listed(&p.metadata, identity))

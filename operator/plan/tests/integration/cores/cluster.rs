@@ -262,6 +262,7 @@ impl Cluster {
         Observation {
             authentication: None,
             unread: Vec::new(),
+            findings: Vec::new(),
             objects: self.objects.clone(),
             records,
             volumes: self.volumes.values().cloned().collect(),

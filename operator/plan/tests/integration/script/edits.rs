@@ -43,7 +43,7 @@ impl Stage {
             }
             ["status-written"] => self.stored = Some(self.next_status()),
             ["status-lost"] => self.stored = None,
-            ["on-kubernetes"] => "quorate-system".clone_into(&mut self.observed.objects.home),
+            ["on-kubernetes"] => self.observed.objects.enforces_limits = true,
             ["all-stopped"] => {
                 self.observed.reports.clear();
                 for record in &mut self.observed.records {

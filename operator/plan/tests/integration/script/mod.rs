@@ -67,6 +67,10 @@ pub fn run(text: &str) -> String {
             ["defaults"] => {
                 stage.next_status().defaults.iter().map(|(field, value)| format!("{field}: {value}\n")).collect()
             }
+            ["findings"] => {
+                let found = stage.next_status().findings.into_iter().map(|found| found.message);
+                short(&format!("[{}]\n", found.collect::<Vec<_>>().join(", ")))
+            }
             ["run"] => stage.run_steps(),
             ["requests"] => stage.recovery_messages(),
             ["store-status"] => stage.store_status(),
@@ -242,6 +246,17 @@ impl Stage {
                 let health = ReplicationHealth { policy, is_satisfied, is_degraded, missing };
                 self.report(None)?.replication = Some(health);
             }
+            // The subject is a member or `cluster`. The other members appear only in the message.
+            ["finding", reason, subject, ref others @ ..] => {
+                let words: Vec<_> = [reason, subject].iter().chain(others).map(|word| full(word)).collect();
+                self.observed.findings.push(quorate_api::FindingStatus {
+                    reason: reason.to_owned(),
+                    member: if subject == "cluster" { String::new() } else { full(subject) },
+                    message: words.join(" "),
+                    remedy: String::new(),
+                });
+            }
+            ["no-findings"] => self.observed.findings.clear(),
             ["violation", ref words @ ..] => self.report(None)?.consistency_violation = words.join(" "),
             ["disk-low", name] => self.report(Some(&full(name)))?.disk_low = true,
             ["rot", name, parts] => self.report(Some(&full(name)))?.rot_open = parts.parse().ok()?,

@@ -246,7 +246,7 @@ fn explore(seed: u64, memory: OperatorMemory) -> Result<usize, String> {
     world.zones = ["a", "b", "c"].map(str::to_owned).into();
     if memory == OperatorMemory::Everything {
         // The planner compares a spec with the members' real limits only on Kubernetes.
-        "quorate-system".clone_into(&mut world.objects.home);
+        world.objects.enforces_limits = true;
     }
     world.spec.storage.change_policy = ChangePolicy::Replace;
     world.spec.network.endpoint_services = Some(EndpointServices::Enabled);

@@ -541,6 +541,7 @@ impl World {
         Observation {
             authentication: None,
             unread: Vec::new(),
+            findings: Vec::new(),
             objects: self.objects.clone(),
             records,
             volumes: self.disks.values().map(|d| d.volume.clone()).collect(),
