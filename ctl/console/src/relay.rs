@@ -20,7 +20,6 @@ pub(crate) const READ_ONLY_METHODS: &[&str] = &[
     "etcdserverpb.Cluster/MemberList",
     "etcdserverpb.KV/Range",
     "etcdserverpb.Lease/LeaseTimeToLive",
-    "etcdserverpb.Maintenance/Status",
     "quorate.v1.Diagnostics/Diagnose",
     "quorate.v1.Diagnostics/Locks",
     "quorate.v1.History/Changes",

@@ -119,10 +119,10 @@ function probe(id, { term, leader, silence = {}, extra = "" }, rest = {}) {
   return { endpoint, sample: sampleOf(id, lines.join("\n")), timeMs: NOW_MS, roleSinceMs: 0, ...rest };
 }
 
-/** The states of a, b and c, and the verdict. @param {import("../web/data/members.js").Probe[]} probes */
+/** The states of a, b and c, and the verdict while the diagnosis has no finding. @param {import("../web/data/members.js").Probe[]} probes */
 function assess(...probes) {
   const members = assessMembers(probes, [], undefined, NOW_MS);
-  const [{ label }] = liveVerdicts({ members, alarms: [], failures: probes.flatMap(({ error }) => error ?? []) });
+  const [{ label }] = liveVerdicts({ members, diagnosed: [], failures: probes.flatMap(({ error }) => error ?? []) });
   return `${members.map((member) => member.state).join(" ")}: ${label}`;
 }
 
@@ -134,7 +134,7 @@ test("a former leader is never shown as the leader", () => {
   const killed = probe("a", old, { error: "refused", failingSinceMs: NOW_MS - 600 });
   const successor = probe("b", elected, { roleSinceMs: NOW_MS - 100 });
   assert.equal(assess(probe("a", old), successor, probe("c", elected)), "unknown leader follower: Serving");
-  assert.equal(assess(killed, successor, probe("c", elected)), "down leader follower: Degraded");
+  assert.equal(assess(killed, successor, probe("c", elected)), "down leader follower: Serving");
   // The followers still name the killed leader, but have not heard from it since the console lost it.
   const waiting = { ...old, extra: "quorate_heartbeat_age_seconds 0.7" };
   assert.equal(assess(killed, probe("b", waiting), probe("c", waiting)), "down detached detached: No leader");
@@ -158,7 +158,7 @@ test("a slow first connection or a sample from before an election is not a lost 
   const killed = probe("c", { term: 2, leader: "c" }, { error: "refused", failingSinceMs: NOW_MS - 300 });
   assert.equal(
     assess(elected, probe("b", { term: 2 }, { timeMs: NOW_MS - 100 }), killed),
-    "leader unknown down: Degraded",
+    "leader unknown down: Serving",
   );
 });
 
@@ -169,7 +169,31 @@ test("old samples and a leader without followers do not count as healthy", () =>
     assess(...["a", "b", "c"].map((id) => probe(id, state, frozen))),
     "unknown unknown unknown: Unreachable",
   );
-  assert.equal(assess(probe("a", { ...state, silence: { b: 4, c: 4 } })), "leader down down: No quorum");
+  assert.equal(assess(probe("a", { ...state, silence: { b: 4, c: 4 } })), "leader down down: Serving");
+});
+
+test("the verdict comes from the diagnosis, and is not Healthy without one", () => {
+  /** @param {string} extra @param {[number, string][]} [found] */
+  const verdicts = (extra, found) => {
+    const probes = ["a", "b", "c"].map((id) => probe(id, { term: 2, leader: "a", extra }));
+    const diagnosed = found?.map(([severity, reason]) => ({ severity, reason, message: reason, remedy: "" }));
+    const all = liveVerdicts({ members: assessMembers(probes, [], undefined, NOW_MS), diagnosed, failures: [] });
+    return all.map(({ tone, label, detail }) => `${tone} ${label}: ${detail}`).join(" ");
+  };
+  assert.match(verdicts(""), /^idle No diagnosis/);
+  assert.match(verdicts("", [[0, "MemberJoining"]]), /^good Healthy/);
+  assert.match(verdicts('quorate_cluster_role{role="replica"} 1\nquorate_source_lag_seconds 100', []), /^good Replica/);
+  assert.equal(verdicts("", [[1, "LinkDown"]]), "warn Degraded: LinkDown.");
+  assert.match(
+    verdicts("", [
+      [1, "PeerTlsFailed"],
+      [2, "NoQuorum"],
+    ]),
+    /^bad No quorum: PeerTlsFailed/,
+  );
+  const exported = 'quorate_health 1\nquorate_finding{severity="warning",reason="MemberDown",subject="c"} 1';
+  assert.equal(verdicts(exported), "warn Degraded: The members report MemberDown for c.");
+  assert.equal(verdicts(exported, [[2, "NoQuorum"]]), verdicts(exported), "an isolated member is not believed");
 });
 
 test("a status that the operator has stopped updating is out of date", () => {

@@ -133,11 +133,6 @@ export const METHODS = {
       ],
     }),
   },
-  status: {
-    path: "etcdserverpb.Maintenance/Status",
-    request: schema({}),
-    response: schema({ errors: [8, "string", "repeated"] }),
-  },
   range: {
     path: "etcdserverpb.KV/Range",
     request: schema({

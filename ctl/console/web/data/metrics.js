@@ -27,6 +27,14 @@ function parseSeries(text) {
   return metrics;
 }
 
+/** @param {Series} series */
+const findingOf = ({ labels: { severity = "", reason = "", subject } }) => ({
+  severity: ["notice", "warning", "critical"].indexOf(severity),
+  reason,
+  message: `The members report ${reason}${subject ? ` for ${subject}` : ""}`,
+  remedy: "",
+});
+
 /** @param {string} text */
 export function parseSample(text) {
   const metrics = parseSeries(text);
@@ -81,7 +89,6 @@ export function parseSample(text) {
     clusterRole: label("quorate_cluster_role", "role") ?? "primary",
     sourceLagSeconds: all("quorate_source_lag_seconds")[0]?.value,
     sourceDelaySeconds: total("quorate_source_delay_seconds"),
-    haltReason: label("quorate_source_halted", "reason"),
     revision: total("quorate_revision"),
     compactRevision: total("quorate_compact_revision"),
     sizeBytes: total("quorate_db_size_bytes"),
@@ -90,12 +97,8 @@ export function parseSample(text) {
     watchers: total("quorate_watchers"),
     connections: total("quorate_client_connections"),
     inDoubt: total("quorate_transactions_in_doubt"),
-    doubtSeconds: total("quorate_transaction_doubt_age_seconds"),
-    isFull: total("quorate_out_of_space") + total("quorate_growth_refused") > 0,
-    isReplicationDegraded: total("quorate_replication_degraded") > 0,
-    isDiskLow: total("quorate_disk_low") > 0,
-    isDiskStalled: total("quorate_disk_stalled") > 0,
-    isDamaged: total("quorate_rot_open") > 0,
+    /** The member's diagnosis of the cluster, without its texts. Undefined before release 0.6. */
+    findings: metrics.has("quorate_health") ? all("quorate_finding").map(findingOf) : undefined,
     reads: total("grpc_server_handled_total", ofMethods(READS)),
     writes: total("grpc_server_handled_total", ofMethods(WRITES)),
     failures: total(

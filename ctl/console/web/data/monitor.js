@@ -1,4 +1,4 @@
-// Keeps reading one cluster: its members' metrics, its alarms and the operator's status. It also routes the pages' calls to a member.
+// Keeps reading one cluster: its members' metrics, their diagnosis and the operator's status. It also routes the pages' calls to a member.
 
 import { Code, RequestError, callMember, hasCode, limiter, readDocument, readMetrics } from "./api.js";
 import { ChangeLog } from "./changes.js";
@@ -24,18 +24,6 @@ const CALL_WAIT_MS = 2500;
 /** A member writes each denial to its audit log, so a denied call is not repeated for this long. */
 const DENIAL_MS = 60_000;
 
-/** The findings that the console also derives from the metrics, which it reads more often. */
-const LIVE_REASONS = ["MemberDown", "MemberNotReady", "NoQuorum", "StoreFull", "StoreNearlyFull", "CorruptAlarm"];
-
-/** Adds the members' warnings to the verdicts. @param {ReturnType<typeof liveVerdicts>} verdicts @param {import("./messages.js").ResponseOf<"diagnose">["findings"]} findings @returns {ReturnType<typeof liveVerdicts>} */
-function withFindings(verdicts, findings) {
-  const [first, ...others] = findings
-    .filter(({ severity, reason }) => severity > 0 && !LIVE_REASONS.includes(reason))
-    .map(({ message }) => /** @type {const} */ ({ tone: "warn", label: "Degraded", detail: message, page: "members" }));
-  if (!first) return verdicts;
-  return verdicts[0].tone === "good" ? [first, ...others] : [...verdicts, first, ...others];
-}
-
 const sleep = (/** @type {number} */ ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 export class Monitor {
@@ -58,8 +46,6 @@ export class Monitor {
   #onChange;
   /** @type {Poll<import("./messages.js").ResponseOf<"memberList">>} */
   #listed;
-  /** @type {Poll<import("./messages.js").ResponseOf<"status">>} */
-  #status;
 
   /** @param {string} id @param {() => void} onChange */
   constructor(id, onChange) {
@@ -68,14 +54,13 @@ export class Monitor {
     this.cluster = new Poll(() => this.#readCluster(), 1000, onChange);
     this.events = new Poll(() => readDocument("events", id), 3000, onChange);
     this.#listed = new Poll(() => this.call("memberList", {}), 5000, onChange);
-    this.#status = new Poll(() => this.call("status", {}), 2000, onChange);
     this.diagnosis = new Poll(() => this.call("diagnose", { withHistory: true }), 3000, onChange);
     void this.#recordPoints();
   }
 
   stop() {
     this.#isStopped = true;
-    for (const poll of [this.cluster, this.events, this.#listed, this.#status, this.diagnosis]) poll.stop();
+    for (const poll of [this.cluster, this.events, this.#listed, this.diagnosis]) poll.stop();
   }
 
   /** What is known about the cluster now. */
@@ -90,7 +75,6 @@ export class Monitor {
     );
     const failures = probes.filter((probe) => !currentSample(probe, nowMs)).map((probe) => failureOf(probe, nowMs));
     if (!this.cluster.value) failures.push(this.cluster.error?.message);
-    const alarms = (this.#status.current?.errors ?? []).flatMap((error) => /alarm:(\w+)/.exec(error)?.[1] ?? []);
     const reported = this.cluster.current?.status ? reportedVerdict(this.cluster.current, nowMs) : undefined;
     const leader = members.find((member) => member.state === "leader");
     const isAssigned = (/** @type {Probe} */ probe) =>
@@ -100,10 +84,7 @@ export class Monitor {
       leader,
       /** The leader's sample, or else any current one. */
       sample: leader?.sample ?? members.find((member) => member.sample)?.sample,
-      verdicts: withFindings(
-        liveVerdicts({ members, alarms, failures, reported }),
-        this.diagnosis.current?.findings ?? [],
-      ),
+      verdicts: liveVerdicts({ members, diagnosed: this.diagnosis.current?.findings, failures, reported }),
       /** The user's or the operator's endpoints at which no member of this cluster was found. */
       strays: probes.filter((probe) => probe.endpoint.acceptsCalls && !isAssigned(probe)),
     };
