@@ -135,6 +135,8 @@ async fn hang_until_scraped(member: Pid, prometheus: &Prometheus) -> Result<()> 
     kill_process(member, Signal::STOP)?;
     let scraped = poll::until("a scrape that shows the wait for a hung member", LIMIT, POLL, async || {
         ensure!(!prometheus.query("quorate_operator_step_waiting == 1").await?.is_empty(), "no series");
+        let found = prometheus.query(r#"cluster:quorate_finding:max{name="orders",reason="MemberDown"}"#).await?;
+        ensure!(!found.is_empty(), "no finding");
         Ok(())
     })
     .await;
@@ -198,7 +200,7 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
         Ok((rules.len(), names))
     })
     .await?;
-    let written = std::fs::read_to_string(args.chart.join("rules/quorate.yaml"))?.matches("- alert:").count();
+    let written = std::fs::read_to_string(args.chart.join("rules/quorate.yaml"))?.matches(" expr:").count();
     ensure!(loaded == written, "{written} rules are defined, but {loaded} were loaded");
     for name in names.iter().filter(|name| !NOT_LOCAL.iter().any(|prefix| name.starts_with(prefix))) {
         // Search the last 30 minutes, because some series exist only while their condition holds. Poll, because a new series may not

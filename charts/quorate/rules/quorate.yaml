@@ -41,7 +41,8 @@ groups:
       - alert: QuorateMembersLeaderless
         # This alert fires only if no operator reports on the cluster.
         expr: >-
-          max by (namespace, name) (label_replace(quorate_has_leader{quorate_dev_cluster!=""}, "name", "$1", "quorate_dev_cluster", "(.+)")) == 0
+          (max by (namespace, name) (label_replace(quorate_has_leader{quorate_dev_cluster!=""}, "name", "$1", "quorate_dev_cluster", "(.+)")) == 0
+          or max by (namespace, name) (cluster:quorate_finding:max{reason="NoQuorum"}))
           unless on (namespace, name) quorate_operator_leader_serving
         for: 1m
         labels:
@@ -153,10 +154,63 @@ groups:
           summary: "The operator fails repeatedly: {{ $labels.reason }}"
           description: "Its log says why: `kubectl logs -n <its namespace> deployment/quorate-operator`."
           runbook_url: docs/alerts.md#quoratereconcileerrors
+  # The members decide what is a fault. A threshold that ends in `unless ... quorate_health` applies only to members
+  # before release 0.6, which export no findings. A metric that states the same fact as a finding takes precedence,
+  # because it has more labels.
   - name: quorate-members
     rules:
+      - record: cluster:quorate_finding:max
+        # One series for each warning or critical finding of a cluster. A member without a leader is believed only if no
+        # member has a leader. `name` is the cluster, and `instance` is the affected member, or else the cluster.
+        expr: >-
+          label_replace(label_join(label_replace(label_join(
+            max by (namespace, job, cluster, quorate_dev_cluster, cluster_namespace, severity, reason, subject) (
+              quorate_finding{severity!="notice"} unless on (namespace, job, instance) (
+                quorate_has_leader == 0 and on (namespace, job, cluster, quorate_dev_cluster) quorate_has_leader == 1)),
+            "name", "", "job"), "name", "$1", "quorate_dev_cluster", "(.+)"),
+            "instance", "", "name"), "instance", "$1", "subject", "(.+)")
+      - alert: QuorateCritical
+        # Every critical finding that has no alert of its own.
+        expr: >-
+          cluster:quorate_finding:max{severity="critical", reason!~"StoreFull|NoSpaceAlarm",
+          reason!~"NoQuorum|MemberDown|MemberBehind|MemberSlow|DiskFull|DiskNearlyFull|DiskStalled|CheckpointFailed|StoreNearlyFull",
+          reason!~"LogDamaged|Inconsistent|RegistersLost|ReplicationUnsatisfied|TransactionsInDoubt|CertificateExpiring|ReplicaStuck"}
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has the finding {{ $labels.reason }}"
+          description: "`kubectl quorate status CLUSTER -n NAMESPACE` or `quoratectl status --cluster` gives its cause and remedy."
+          runbook_url: docs/alerts.md#quoratecritical
+      - alert: QuorateDegraded
+        # Every warning finding that has no alert of its own.
+        expr: >-
+          cluster:quorate_finding:max{severity="warning",
+          reason!~"NoQuorum|MemberDown|MemberBehind|MemberSlow|DiskFull|DiskNearlyFull|DiskStalled|CheckpointFailed|StoreNearlyFull",
+          reason!~"LogDamaged|Inconsistent|RegistersLost|ReplicationUnsatisfied|TransactionsInDoubt|CertificateExpiring|ReplicaStuck"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has the finding {{ $labels.reason }}"
+          description: "`kubectl quorate status CLUSTER -n NAMESPACE` or `quoratectl status --cluster` gives its cause and remedy."
+          runbook_url: docs/alerts.md#quoratedegraded
+      - alert: QuorateMemberDown
+        # The operator's alerts take precedence, also while they are pending.
+        expr: >-
+          max without (severity) (cluster:quorate_finding:max{reason="MemberDown"})
+          unless on (namespace, name) (ALERTS{alertname="QuorateNoMargin"} or ALERTS{alertname="QuoratePauseForgotten", reason="MemberFenced"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has been unreachable for 10 min"
+          description: "The cluster tolerates fewer failures. Start the member, or check its network."
+          runbook_url: docs/alerts.md#quoratememberdown
       - alert: QuorateDiskLow
-        expr: quorate_disk_low == 1
+        expr: >-
+          cluster:quorate_finding:max{reason="DiskFull", severity="warning"}
+          or (quorate_disk_low == 1 unless on (namespace, job, instance) quorate_health)
         for: 5m
         labels:
           severity: warning
@@ -165,16 +219,20 @@ groups:
           description: "Writes that grow the state fail if the leader or too many voters run out of space. Raise spec.storage.size, or compact."
           runbook_url: docs/alerts.md#quoratedisklow
       - alert: QuorateDiskNearlyFull
-        expr: quorate_disk_shortfall_bytes > 0
+        expr: >-
+          max without (severity) (cluster:quorate_finding:max{reason="DiskNearlyFull"})
+          or (quorate_disk_shortfall_bytes > 0 unless on (namespace, job, instance) quorate_health)
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "The volume of {{ $labels.instance }} lacks {{ $value | humanize1024 }}B for the next full checkpoint"
+          summary: "The volume of {{ $labels.instance }} lacks space for the next full checkpoint"
           description: "The member still accepts writes, but will run out of space. Raise spec.storage.size, or remove other files from the volume."
           runbook_url: docs/alerts.md#quoratedisknearlyfull
       - alert: QuorateCheckpointFailed
-        expr: increase(quorate_checkpoint_failures_total[15m]) > 0
+        expr: >-
+          increase(quorate_checkpoint_failures_total[15m]) > 0
+          or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="CheckpointFailed"})
         labels:
           severity: warning
         annotations:
@@ -182,7 +240,9 @@ groups:
           description: "Its log grows until a checkpoint succeeds. Raise spec.storage.size, or remove other files from the volume."
           runbook_url: docs/alerts.md#quoratecheckpointfailed
       - alert: QuorateDiskStalled
-        expr: quorate_disk_stalled == 1
+        expr: >-
+          quorate_disk_stalled == 1
+          or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="DiskStalled"})
         for: 1m
         labels:
           severity: warning
@@ -200,33 +260,41 @@ groups:
           description: "Every write waits for the flushes of a majority."
           runbook_url: docs/alerts.md#quoratediskslow
       - alert: QuorateMemberSlow
-        expr: quorate_slow == 1
+        expr: >-
+          quorate_slow == 1
+          or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="MemberSlow"})
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is much slower than its peers: check its {{ $labels.cause }}"
+          summary: "{{ $labels.instance }} is much slower than its peers{{ with $labels.cause }}: check its {{ . }}{{ end }}"
           description: "New connections go to other members. Its remaining clients wait longer."
           runbook_url: docs/alerts.md#quoratememberslow
       - alert: QuorateDataDamaged
-        expr: quorate_rot_open > 0
+        expr: >-
+          quorate_rot_open > 0
+          or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="LogDamaged"})
         for: 5m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} damaged log segments that it could not repair"
+          summary: "{{ $labels.instance }} has damaged log segments that it could not repair"
           description: "No peer had entries that match the stored checksums. `kubectl quorate replace CLUSTER MEMBER -n NAMESPACE` makes a new member from the others."
           runbook_url: docs/alerts.md#quoratedatadamaged
       - alert: QuorateConsistencyViolated
-        expr: increase(quorate_consistency_violations_total[15m]) > 0
+        expr: >-
+          increase(quorate_consistency_violations_total[15m]) > 0
+          or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="Inconsistent"})
         labels:
           severity: critical
         annotations:
-          summary: "An audit by {{ $labels.instance }} found a violation of {{ $labels.type }}"
+          summary: "An audit by {{ $labels.instance }} found a violation{{ with $labels.type }} of {{ . }}{{ end }}"
           description: "A read missed a write that was acknowledged before it, or members hold different data. The member's log and `kubectl quorate status CLUSTER -n NAMESPACE` name the member."
           runbook_url: docs/alerts.md#quorateconsistencyviolated
       - alert: QuorateReplicationDegraded
-        expr: quorate_replication_degraded > 0
+        expr: >-
+          quorate_replication_degraded > 0
+          or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="ReplicationUnsatisfied"})
         for: 1m
         labels:
           severity: warning
@@ -235,13 +303,15 @@ groups:
           description: "They wait for the failure domains that are missing, or go on without them. The condition ReplicationSatisfied names them."
           runbook_url: docs/alerts.md#quoratereplicationdegraded
       - alert: QuorateReplicationLag
-        expr: quorate_replication_lag_seconds > 5
+        expr: >-
+          label_join(max without (severity) (cluster:quorate_finding:max{reason="MemberBehind"}), "member", "", "subject")
+          or (quorate_replication_lag_seconds > 5 unless on (namespace, job, instance) quorate_health)
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.member }} lacks entries that are {{ $value | humanizeDuration }} old"
-          description: "{{ $labels.instance }} is the leader. If it fails now, this replica cannot take over. A new member is behind until it has copied everything."
+          summary: "{{ $labels.member }} lacks entries that are {{ if $labels.reason }}more than 5s{{ else }}{{ $value | humanizeDuration }}{{ end }} old"
+          description: "If the leader fails now, this replica cannot take over. A new member is behind until it has copied everything."
           runbook_url: docs/alerts.md#quoratereplicationlag
       - alert: QuorateElectionStorm
         expr: increase(quorate_election_storm_total[5m]) > 0
@@ -252,16 +322,20 @@ groups:
           description: "Members do not hear their leader in time, or do not agree on one. Writes stop with each election."
           runbook_url: docs/alerts.md#quorateelectionstorm
       - alert: QuorateTransactionsInDoubt
-        expr: quorate_transaction_doubt_age_seconds > 60
+        expr: >-
+          max without (severity) (cluster:quorate_finding:max{reason="TransactionsInDoubt"})
+          or (quorate_transaction_doubt_age_seconds > 60 unless on (namespace, job, instance) quorate_health)
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} waits for another cluster to end a transaction for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} waits for another cluster to end a transaction"
           description: "The transaction is prepared, and its coordinator does not respond. The keys of the transaction are locked meanwhile. `kubectl quorate tx list -n NAMESPACE` names them."
           runbook_url: docs/alerts.md#quoratetransactionsindoubt
       - alert: QuorateRegistersLost
-        expr: quorate_registers_silent > 0
+        expr: >-
+          quorate_registers_silent > 0
+          or on (namespace, job, cluster, quorate_dev_cluster) max without (severity) (cluster:quorate_finding:max{reason="RegistersLost"})
         for: 5m
         labels:
           severity: warning
@@ -270,17 +344,20 @@ groups:
           description: "For registers it counts as down, so one more member that fails may leave them without a quorum. `kubectl quorate replace CLUSTER MEMBER -n NAMESPACE` makes a new member from the others."
           runbook_url: docs/alerts.md#quorateregisterslost
       - alert: QuorateQuotaNearlyUsed
-        # Members before 0.6 export only the quota.
-        expr: quorate_db_size_bytes > 0.9 * (quorate_data_limit_bytes or quorate_quota_bytes) and quorate_quota_bytes > 0
+        expr: >-
+          max without (severity) (cluster:quorate_finding:max{reason="StoreNearlyFull"})
+          or (quorate_db_size_bytes > 0.9 * quorate_quota_bytes and quorate_quota_bytes > 0 unless on (namespace, job, instance) quorate_health)
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of its quota"
+          summary: "{{ $labels.instance }} has nearly used up its quota"
           description: "At the quota puts are refused with NOSPACE until somebody compacts or deletes, or raises spec.options.quotaBackendBytes; the alarm then goes by itself."
           runbook_url: docs/alerts.md#quoratequotanearlyused
       - alert: QuorateNoSpace
-        expr: quorate_out_of_space == 1
+        expr: >-
+          cluster:quorate_finding:max{reason=~"StoreFull|DiskFull|NoSpaceAlarm", severity="critical"}
+          or (quorate_out_of_space == 1 unless on (namespace, job, instance) quorate_health)
         for: 1m
         labels:
           severity: critical
@@ -289,21 +366,26 @@ groups:
           description: "Reads and deletes go on. Its quota, its memory or its volume is full: compact, delete, or raise what is too small."
           runbook_url: docs/alerts.md#quoratenospace
       - alert: QuorateCertificateEnds
-        expr: quorate_tls_certificate_not_after_seconds - time() < 7 * 86400
+        expr: >-
+          (cluster:quorate_finding:max{reason="CertificateExpiring", severity="warning"}
+          unless on (namespace, job, cluster, quorate_dev_cluster) quorate_tls_certificate_not_after_seconds - time() < 86400)
+          or (quorate_tls_certificate_not_after_seconds - time() < 7 * 86400 unless on (namespace, job, instance) quorate_health)
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "{{ if $labels.reason }}A certificate of {{ $labels.instance }} expires soon{{ else }}The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ end }}"
           description: "It should have been renewed after two thirds of its life. The condition TLSReady of the cluster says what prevents renewal."
           runbook_url: docs/alerts.md#quoratecertificateends
       - alert: QuorateCertificateEndsToday
-        expr: quorate_tls_certificate_not_after_seconds - time() < 86400
+        expr: >-
+          quorate_tls_certificate_not_after_seconds - time() < 86400
+          or on (namespace, job, cluster, quorate_dev_cluster) cluster:quorate_finding:max{reason="CertificateExpiring", severity="critical"}
         for: 10m
         labels:
           severity: critical
         annotations:
-          summary: "The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "{{ if $labels.reason }}A certificate of {{ $labels.instance }} has expired{{ else }}The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ end }}"
           description: "From then on new connections fail, and a member that restarts does not come back."
           runbook_url: docs/alerts.md#quoratecertificateendstoday
       - alert: QuorateOutOfMemory
@@ -320,7 +402,9 @@ groups:
   - name: quorate-replicas
     rules:
       - alert: QuorateReplicaBehind
-        expr: quorate_operator_replica_following == 0
+        expr: >-
+          quorate_operator_replica_following == 0
+          or (max without (severity) (cluster:quorate_finding:max{reason="ReplicaStuck"}) unless on (namespace, name) quorate_operator_replica_following)
         for: 2m
         labels:
           severity: warning

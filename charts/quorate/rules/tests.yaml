@@ -374,7 +374,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, member: orders-b7xk2 }
             exp_annotations:
               summary: "orders-b7xk2 lacks entries that are 1m 51s old"
-              description: "a is the leader. If it fails now, this replica cannot take over. A new member is behind until it has copied everything."
+              description: "If the leader fails now, this replica cannot take over. A new member is behind until it has copied everything."
               runbook_url: docs/alerts.md#quoratereplicationlag
   - name: a storm of elections is told of, and single ones are not
     interval: 15s
@@ -423,3 +423,135 @@ tests:
           - { labels: '{alertname="QuorateBackupOverdue",schedule="broken"}', value: 1 }
           - { labels: '{alertname="QuorateArchiveStalled",schedule="broken"}', value: 1 }
           - { labels: '{alertname="QuorateArchiveStalled",schedule="frozen"}', value: 1 }
+  - name: each warning or critical finding raises one alert, and a notice raises none
+    interval: 1m
+    input_series:
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="MemberDown"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="MemberBehind"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="MemberSlow"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="DiskFull"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="DiskNearlyFull"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="DiskStalled"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="CheckpointFailed"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="StoreNearlyFull"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="LogDamaged"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="Inconsistent"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="RegistersLost"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="ReplicationUnsatisfied"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="TransactionsInDoubt"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="CertificateExpiring"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="ReplicaStuck"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="MemberFailed"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="MemberNotReady"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="LinkDown"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="PeerTlsFailed"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="PeerNameUnresolved"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="PeerRejected"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="PeerUrlMismatch"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="CertificateInvalid"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="ClockSkew"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="LimitNear"}', values: 1x70 }
+      - { series: 'quorate_finding{job="warning",severity="warning",reason="StoreFilling"}', values: 1x70 }
+      - { series: 'quorate_finding{job="critical",severity="critical",reason="NoQuorum"}', values: 1x70 }
+      - { series: 'quorate_finding{job="critical",severity="critical",reason="StoreFull"}', values: 1x70 }
+      - { series: 'quorate_finding{job="critical",severity="critical",reason="DiskFull"}', values: 1x70 }
+      - { series: 'quorate_finding{job="critical",severity="critical",reason="NoSpaceAlarm"}', values: 1x70 }
+      - { series: 'quorate_finding{job="critical",severity="critical",reason="CertificateExpiring"}', values: 1x70 }
+      - { series: 'quorate_finding{job="critical",severity="critical",reason="ReplicationUnsatisfied"}', values: 1x70 }
+      - { series: 'quorate_finding{job="critical",severity="critical",reason="CorruptAlarm"}', values: 1x70 }
+      - { series: 'quorate_finding{job="notice",severity="notice",reason="ClockSkew"}', values: 1x70 }
+      - { series: 'quorate_finding{job="notice",severity="notice",reason="MemberJoining"}', values: 1x70 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", alertname!="QuorateOperatorAbsent"}) by (name, reason, alertname)
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{name="warning", reason="MemberDown", alertname="QuorateMemberDown"}', value: 1 }
+          - { labels: '{name="warning", reason="MemberBehind", alertname="QuorateReplicationLag"}', value: 1 }
+          - { labels: '{name="warning", reason="MemberSlow", alertname="QuorateMemberSlow"}', value: 1 }
+          - { labels: '{name="warning", reason="DiskFull", alertname="QuorateDiskLow"}', value: 1 }
+          - { labels: '{name="warning", reason="DiskNearlyFull", alertname="QuorateDiskNearlyFull"}', value: 1 }
+          - { labels: '{name="warning", reason="DiskStalled", alertname="QuorateDiskStalled"}', value: 1 }
+          - { labels: '{name="warning", reason="CheckpointFailed", alertname="QuorateCheckpointFailed"}', value: 1 }
+          - { labels: '{name="warning", reason="StoreNearlyFull", alertname="QuorateQuotaNearlyUsed"}', value: 1 }
+          - { labels: '{name="warning", reason="LogDamaged", alertname="QuorateDataDamaged"}', value: 1 }
+          - { labels: '{name="warning", reason="Inconsistent", alertname="QuorateConsistencyViolated"}', value: 1 }
+          - { labels: '{name="warning", reason="RegistersLost", alertname="QuorateRegistersLost"}', value: 1 }
+          - { labels: '{name="warning", reason="ReplicationUnsatisfied", alertname="QuorateReplicationDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="TransactionsInDoubt", alertname="QuorateTransactionsInDoubt"}', value: 1 }
+          - { labels: '{name="warning", reason="CertificateExpiring", alertname="QuorateCertificateEnds"}', value: 1 }
+          - { labels: '{name="warning", reason="ReplicaStuck", alertname="QuorateReplicaBehind"}', value: 1 }
+          - { labels: '{name="warning", reason="MemberFailed", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="MemberNotReady", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="LinkDown", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="PeerTlsFailed", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="PeerNameUnresolved", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="PeerRejected", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="PeerUrlMismatch", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="CertificateInvalid", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="ClockSkew", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="LimitNear", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="warning", reason="StoreFilling", alertname="QuorateDegraded"}', value: 1 }
+          - { labels: '{name="critical", alertname="QuorateMembersLeaderless"}', value: 1 }
+          - { labels: '{name="critical", reason="StoreFull", alertname="QuorateNoSpace"}', value: 1 }
+          - { labels: '{name="critical", reason="DiskFull", alertname="QuorateNoSpace"}', value: 1 }
+          - { labels: '{name="critical", reason="NoSpaceAlarm", alertname="QuorateNoSpace"}', value: 1 }
+          - { labels: '{name="critical", reason="CertificateExpiring", alertname="QuorateCertificateEndsToday"}', value: 1 }
+          - { labels: '{name="critical", reason="ReplicationUnsatisfied", alertname="QuorateReplicationDegraded"}', value: 1 }
+          - { labels: '{name="critical", reason="CorruptAlarm", alertname="QuorateCritical"}', value: 1 }
+  - name: an isolated member is reported once, and is not believed
+    interval: 1m
+    input_series:
+      - { series: 'quorate_has_leader{quorate_dev_cluster="orders",instance="a"}', values: 1x20 }
+      - { series: 'quorate_has_leader{quorate_dev_cluster="orders",instance="b"}', values: 1x20 }
+      - { series: 'quorate_has_leader{quorate_dev_cluster="orders",instance="c"}', values: "0x20" }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="MemberDown",subject="c"}', values: 1x20 }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="b",severity="warning",reason="MemberDown",subject="c"}', values: 1x20 }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="c",severity="warning",reason="MemberDown",subject="a"}', values: 1x20 }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="c",severity="critical",reason="NoQuorum"}', values: 1x20 }
+      - { series: 'quorate_health{quorate_dev_cluster="orders",instance="a"}', values: 1x20 }
+      - { series: 'quorate_replication_lag_seconds{quorate_dev_cluster="orders",instance="a",member="c"}', values: 60x20 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", alertname!="QuorateOperatorAbsent"}) by (alertname, name, instance)
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuorateMemberDown", name="orders", instance="c"}', value: 1 }
+  - name: a slow rolling update raises no alert
+    interval: 1m
+    input_series:
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="MemberDown",subject="b"}', values: 1x6 stale }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="MemberDown",subject="c"}', values: _x6 1x6 stale }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="b",severity="warning",reason="MemberDown",subject="a"}', values: _x12 1x6 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", alertname!="QuorateOperatorAbsent"}) by (alertname)
+        eval_time: 17m
+        exp_samples: []
+  - name: a member that the operator reports or has fenced raises no second alert
+    interval: 1m
+    input_series:
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="MemberDown",subject="c"}', values: 1x20 }
+      - { series: 'quorate_operator_quorum_tolerates{name="orders"}', values: "0x20" }
+      - { series: 'quorate_operator_voters{name="orders"}', values: 3x20 }
+      - { series: 'quorate_finding{quorate_dev_cluster="carts",instance="d",severity="warning",reason="MemberDown",subject="e"}', values: 1x20 }
+      - { series: 'quorate_operator_blocked{name="carts",reason="MemberFenced"}', values: 1x20 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", alertname!="QuorateOperatorAbsent"}) by (alertname)
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuorateNoMargin"}', value: 1 }
+  - name: the metrics behind a finding raise no second alert, but those of an older member do
+    interval: 1m
+    input_series:
+      - { series: 'quorate_health{quorate_dev_cluster="orders",instance="a"}', values: 1x20 }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="DiskFull",subject="a"}', values: 1x20 }
+      - { series: 'quorate_disk_low{quorate_dev_cluster="orders",instance="a"}', values: 1x20 }
+      - { series: 'quorate_disk_shortfall_bytes{quorate_dev_cluster="orders",instance="a"}', values: 4096x20 }
+      - { series: 'quorate_finding{quorate_dev_cluster="orders",instance="a",severity="warning",reason="MemberSlow",subject="a"}', values: 1x20 }
+      - { series: 'quorate_slow{quorate_dev_cluster="orders",instance="a",cause="disk"}', values: 1x20 }
+      - { series: 'quorate_disk_shortfall_bytes{quorate_dev_cluster="orders",instance="old"}', values: 4096x20 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", alertname!="QuorateOperatorAbsent"}) by (alertname, instance, cause)
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuorateDiskLow", instance="a"}', value: 1 }
+          - { labels: '{alertname="QuorateMemberSlow", instance="a", cause="disk"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskNearlyFull", instance="old"}', value: 1 }
