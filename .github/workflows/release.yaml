@@ -116,7 +116,7 @@ jobs:
           merge-multiple: true
           path: target/programs
       # Compiles xtask, so that no build script runs in the step that has the key.
-      - run: cargo xtask tools helm
+      - run: cargo xtask tools helm mdbook
       - name: Package and sign
         env:
           RELEASE_SIGNING_KEY: ${{ secrets.RELEASE_SIGNING_KEY }}
@@ -197,3 +197,12 @@ jobs:
         run: >-
           gh release create "$GITHUB_REF_NAME" --verify-tag --prerelease="$PRERELEASE" --generate-notes
           --notes "SHA256SUMS is signed with \`$RELEASE_PUBLIC_KEY\`." ./*
+
+  manual:
+    needs: publish
+    if: vars.PUBLISH_MANUAL == 'true' && !contains(github.ref_name, '-')
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    uses: ./.github/workflows/manual.yaml

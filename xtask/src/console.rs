@@ -1,4 +1,4 @@
-//! Checks the web console's scripts, tests the console in a browser, and takes the README's screenshot.
+//! Checks the web console's scripts, tests the console and the manual in a browser, and takes the README's screenshot.
 //!
 //! The Node.js tools are installed in the cache and run on a copy of the sources there, so the checkout gets no `node_modules`.
 
@@ -98,12 +98,17 @@ pub fn format() -> Result<()> {
     cmd::run(prettier.args(["--log-level=warn", "--write"]).args(SOURCES).current_dir(source_dir()))
 }
 
-/// Tests the page's logic, and then the page in a browser with real members.
+/// Tests the page's logic, the page in a browser with real members, and then the manual's site.
 pub fn suite(programs: &Programs) -> Result<()> {
     let sources = ConsoleSources::copy()?;
     ["tests/units.test.js", "tests/browser.test.js"]
         .into_iter()
-        .try_for_each(|file| cmd::run(sources.node(programs)?.args(["--test-reporter=spec", file])))
+        .try_for_each(|file| cmd::run(sources.node(programs)?.args(["--test-reporter=spec", file])))?;
+    let site = tempfile::tempdir()?;
+    crate::site::build(site.path())?;
+    cmd::run(
+        sources.node(programs)?.env("QUORATE_SITE", site.path()).args(["--test-reporter=spec", "tests/site.test.js"]),
+    )
 }
 
 pub fn screenshot() -> Result<()> {

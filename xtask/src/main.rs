@@ -20,6 +20,7 @@ mod kind;
 mod linearizability;
 mod mutants;
 mod release;
+mod site;
 mod suite;
 mod test;
 mod tools;
@@ -70,8 +71,10 @@ enum Command {
     /// Rewrites generated files: protobuf code, CRDs, golden objects and reference pages
     #[command(alias = "crds")]
     Generate,
-    /// Builds the release files: programs, image, chart, manifests, client packages, SBOM and signed checksums
+    /// Builds the release files: programs, image, chart, manifests, client packages, manual, SBOM and signed checksums
     Release(release::ReleaseArgs),
+    /// Renders the manual as a site with search in target/site
+    Site,
     /// Regenerates the fixtures of an earlier version by building and running it
     Fixtures {
         /// The version, such as 0.5, or its short commit
@@ -122,6 +125,7 @@ fn main() -> anyhow::Result<()> {
         Command::Conformance(args) => conformance::conformance(&args),
         Command::Generate => chores::generate(),
         Command::Release(args) => release::release(&args),
+        Command::Site => site::site(),
         Command::Fixtures { release } => compatibility::record_fixtures(&release),
         Command::Screenshot => console::screenshot(),
         Command::Verify => chores::verify(),

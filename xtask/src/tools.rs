@@ -10,6 +10,8 @@
 //! Kubernetes 1.36. etcd, kind and CoreDNS are always built. kind uses its published node image if
 //! it can be pulled, and then needs no Kubernetes servers from either source. The chart's mutating
 //! admission policy is exercised only on Kubernetes 1.36.
+//!
+//! mdBook is never built. It comes from conda-forge under the same conditions, and otherwise from `PATH`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,6 +27,7 @@ mod prebuilt;
 pub mod run;
 
 pub use host::{apt, as_root, is_root};
+pub use prebuilt::{MDBOOK_MISSING, is_mdbook_available, mdbook};
 use run::{Run, step};
 
 /// The time limit of a Go build. It allows for a cold build of all of Kubernetes on a small, busy machine. A longer build is assumed to

@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use super::manifests::helm;
 use super::platform::ReleasePlatform;
 use super::{
-    CHECKSUMS, CTL, CTL_LINKS, INSTALL_YAML, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image, programs,
+    CHECKSUMS, CTL, CTL_LINKS, INSTALL_YAML, MANUAL, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image,
+    programs,
 };
 use crate::baseline::{BASELINES, Baseline};
 use crate::cmd::{self, Programs};
@@ -96,6 +97,8 @@ fn package(programs: &Programs, dir: &Path) -> Result<()> {
     super::stage(programs, staged.path(), packaging)?;
     super::package(staged.path(), &args, packaging)?;
     Run::new("sha256sum", "verifying checksums").args(["--check", CHECKSUMS]).dir(dir).run()?;
+    let (manual, home) = (format!("{MANUAL}.tar.gz"), format!("{MANUAL}/index.html"));
+    Run::new("tar", "finding the manual's first page").args(["-tf", &manual, &home]).dir(dir).run()?;
     Run::new("tar", "extracting the plugin").args(["-xf", &ReleasePlatform::host()?.plugin_archive()]).dir(dir).run()
 }
 

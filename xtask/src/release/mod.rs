@@ -22,6 +22,7 @@
 //!   The Rust client.
 //! - `quorate-client-go-VERSION.tar.gz`: The Go client's module zip, in a directory that `GOPROXY`
 //!   can name.
+//! - `quorate-manual-VERSION.tar.gz`: The manual as a static site.
 //! - `SHA256SUMS`: Checksums of the files above.
 //! - `SHA256SUMS.sig`: The SSH signature of the checksums, if `--signing-key` or
 //!   `QUORATE_SIGNING_KEY` names a private key.
@@ -59,6 +60,8 @@ use crate::tools::write;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PLUGIN: &str = "kubectl-quorate";
 const INSTALL_YAML: &str = "install.yaml";
+/// The name of the manual's archive, and of the directory in it.
+const MANUAL: &str = concat!("quorate-manual-", env!("CARGO_PKG_VERSION"));
 pub const IMAGE_PROGRAMS: [&str; 5] = ["quorate-operator", "quorate-node", PLUGIN, CTL, "quorate-postgres"];
 pub const CTL: &str = "quoratectl";
 /// The programs that are released as symbolic links to [`CTL`], which behaves as the name that it is called by.
@@ -136,8 +139,9 @@ pub fn release(args: &ReleaseArgs) -> Result<()> {
     if let Some(dir) = &args.programs_to {
         return stage(&cmd::release_programs(&host.programs())?, dir, Packaging::Release);
     }
-    // Report a bad directory or key before the long build.
+    // Report a bad directory, a missing tool or a bad key before the long build.
     earlier_release(&args.out)?;
+    crate::tools::mdbook()?;
     if let Some(key) = &args.signing_key {
         checksums::sign(key, "")?;
     }
@@ -190,6 +194,11 @@ fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()
         packages::python(dist)?;
         packages::go(dist)?;
         packages::crates(dist)
+    })?;
+    step("release", "manual", || {
+        let site = tempfile::tempdir()?;
+        crate::site::build(&site.path().join(MANUAL))?;
+        archive::create(site.path(), &dist.join(format!("{MANUAL}.tar.gz")))
     })?;
     for &platform in &platforms {
         step("release", &platform.to_string(), || {

@@ -35,6 +35,7 @@ pub enum Needs {
     Python,
     /// Node.js with the tools that check the console.
     Node,
+    /// Chromium, and mdBook to render the manual for it.
     Browser,
     Kind,
     /// Patroni, Java and Maven.
@@ -104,10 +105,10 @@ impl Needs {
                 "python3 is missing or too old: install Python 3.11 or later",
             ),
             Needs::Node => (has("npm") && version("node", "--version") >= Some(NODE_MIN), console::NODE_MISSING),
+            Needs::Browser => (tools::is_mdbook_available(), tools::MDBOOK_MISSING),
             Needs::Arm64 => (release::portability::has_arm64_target(), release::portability::ARM64_TARGET_MISSING),
             Needs::Utilities
             | Needs::Postgres
-            | Needs::Browser
             | Needs::Ecosystem
             | Needs::Faults
             | Needs::Conformance
@@ -139,6 +140,7 @@ impl Needs {
             }
             Needs::Python => release::packages::python_tools().map(drop),
             Needs::Node => console::node_tools().map(drop),
+            Needs::Browser => tools::mdbook().map(drop),
             Needs::Kind => kind::prepare(),
             _ => Ok(()),
         }

@@ -23,6 +23,7 @@ enum Tool {
     Kind,
     Actionlint,
     Minio,
+    Mdbook,
 }
 
 pub fn install(args: &ToolsArgs) -> Result<()> {
@@ -39,6 +40,7 @@ pub fn install(args: &ToolsArgs) -> Result<()> {
             Tool::Kind => tools::kind(),
             Tool::Actionlint => tools::actionlint(),
             Tool::Minio => tools::minio(),
+            Tool::Mdbook => tools::mdbook(),
         };
         println!("{}", path?.display());
     }

@@ -13,6 +13,8 @@ use crate::cmd::cache_dir;
 const FROM_SOURCE_VARIABLE: &str = "QUORATE_TOOLS_FROM_SOURCE";
 const INSTALL_LIMIT_SECONDS: u64 = 15 * 60;
 const KUBERNETES_VERSION: &str = "1.34.3";
+const MDBOOK_SPEC: &str = "mdbook=0.5.2";
+pub const MDBOOK_MISSING: &str = "mdBook is missing: run `cargo install mdbook --locked --version 0.5.2`";
 
 #[derive(Debug)]
 pub struct CondaPackage {
@@ -46,6 +48,21 @@ pub fn package_of(program: &str) -> Option<&'static CondaPackage> {
     PACKAGES.iter().find(|package| package.programs.contains(&program)).filter(|_| client().is_some())
 }
 
+pub fn is_mdbook_available() -> bool {
+    client().or_else(|| found("mdbook")).is_some()
+}
+
+/// Returns the pinned mdBook or, without a conda client, the one in `PATH`. It has its own environment, so that
+/// rendering the manual does not download Kubernetes.
+pub fn mdbook() -> Result<PathBuf> {
+    if client().is_none() {
+        return found("mdbook").context(MDBOOK_MISSING);
+    }
+    let dir = environment(&[MDBOOK_SPEC.to_owned()])
+        .with_context(|| format!("set {FROM_SOURCE_VARIABLE}=1 to use an mdBook from PATH instead"))?;
+    Ok(dir.join("bin/mdbook"))
+}
+
 impl CondaPackage {
     pub fn spec(&self) -> String {
         format!("{}={}", self.name, self.version)
@@ -53,15 +70,16 @@ impl CondaPackage {
 
     pub fn install(&self, program: &str, path: &Path) -> Result<()> {
         let partial = path.with_extension("partial");
-        crate::kind::copy(&environment()?.join("bin").join(program), &partial)?;
+        // The packages share an environment, because each run of the client spends seconds reading the channel's index.
+        let dir = environment(&PACKAGES.each_ref().map(CondaPackage::spec))
+            .with_context(|| format!("set {FROM_SOURCE_VARIABLE}=1 to build these tools with Go instead"))?;
+        crate::kind::copy(&dir.join("bin").join(program), &partial)?;
         fs::rename(&partial, path).with_context(|| format!("cannot move {} into place", path.display()))
     }
 }
 
-/// Creates a single conda environment with all packages. Separate environments would be slower, because each run of the conda client
-/// spends seconds reading the channel's index.
-fn environment() -> Result<PathBuf> {
-    let specs = PACKAGES.each_ref().map(CondaPackage::spec);
+/// Returns the cached conda environment with these packages, and creates it if it is missing.
+fn environment(specs: &[String]) -> Result<PathBuf> {
     let dir = cache_dir().join(format!("conda-{}", super::content_hash(specs.iter().map(String::as_bytes))));
     let _lock = lock("conda")?;
     if !dir.join("complete").exists() {
@@ -71,9 +89,8 @@ fn environment() -> Result<PathBuf> {
         let create = Run::new(client().context("no conda client is in PATH")?, "installing from conda-forge")
             .args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"])
             .arg(&dir)
-            .args(&specs);
-        step("tools", &format!("installing {}", specs.join(", ")), || create.limit(INSTALL_LIMIT_SECONDS).run())
-            .with_context(|| format!("set {FROM_SOURCE_VARIABLE}=1 to build these tools with Go instead"))?;
+            .args(specs);
+        step("tools", &format!("installing {}", specs.join(", ")), || create.limit(INSTALL_LIMIT_SECONDS).run())?;
         super::write(&dir.join("complete"), "")?;
     }
     Ok(dir)
