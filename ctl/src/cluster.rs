@@ -1,6 +1,6 @@
 //! The commands that act on the cluster as a whole. `status`, `alarm` and `compact` are implemented here.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use quorate_client::Reason;
 use quorate_process::note;
@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 
 use crate::OutputFormat;
 use crate::diagnosis;
-use crate::endpoint_status::{ask_each, is_leader};
 use crate::invocation::Invocation;
 use crate::members::{MemberCommand, move_leader};
 use crate::output::hex;
+use crate::survey::EndpointAnswer;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -66,9 +66,9 @@ impl ClusterCommand {
         match self {
             ClusterCommand::Status { cluster: false } => status(invocation).await,
             ClusterCommand::Status { cluster: true } => {
-                let found = diagnosis::diagnose(invocation.client().await?, DiagnoseRequest::default()).await;
-                let found = found.map_err(diagnosis::explain)?;
-                invocation.print(diagnosis::lines(&found), diagnosis::to_json(&found))?;
+                let survey = diagnosis::ask(invocation, DiagnoseRequest::default()).await?;
+                let (by, found) = diagnosis::conclude(survey).map_err(diagnosis::explain)?;
+                invocation.print(diagnosis::lines(&found, by), diagnosis::to_json(&found))?;
                 require_healthy(found.verdict())
             }
             ClusterCommand::MoveLeader { member } => move_leader(invocation, &member).await,
@@ -93,37 +93,36 @@ fn require_healthy(verdict: Verdict) -> Result<()> {
 }
 
 async fn status(invocation: &Invocation) -> Result<()> {
-    let (endpoints, mut unhealthy, mut clients) = (ask_each(&invocation.connection.config()?).await?, 0, Vec::new());
-    let count = endpoints.len();
-    for (url, result) in endpoints {
+    // Unlike other commands, this one exits with 1 for a malformed endpoint.
+    invocation.connection.config()?.urls()?;
+    let survey = diagnosis::ask(invocation, DiagnoseRequest::default()).await?;
+    let (count, mixed_clusters, mut unhealthy) = (survey.0.len(), survey.mixed_clusters(), 0);
+    for (url, result) in &survey.0 {
         unhealthy +=
-            usize::from(!result.as_ref().is_ok_and(|(_, status)| status.leader != 0 && status.errors.is_empty()));
+            usize::from(!result.as_ref().is_ok_and(|one| one.status.leader != 0 && one.status.errors.is_empty()));
         let (line, json) = match result {
-            Ok((client, status)) => {
-                // Prefer the leader, because below cluster version 0.5 a member reports only its own findings.
-                clients.push(((is_leader(&status), status.leader != 0), client));
-                describe(&url, status)
-            }
+            Ok(EndpointAnswer { status, .. }) => describe(url, status.clone()),
             Err(error) => (format!("{url} unknown: {error}"), json!({"endpoint": url, "errors": [error.to_string()]})),
         };
         invocation.print([line.trim_end()], json)?;
     }
     let mut verdict = Verdict::Healthy;
-    if let Some((_, client)) = clients.iter().max_by_key(|(rank, _)| *rank) {
-        match diagnosis::diagnose(client, DiagnoseRequest::default()).await {
-            Ok(found) => {
-                verdict = found.verdict();
-                if invocation.format == OutputFormat::Simple {
-                    note(&format!("\n{}", diagnosis::lines(&found).join("\n")));
-                }
+    match diagnosis::conclude(survey) {
+        Ok((by, found)) => {
+            verdict = found.verdict();
+            if invocation.format == OutputFormat::Simple {
+                note(&format!("\n{}", diagnosis::lines(&found, by).join("\n")));
             }
-            Err(error) if error.reason() == Reason::Unsupported || unhealthy > 0 => {}
-            // Any trusted certificate may read the status of the endpoints, but only a user may read the diagnosis.
-            Err(error) if diagnosis::needs_user(&error) => {
-                note(&format!("warning: only the endpoints were checked, because {}", diagnosis::USER_REQUIRED));
-            }
-            Err(error) => return Err(error).context("cannot diagnose the cluster"),
         }
+        Err(error) if error.reason() == Reason::Unsupported || unhealthy > 0 => {}
+        // Any trusted certificate may read the status of the endpoints, but only a user may read the diagnosis.
+        Err(error) if diagnosis::needs_user(&error) => {
+            note(&format!("warning: only the endpoints were checked, because {}", diagnosis::USER_REQUIRED));
+        }
+        Err(error) => return Err(error).context("cannot diagnose the cluster"),
+    }
+    if let Some(mixed) = mixed_clusters {
+        bail!(mixed);
     }
     ensure!(unhealthy == 0, "{unhealthy} of {count} endpoints are unhealthy");
     require_healthy(verdict)

@@ -152,13 +152,25 @@ impl ConnectionArgs {
         all.into_iter().filter_map(|(name, value)| Some((name, given(value)?))).collect()
     }
 
-    pub async fn connect(&self) -> Result<Connection> {
+    /// Like [`ConnectionArgs::config`], but a malformed endpoint is a usage error.
+    pub(crate) fn checked_config(&self) -> Result<ClientConfig> {
         let config = self.config()?;
         if !config.endpoints.is_empty() {
             let endpoints = config.endpoints.clone();
             ClientConfig { endpoints, ..ClientConfig::default() }.urls().map_err(UsageError::new)?;
         }
-        let connection = Connection::open(config).await?;
+        Ok(config)
+    }
+
+    pub(crate) fn timeout(&self) -> Result<Option<Duration>, UsageError> {
+        duration("command-timeout", &self.command_timeout)
+    }
+
+    pub async fn connect(&self) -> Result<Connection> {
+        self.with_actor(Connection::open(self.checked_config()?).await?)
+    }
+
+    pub(crate) fn with_actor(&self, connection: Connection) -> Result<Connection> {
         let Some(actor) = &self.actor else { return Ok(connection) };
         let actor: AsciiMetadataValue = actor.as_bytes().escape_ascii().to_string().parse()?;
         Ok(connection.layer(InterceptorLayer::new(move |mut request: tonic::Request<()>| {
@@ -170,7 +182,7 @@ impl ConnectionArgs {
 
     /// Connects and returns a client whose timeout is `--command-timeout`.
     pub async fn client(&self) -> Result<Client> {
-        let timeout = duration("command-timeout", &self.command_timeout)?;
+        let timeout = self.timeout()?;
         let client = Client::from(self.connect().await?);
         client.connection().limit_primary_wait(timeout.unwrap_or(PRIMARY_WAIT));
         Ok(timeout.map(|timeout| client.with_timeout(timeout)).unwrap_or(client))

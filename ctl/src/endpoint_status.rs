@@ -15,13 +15,6 @@ pub(crate) async fn ask(config: &ClientConfig, url: &str) -> EndpointStatus {
     Ok((client, status))
 }
 
-/// Asks all endpoints of `config` at the same time.
-pub(crate) async fn ask_each(config: &ClientConfig) -> Result<Vec<(String, EndpointStatus)>> {
-    let urls = config.urls()?;
-    let results = futures::future::join_all(urls.iter().map(|url| ask(config, url))).await;
-    Ok(urls.into_iter().zip(results).collect())
-}
-
 pub(crate) fn is_leader(status: &pb::StatusResponse) -> bool {
     status.header.is_some_and(|header| header.member_id == status.leader)
 }

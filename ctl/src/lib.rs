@@ -30,6 +30,7 @@ mod register;
 pub mod replica;
 mod settings;
 mod status_listener;
+mod survey;
 mod tx;
 mod undo;
 mod usage;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::Kv;
+use crate::history::{Kv, as_json, syntax_problem};
 
 /// One acknowledged put.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -23,18 +23,24 @@ pub struct Ack {
 pub enum AckProblem {
     #[error("line {line} of the acknowledgements is malformed: {problem}")]
     Malformed { line: usize, problem: String },
-    #[error("{ack:?} was acknowledged, but the key is gone: a lost write")]
+    #[error("{ack} was acknowledged, but the key is gone: a lost write")]
     Lost { ack: Ack },
-    #[error("{ack:?} was acknowledged, but the key is at the older revision {mod_revision}: a lost write")]
+    #[error("{ack} was acknowledged, but the key is at the older revision {mod_revision}: a lost write")]
     RolledBack { ack: Ack, mod_revision: i64 },
-    #[error("{ack:?} was acknowledged, but the key holds {value:?} at that revision")]
+    #[error("{ack} was acknowledged, but the key holds {value:?} at that revision")]
     OtherValue { ack: Ack, value: String },
     #[error(
-        "{ack:?} was acknowledged, but the key is at the later revision {mod_revision}: a single put was applied twice"
+        "{ack} was acknowledged, but the key is at the later revision {mod_revision}: a single put was applied twice"
     )]
     WrittenAgain { ack: Ack, mod_revision: i64 },
-    #[error("{ack:?} was acknowledged after a write at revision {before}, but the revision did not increase")]
+    #[error("{ack} was acknowledged after a write at revision {before}, but the revision did not increase")]
     RevisionWentBack { ack: Ack, before: i64 },
+}
+
+impl std::fmt::Display for Ack {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&as_json(self))
+    }
 }
 
 impl Ack {
@@ -52,7 +58,8 @@ impl Ack {
 /// Returns [`AckProblem::Malformed`] for any invalid line, except for a torn last line.
 pub fn parse(text: &str) -> Result<Vec<Ack>, AckProblem> {
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
-    let malformed = |at: usize, e: &serde_json::Error| AckProblem::Malformed { line: at + 1, problem: e.to_string() };
+    let malformed =
+        |at: usize, e: &serde_json::Error| AckProblem::Malformed { line: at + 1, problem: syntax_problem(e) };
     whole.lines().enumerate().map(|(at, line)| serde_json::from_str(line).map_err(|e| malformed(at, &e))).collect()
 }
 

@@ -256,6 +256,16 @@ pub struct History {
     pub watches: Vec<WatchLog>,
 }
 
+/// Shows a value in a message as it appears in a history file.
+pub(crate) fn as_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("all map keys in a history are strings")
+}
+
+/// Describes an error in a single line of JSON, without the parser's line number, which is always 1.
+pub(crate) fn syntax_problem(error: &serde_json::Error) -> String {
+    error.to_string().replace(" at line 1 column ", " at column ")
+}
+
 /// A malformed line in a history.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("line {line}: {problem}")]
@@ -274,7 +284,7 @@ impl History {
         let mut calls = BTreeMap::new();
         for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
             let error = |problem: String| HistoryError { line: at + 1, problem };
-            let line = serde_json::from_str(line).map_err(|e| error(e.to_string()))?;
+            let line = serde_json::from_str(line).map_err(|e| error(syntax_problem(&e)))?;
             history.add(line, &mut calls).map_err(|problem| error(problem.to_owned()))?;
         }
         history.settle_order();

@@ -1,6 +1,6 @@
 //! Runs all checks on a history and summarizes them, for `quorate-audit` and `quoratectl check-history`.
 
-use crate::history::Kv;
+use crate::history::{Kv, syntax_problem};
 use crate::search::{self, Verdict};
 use crate::strict::{self, Violation};
 use crate::{History, acks, fences, watch_rules};
@@ -35,7 +35,12 @@ pub fn check_history(reader: FileReader, path: &str, fenced_key: Option<&str>) -
         None => String::new(),
     };
     let second = interpret_search(&search::check(&history))?;
-    Ok(format!("{covered:?}\n{events} watch events\n{fenced}exhaustive search: {second}"))
+    let strict::Covered { writes, reads, settled_executed, settled_absent, refused } = covered;
+    let calls = format!(
+        "{writes} writes, {reads} reads, {refused} refused calls; of the calls with an unknown outcome, \
+         {settled_executed} were executed and {settled_absent} changed nothing"
+    );
+    Ok(format!("{calls}\n{events} watch events\n{fenced}exhaustive search: {second}"))
 }
 
 /// Classifies a failed check. An incomplete history is not evidence of a violation.
@@ -60,8 +65,11 @@ fn interpret_search(verdict: &Verdict) -> Result<String, CheckFailure> {
 pub fn check_acks(reader: FileReader, acks_path: &str, stored_path: &str) -> Result<String, CheckFailure> {
     let acked =
         acks::parse(&read(reader, acks_path)?).map_err(|e| CheckFailure::CannotJudge(format!("{acks_path}: {e}")))?;
-    let stored: Result<Vec<Kv>, _> = read(reader, stored_path)?.lines().map(serde_json::from_str).collect();
-    let stored = stored.map_err(|e| CheckFailure::CannotJudge(format!("{stored_path}: {e}")))?;
+    let parse = |(at, line): (usize, &str)| {
+        serde_json::from_str::<Kv>(line)
+            .map_err(|e| CheckFailure::CannotJudge(format!("{stored_path}: line {}: {}", at + 1, syntax_problem(&e))))
+    };
+    let stored = read(reader, stored_path)?.lines().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
     match acks::check(&acked, &stored) {
         Ok(keys) => Ok(format!("{} acknowledged writes to {keys} keys are all there", acked.len())),
         Err(problems) => Err(CheckFailure::Broken(problems.iter().map(|p| format!("{p}\n")).collect())),
@@ -84,6 +92,14 @@ mod tests {
             Err(CheckFailure::CannotJudge(reason)) => Some(reason),
             Ok(_) | Err(CheckFailure::Broken(_)) => None,
         }
+    }
+
+    #[test]
+    fn messages_name_one_line_and_show_values_as_json() {
+        let reason = refusal(&format!("{HISTORY},"), None).unwrap();
+        assert!(reason.contains("line 4: trailing characters at column"), "{reason}");
+        let checked = check_history(|text| Ok(text.to_owned()), &HISTORY.replacen("7 40", "8", 1), None);
+        assert!(matches!(checked, Err(CheckFailure::Broken(why)) if why.contains(r#""value":"8""#)));
     }
 
     #[test]

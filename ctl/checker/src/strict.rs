@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Answer, Call, History, KeyChange, Operation, Outcome, in_range};
+use crate::history::{Answer, Call, History, KeyChange, Operation, Outcome, as_json, in_range};
 use crate::model::{Evaluated, Model};
 
 /// Why a history fails the check. Calls are identified by their IDs.
@@ -32,17 +32,18 @@ pub enum Violation {
     #[error("calls {first} and {second} both got revision {revision} for their write")]
     TwoWriters { revision: i64, first: u64, second: u64 },
     #[error(
-        "no call accounts for revision {revision}: {changes:?} (a write was applied twice, applied although refused, or \
-     never sent)"
+        "no call accounts for revision {revision}: {} (a write was applied twice, applied although refused, or \
+     never sent)",
+        as_json(.changes)
     )]
     NoWriter { revision: i64, changes: Vec<KeyChange> },
     #[error(
         "call {id} was acknowledged at revision {revision}, but the history ends at {final_revision}: a lost write"
     )]
     LostWrite { id: u64, revision: i64, final_revision: i64 },
-    #[error("call {id} was acknowledged at revision {revision}, which holds {found:?} instead of {wanted:?}")]
+    #[error("call {id} was acknowledged at revision {revision}, which holds {} instead of {}", as_json(.found), as_json(.wanted))]
     OtherWrite { id: u64, revision: i64, wanted: Vec<KeyChange>, found: Vec<KeyChange> },
-    #[error("call {id} returned {got:?}, but the correct result at revision {revision} is {wanted:?}")]
+    #[error("call {id} returned {}, but the correct result at revision {revision} is {}", as_json(.got), as_json(.wanted))]
     WrongAnswer { id: u64, revision: i64, wanted: Answer, got: Answer },
     #[error("call {id} returned revision {revision}, outside of the history, which covers revisions {first} to {last}")]
     OutsideHistory { id: u64, revision: i64, first: i64, last: i64 },

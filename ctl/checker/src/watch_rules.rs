@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::history::{History, KeyChange, WatchLog, in_range};
+use crate::history::{History, KeyChange, WatchLog, as_json, in_range};
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("watch {id} is not {promise}: {detail}")]
@@ -121,9 +121,11 @@ fn atomic(watch: &WatchLog) -> Result<(), Broken> {
 fn truthful(watch: &WatchLog, wanted: &[&KeyChange]) -> Result<(), Broken> {
     let known: BTreeSet<&KeyChange> = wanted.iter().copied().collect();
     match events(watch).find(|event| !known.contains(event)) {
-        Some(event) => {
-            Err(broken(watch, Promise::Truthful, format!("{event:?} did not happen, or does not match the watch")))
-        }
+        Some(event) => Err(broken(
+            watch,
+            Promise::Truthful,
+            format!("{} did not happen, or does not match the watch", as_json(event)),
+        )),
         None => Ok(()),
     }
 }
@@ -131,7 +133,7 @@ fn truthful(watch: &WatchLog, wanted: &[&KeyChange]) -> Result<(), Broken> {
 fn resumable(watch: &WatchLog, wanted: &[&KeyChange]) -> Result<(), Broken> {
     match (events(watch).next(), wanted.first()) {
         (Some(got), Some(first)) if got.revision > first.revision => {
-            let detail = format!("asked to start at {}, it skips {first:?}", watch.start_revision);
+            let detail = format!("asked to start at {}, it skips {}", watch.start_revision, as_json(first));
             Err(broken(watch, Promise::Resumable, detail))
         }
         (Some(_) | None, Some(_) | None) => Ok(()),
@@ -142,7 +144,7 @@ fn reliable(watch: &WatchLog, wanted: &[&KeyChange]) -> Result<(), Broken> {
     let Some(horizon) = events(watch).last().map(|event| event.revision) else { return Ok(()) };
     let got: BTreeSet<&KeyChange> = events(watch).collect();
     match wanted.iter().find(|change| change.revision <= horizon && !got.contains(*change)) {
-        Some(missing) => Err(broken(watch, Promise::Reliable, format!("{missing:?} is missing"))),
+        Some(missing) => Err(broken(watch, Promise::Reliable, format!("{} is missing", as_json(missing)))),
         None => Ok(()),
     }
 }
@@ -152,7 +154,7 @@ fn bookmarkable(watch: &WatchLog, wanted: &[&KeyChange]) -> Result<(), Broken> {
     let mut received = 0;
     for batch in &watch.batches {
         if let Some(late) = batch.events.iter().find(|event| event.revision <= bookmark) {
-            let detail = format!("{late:?} comes after progress to {bookmark}");
+            let detail = format!("{} comes after progress to {bookmark}", as_json(late));
             return Err(broken(watch, Promise::Bookmarkable, detail));
         }
         received += batch.events.len();

@@ -39,6 +39,7 @@ use crate::system::memory::budget::CONNECTION_BYTES;
 use crate::system::port::PortKind;
 use crate::system::tasks;
 use crate::tls::{self, AcceptGate, Listener, Mode, Tls};
+use crate::transport::Local;
 
 use etcd::cluster;
 pub(crate) use etcd::cluster::add_voter;
@@ -97,7 +98,9 @@ pub struct Options {
     /// Whether the program runs as `etcd`. Tools such as kubeadm then use `/readyz` as a startup probe, and kill a
     /// member that keeps failing it, so slowness alone must not fail it.
     pub is_named_etcd: bool,
+    pub compacts_automatically: bool,
     pub(crate) request_logs: RequestLogs,
+    replay: request::logged_state::ReplayCache,
     #[cfg(feature = "spans")]
     spans: Option<Arc<monitoring::spans::SpanWriter>>,
 }
@@ -106,6 +109,7 @@ impl Options {
     pub(crate) fn from_args(args: &Args, request_logs: RequestLogs) -> Result<Options> {
         Ok(Options {
             request_logs,
+            replay: Arc::default(),
             #[cfg(feature = "spans")]
             spans: monitoring::spans::SpanWriter::start(&args.logging.tracing, &args.name)?.map(Arc::new),
             data_dir: args.data_dir.clone(),
@@ -119,6 +123,7 @@ impl Options {
             authenticator: Arc::new(Authenticator::open(&args.auth)?),
             has_operator: args.has_operator(),
             is_named_etcd: args.is_named_etcd,
+            compacts_automatically: args.compaction.retention()?.is_some(),
         })
     }
 
@@ -139,6 +144,7 @@ pub struct Services {
     pub registers: Registers,
     pub holds: VoteHoldService,
     pub load: Arc<LoadService>,
+    pub(crate) local: Arc<Local>,
 }
 
 /// Whether a learner may serve a call. A learner serves only calls that ask for its local state.
@@ -154,7 +160,7 @@ fn is_learner(status: &NodeStatus) -> bool {
 
 /// Serves until a listener fails, or until the member is stopping and the last client has disconnected.
 pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tls, listeners: Listeners) -> Result<()> {
-    let shared = handle.shared.clone();
+    let (shared, local) = (handle.shared.clone(), services.local.clone());
     let connections = listeners.connections;
     let wiring = Wiring::new(handle, services, options, tls.clone(), connections.clone());
     let Wiring { handle, options, monitoring, transactions, load, .. } = &wiring;
@@ -183,7 +189,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     ] {
         for (socket, mode) in sockets {
             tracing::info!(address = %socket, tls = mode.name(), "serving {what}; {VERSION}, as etcd {ETCD_VERSION}");
-            let (routes, shared) = (routes.clone(), shared.clone());
+            let (routes, shared, local) = (routes.clone(), shared.clone(), local.clone());
             let is_for_clients = port == PortKind::Client;
             // Only calls on the client port are counted in the exported metrics.
             let calls = if is_for_clients { monitoring.calls.clone() } else { Arc::default() };
@@ -191,7 +197,7 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
             let (gateway, recorder, port_call) =
                 (gateway.clone(), recorder.clone(), Arc::new(wiring.call(&caller, ())));
             let kv = is_for_clients.then(|| wiring.kv_service(&Caller::Anonymous));
-            let routes = Gated { routes, kv, calls, handle: handle.clone(), gateway, recorder, port, port_call };
+            let routes = Gated { routes, kv, calls, handle: handle.clone(), gateway, recorder, port, port_call, local };
             let accept_gate = if is_for_clients { accept_gate.clone() } else { AcceptGate::open() };
             let incoming = tls::incoming(
                 socket,

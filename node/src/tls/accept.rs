@@ -1,7 +1,7 @@
 //! Accepts connections and detects TLS from their first bytes.
 //!
 //! A handshake may take 10 s, and its connection can be evicted like any anonymous connection. Members log why they
-//! reject a connection, at most 20 times in 10 s.
+//! reject a connection, once for each host and cause.
 
 use std::io;
 use std::sync::Arc;
@@ -30,6 +30,11 @@ const PROBE_FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
 /// The number of bytes needed to distinguish TLS from other protocols.
 const DETECTION_BYTES: usize = 3;
+
+/// A connection for a diagnosis waits this long for a starting member, which is enough for a normal start.
+const DIAGNOSIS_DELAY: Duration = Duration::from_millis(300);
+/// The mark of such a connection is within this many bytes.
+const GREETING_BYTES_MAX: usize = 2048;
 
 /// Whether the bytes start a TLS handshake record with version 3.x. No HTTP request starts with these bytes. A plain peer connection
 /// cannot start with them either, because it starts with the length of a hello frame, which is below 64 KiB.
@@ -139,8 +144,35 @@ async fn is_probe(stream: &TcpStream) -> bool {
     true
 }
 
-/// Delays new connections until the member is ready to serve. Plain HTTP/1 connections are not delayed, so that health probes are
-/// answered.
+/// Whether the first bytes of a connection have the mark of the Rust client's `Connection::open_for_diagnosis`: an
+/// additional ALPN protocol, or without TLS a particular HTTP/2 window size. Returns `None` if more bytes are needed.
+///
+/// A header cannot serve as the mark, because other clients begin to use a connection as soon as the member answers its
+/// handshake. The mark grants no access.
+fn has_diagnosis_mark(bytes: &[u8]) -> Option<bool> {
+    let (length_at, start, mark): (usize, usize, &[u8]) = match *bytes.first()? {
+        0x16 => (3, 5, b"quorate-diagnosis"),
+        // The SETTINGS frame follows a preface of 24 bytes.
+        _ => (25, 33, &[0, 4, 0x00, 0x20, 0x51, 0x44]),
+    };
+    let length = u16::from_be_bytes(*bytes.get(length_at..)?.first_chunk()?);
+    let content = bytes.get(start..GREETING_BYTES_MAX.min(start + usize::from(length)))?;
+    Some(content.windows(mark.len()).any(|window| window == mark))
+}
+
+async fn is_for_diagnosis(stream: &TcpStream) -> bool {
+    loop {
+        tokio::time::sleep(DIAGNOSIS_DELAY).await;
+        let mut bytes = vec![0; GREETING_BYTES_MAX];
+        let Ok(seen @ 1..) = stream.peek(&mut bytes).await else { return false };
+        if let Some(has_mark) = has_diagnosis_mark(&bytes[..seen]) {
+            return has_mark;
+        }
+    }
+}
+
+/// Delays new connections until the member is ready to serve. Plain HTTP/1 connections are not delayed, so that health
+/// probes are answered, and connections for a diagnosis only briefly.
 #[derive(Clone, Debug)]
 pub(crate) struct AcceptGate(watch::Receiver<bool>);
 
@@ -160,7 +192,7 @@ impl AcceptGate {
             let _ = self.0.wait_for(|is_open| *is_open).await;
         };
         let is_probe = async {
-            if !is_probe(stream).await {
+            if !is_probe(stream).await && !Box::pin(is_for_diagnosis(stream)).await {
                 std::future::pending().await
             }
         };
@@ -302,6 +334,14 @@ mod tests {
         let probe = said(b"GET /livez HTTP/1.1\r\n").await;
         let mut next = async || served.next().await.expect("served").expect("a connection").origin.address;
         assert_eq!(next().await, ClientAddress::Tcp(probe.local_addr().expect("connected")));
+        for greeting in [
+            &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\x20\x51\x44"[..],
+            b"\x16\x03\x01\0\x11quorate-diagnosis",
+        ] {
+            assert_eq!(has_diagnosis_mark(greeting), Some(true));
+            assert!((0..greeting.len()).all(|length| has_diagnosis_mark(&greeting[..length]).is_none()));
+            assert_eq!(has_diagnosis_mark(&[&greeting[..greeting.len() - 1], &[0]].concat()), Some(false));
+        }
         drop(silent);
         handle.send_replace(true);
         assert_eq!(next().await, ClientAddress::Tcp(client.local_addr().expect("connected")));

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use quorate_datadir::durable_file::write_durably;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -18,13 +18,35 @@ use time::{Duration, OffsetDateTime};
 use super::files::Paths;
 use super::{Facts, unix_seconds};
 
-const RENEW_BEFORE: Duration = Duration::days(30);
+/// Earlier than the finding `CertificateExpiring`, which begins 30 days before the expiry.
+const RENEW_BEFORE: Duration = Duration::days(32);
+
+/// What is needed to issue the certificate of one listener group.
+pub(super) struct SelfSigner {
+    pub dir: PathBuf,
+    pub prefix: &'static str,
+    pub urls: Vec<String>,
+    pub years: u16,
+}
+
+impl SelfSigner {
+    pub(super) fn provide(&self) -> Result<Paths> {
+        provide(&self.dir, self.prefix, &self.urls, self.years).with_context(|| {
+            format!("--{}auto-tls: cannot create a certificate in {}", self.prefix, self.dir.display())
+        })
+    }
+}
+
+/// Whether the certificate expires soon, or is not valid yet because the clock was set back.
+pub(super) fn needs_renewal(facts: &Facts) -> bool {
+    !(facts.not_before..facts.not_after - RENEW_BEFORE.whole_seconds()).contains(&unix_seconds())
+}
 
 /// Returns the certificate in `dir`. Issues a new certificate if the existing certificate is missing, expires soon, or does not cover
 /// every host in `urls`.
-pub(super) fn provide(dir: &Path, prefix: &'static str, urls: &[&String], years: u16) -> Result<Paths> {
+fn provide(dir: &Path, prefix: &'static str, urls: &[String], years: u16) -> Result<Paths> {
     let paths = Paths { prefix, cert: dir.join("cert.pem"), key: dir.join("key.pem"), trusted: None, additional: None };
-    let host = |url: &&String| match url.parse::<http::Uri>() {
+    let host = |url: &String| match url.parse::<http::Uri>() {
         _ if url.starts_with("unixs:///") => Some("localhost".to_owned()),
         uri => Some(uri.ok()?.host()?.trim_matches(['[', ']']).to_owned()),
     };
@@ -46,7 +68,7 @@ pub(super) fn provide(dir: &Path, prefix: &'static str, urls: &[&String], years:
 
 fn check(path: &Path, hosts: &BTreeSet<String>) -> Result<()> {
     let certificate = CertificateDer::from_pem_file(path)?;
-    anyhow::ensure!(Facts::of(&certificate)?.not_after > unix_seconds() + RENEW_BEFORE.whole_seconds());
+    anyhow::ensure!(!needs_renewal(&Facts::of(&certificate)?));
     let parsed = ParsedCertificate::try_from(&certificate)?;
     for host in hosts {
         rustls::client::verify_server_name(&parsed, &ServerName::try_from(host.as_str())?)?;

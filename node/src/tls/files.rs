@@ -16,6 +16,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::automatic::UnverifiedPeers;
+use super::expiry::{self, CertificateDates, CertificateUse};
 use super::protocols::TlsProtocols;
 use super::roles::{Called, Callers, Facts, Role, Rule};
 
@@ -87,6 +88,7 @@ pub(super) struct Loaded {
     pub chain: Vec<CertificateDer<'static>>,
     pub trusted: TrustStore,
     pub facts: Facts,
+    pub dates: Vec<CertificateDates>,
     /// The hexadecimal SHA-256 fingerprint of the leaf certificate. `trust_sha256` is the corresponding fingerprint of the trusted CAs.
     pub leaf_sha256: String,
     pub trust_sha256: String,
@@ -174,11 +176,29 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, protocols: &Tl
         client,
         callers,
         facts,
+        dates: dates(content, paths, &chain, &trusted)?,
         leaf_sha256: sha256(&chain[..1]),
         trust_sha256: sha256(&trusted),
         chain,
         trusted: roots,
     })
+}
+
+fn dates(
+    content: &Content,
+    paths: &Paths,
+    chain: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Result<Vec<CertificateDates>> {
+    let trusted_file = paths.trusted.as_ref().map(|path| paths.named("trusted-ca-file", path)).unwrap_or_default();
+    let now = super::unix_seconds();
+    let mut all = expiry::of_chain((chain, &paths.named("cert-file", &paths.cert)), (trusted, &trusted_file));
+    all.extend(expiry::of_bundle(trusted, &trusted_file, CertificateUse::Required, now));
+    if let (Some(pem), Some(path)) = (&content.additional, &paths.additional) {
+        let file = paths.named(ADDITIONAL, path);
+        all.extend(expiry::of_bundle(&certificates(pem, &file)?, &file, CertificateUse::Optional, now));
+    }
+    Ok(all)
 }
 
 fn dialling(

@@ -7,16 +7,20 @@
 mod accept;
 mod args;
 mod automatic;
+mod expiry;
 mod files;
 mod listener;
 mod participants;
 mod protocols;
+mod rejections;
 mod revocation;
 mod roles;
+mod self_check;
 mod served;
 mod stream;
 mod upgrade;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,28 +31,33 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use arc_swap::ArcSwapOption;
 use clap::ValueEnum;
+use quorate_process::locked;
 use rustls::pki_types::{ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 pub(crate) use accept::{AcceptGate, AcceptedConnections, incoming, is_silence};
 pub use args::TlsArgs;
+use automatic::SelfSigner;
+pub use expiry::{CertificateDates, CertificateUse};
 use files::{Content, Loaded, Paths};
 pub(crate) use listener::ClientAddress;
 pub use listener::Listener;
 pub(crate) use participants::{CallRights, Participants, check_participant};
 use protocols::TlsProtocols;
 pub use protocols::Version;
+use rejections::RejectionWarnings;
 use revocation::RevocationList;
 pub use roles::{Facts, Role, Rule, Wrong};
+pub use self_check::CertificateFacts;
+use self_check::SelfCheck;
 pub(crate) use served::{ConnectionOrigin, IdleExemption, SILENCE_MAX, Served};
 pub(crate) use stream::Stream;
 
 /// How often the certificate files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// At most this many rejected connections are logged as warnings per interval. The rest are logged at debug level.
-const REJECTION_WARNINGS_MAX: u32 = 20;
-const REJECTION_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause between attempts to renew a self-signed certificate.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
 /// Warn when a certificate expires within this time.
 const ENDS_SOON_SECONDS: i64 = 24 * 3600;
 
@@ -89,7 +98,9 @@ pub struct ListenerGroup {
     pub reload_failures: AtomicU64,
     /// The number of connections rejected during the handshake.
     pub refused: AtomicU64,
-    rejection_warnings: Mutex<(Option<Instant>, u32)>,
+    rejection_warnings: Mutex<RejectionWarnings>,
+    self_check: Mutex<SelfCheck>,
+    self_signer: Option<SelfSigner>,
 }
 
 struct CertificateFiles {
@@ -106,7 +117,9 @@ struct Seen {
     used: Option<[u8; 32]>,
     unusable: Option<[u8; 32]>,
     is_unreadable: bool,
-    warned_of_end: Option<i64>,
+    /// The subject and expiry of each logged certificate, and whether it had expired.
+    warned_of_end: BTreeSet<(String, i64, bool)>,
+    renewed_at: Option<Instant>,
 }
 
 impl fmt::Debug for ListenerGroup {
@@ -137,6 +150,8 @@ impl ListenerGroup {
             reload_failures: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             rejection_warnings: Mutex::default(),
+            self_check: Mutex::default(),
+            self_signer: None,
         }
     }
 
@@ -169,8 +184,15 @@ impl ListenerGroup {
 
     fn reload_revocations(&self) {
         match self.revocations.as_ref().map_or(Ok(false), |list| list.reload()) {
-            Ok(has_changed) => _ = self.reloads.fetch_add(u64::from(has_changed), Ordering::Relaxed),
+            Ok(false) => {}
+            Ok(true) => {
+                self.reloads.fetch_add(1, Ordering::Relaxed);
+                let mut check = locked(&self.self_check);
+                check.revocations.set(None);
+                check.verified = None;
+            }
             Err(error) => {
+                locked(&self.self_check).revocations.set(Some(&error));
                 self.reload_failures.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(
                     listener_group = self.role.name(),
@@ -191,14 +213,38 @@ impl ListenerGroup {
         })
     }
 
+    fn refresh(&self) {
+        self.reload_revocations();
+        self.reload_if_changed();
+        self.renew_self_signed();
+        self.warn_of_end();
+    }
+
+    fn renew_self_signed(&self) {
+        let (Some(signer), Some(source), Some(loaded)) = (&self.self_signer, &self.source, self.loaded.load_full())
+        else {
+            return;
+        };
+        let is_due = automatic::needs_renewal(&loaded.facts) || locked(&self.self_check).files.is_set();
+        if !is_due || locked(&source.seen).renewed_at.is_some_and(|at| at.elapsed() < RENEWAL_PAUSE) {
+            return;
+        }
+        locked(&source.seen).renewed_at = Some(Instant::now());
+        match signer.provide() {
+            Ok(_) => self.reload_if_changed(),
+            Err(error) => tracing::warn!(listener_group = self.role.name(), "{error:#}"),
+        }
+    }
+
     /// Reloads the files if they have changed and are valid. Otherwise keeps the current certificate.
     fn reload_if_changed(&self) {
-        self.reload_revocations();
         let Some(source) = &self.source else { return };
         let mut seen = source.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let content = match Content::read(&source.paths) {
             Ok(content) => content,
             Err(error) => {
+                locked(&self.self_check).files.set(Some(&error));
+                seen.unusable = None;
                 if !std::mem::replace(&mut seen.is_unreadable, true) {
                     self.reload_failures.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(
@@ -223,7 +269,8 @@ impl ListenerGroup {
                         "took a new certificate"
                     );
                     self.loaded.store(Some(Arc::new(loaded)));
-                    (seen.used, seen.unusable) = (digest, None);
+                    seen.used = digest;
+                    locked(&self.self_check).verified = None;
                     self.reloads.fetch_add(1, Ordering::Relaxed);
                 }
                 Err(error) => {
@@ -232,49 +279,39 @@ impl ListenerGroup {
                         "reload failed, keeping the certificate in use unchanged: {error:#}"
                     );
                     seen.unusable = digest;
+                    locked(&self.self_check).files.set(Some(&error));
                     self.reload_failures.fetch_add(1, Ordering::Relaxed);
                 }
             }
         }
-        drop(seen);
-        self.warn_of_end();
+        if seen.used == digest {
+            seen.unusable = None;
+            locked(&self.self_check).files.set(None);
+        }
     }
 
-    /// Logs once when the certificate is about to expire, and once more when it has expired.
+    /// Logs once when a certificate is about to expire, and once more when it has expired.
     fn warn_of_end(&self) {
-        let (Some(source), Some(certificate_info)) = (&self.source, self.certificate_info()) else { return };
-        let left = certificate_info.not_after - unix_seconds();
-        let limit = match left {
-            ..0 => certificate_info.not_after,
-            0..ENDS_SOON_SECONDS => certificate_info.not_after - ENDS_SOON_SECONDS,
-            _ => return,
-        };
-        let mut seen = source.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if seen.warned_of_end.replace(limit) != Some(limit) {
-            let path = source.paths.cert.display();
+        let Some(files) = &self.source else { return };
+        let (listener_group, now, mut seen) = (self.role.name(), unix_seconds(), locked(&files.seen));
+        let earlier = std::mem::take(&mut seen.warned_of_end);
+        for CertificateDates { source, subject, not_after, .. } in self.dates() {
+            let (left, key) = (not_after - now, (subject.clone(), not_after, not_after < now));
+            if left >= ENDS_SOON_SECONDS || !seen.warned_of_end.insert(key.clone()) || earlier.contains(&key) {
+                continue;
+            }
+            let what = format!("the certificate {subject:?} in {source}");
             match left {
-                ..0 => tracing::error!(
-                    listener_group = self.role.name(),
-                    "the certificate in {path} has expired: renew it, no restart is needed"
-                ),
-                _ => tracing::warn!(
-                    listener_group = self.role.name(),
-                    "the certificate in {path} expires in {left} s: renew it, no restart is needed"
-                ),
+                ..0 => tracing::error!(listener_group, "{what} has expired: renew it, no restart is needed"),
+                _ => tracing::warn!(listener_group, "{what} expires in {left} s: renew it, no restart is needed"),
             }
         }
     }
 
-    /// Counts a rejected connection and logs it, subject to a rate limit.
+    /// Counts a rejected connection and logs it. A repetition is logged at debug level.
     pub(crate) fn log_rejection(&self, address: impl fmt::Display, why: &str) {
         self.refused.fetch_add(1, Ordering::Relaxed);
-        let mut rejection_warnings = self.rejection_warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, warnings) = &mut *rejection_warnings;
-        if since.is_none_or(|since| since.elapsed() >= REJECTION_WARNING_INTERVAL) {
-            (*since, *warnings) = (Some(Instant::now()), 0);
-        }
-        *warnings = warnings.saturating_add(1);
-        if *warnings <= REJECTION_WARNINGS_MAX {
+        if locked(&self.rejection_warnings).is_due(&address.to_string(), why, Instant::now()) {
             tracing::warn!(listener_group = self.role.name(), %address, "refused a connection: {why}");
         } else {
             tracing::debug!(listener_group = self.role.name(), %address, "refused a connection: {why}");
@@ -356,7 +393,7 @@ struct SelfSigning<'a> {
 }
 
 impl Flags<'_> {
-    fn self_signed(&self, automatic: &SelfSigning<'_>, has_cluster: bool) -> Result<Paths> {
+    fn self_signed(&self, automatic: &SelfSigning<'_>, has_cluster: bool) -> Result<SelfSigner> {
         let (prefix, years) = (self.prefix, automatic.years);
         ensure!(
             self.trusted.is_none() && !self.asks_for_certificates && self.common_names.is_empty() && !has_cluster,
@@ -366,8 +403,8 @@ impl Flags<'_> {
         ensure!((1..=1000).contains(&years), "--self-signed-cert-validity is {years}: give 1 to 1000 years");
         tracing::warn!("--{prefix}auto-tls encrypts {} connections, but does not authenticate them", self.role.name());
         let dir = automatic.data_dir.join("fixtures").join(self.role.name());
-        automatic::provide(&dir, prefix, &[&self.urls[..], &automatic.advertised].concat(), years)
-            .with_context(|| format!("--{prefix}auto-tls: cannot create a certificate in {}", dir.display()))
+        let urls = self.urls.iter().chain(&automatic.advertised).map(|url| (*url).clone()).collect();
+        Ok(SelfSigner { dir, prefix, urls, years })
     }
 
     fn open(&self, cluster: Option<&String>, participants: &Arc<Participants>) -> Result<ListenerGroup> {
@@ -392,12 +429,9 @@ impl Flags<'_> {
             (Some(cert), Some(key)) => (cert, key),
             (None, None) if !uses_tls => return Ok(ListenerGroup::plain(self.role)),
             (None, None) if let Some(automatic) = self.automatic => {
-                return ListenerGroup::open(
-                    rule,
-                    first,
-                    self.self_signed(automatic, cluster.is_some())?,
-                    self.protocols.clone(),
-                );
+                let signer = self.self_signed(automatic, cluster.is_some())?;
+                let group = ListenerGroup::open(rule, first, signer.provide()?, self.protocols.clone())?;
+                return Ok(ListenerGroup { self_signer: Some(signer), ..group });
             }
             (None, None) => {
                 bail!("the {} port uses TLS: set --{prefix}cert-file and --{prefix}key-file", self.role.name())
@@ -505,7 +539,7 @@ impl Tls {
             tokio::time::sleep(POLL_INTERVAL).await;
             let tls = self.clone();
             let reloading = tokio::task::spawn_blocking(move || {
-                tls.groups().into_iter().for_each(|listener_group| listener_group.reload_if_changed())
+                tls.groups().into_iter().for_each(|listener_group| listener_group.refresh())
             });
             if reloading.await.is_err() {
                 tracing::error!("the certificate reload task panicked; the previous certificates stay in use");

@@ -20,6 +20,7 @@ use rustls::server::danger::ClientCertVerifier;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::expiry::{self, CertificateDates, CertificateUse};
 use super::protocols::TlsProtocols;
 use super::roles::{Called, Role, Rule};
 use super::{ListenerGroup, Stream};
@@ -56,6 +57,7 @@ struct Participant {
     members: Rule,
     callers: ClientVerifier,
     called: Arc<Called>,
+    dates: Vec<CertificateDates>,
     /// The participant's name. Each connection holds a weak reference to this value. A connection therefore keeps its rights when the
     /// participant's CAs are rotated, and loses them when the participant is removed.
     stands: Arc<str>,
@@ -77,6 +79,8 @@ impl Participant {
             "found {} CA certificates after the cluster name: give 1 to {CAS_MAX}, in PEM format",
             cas.len()
         );
+        let source = format!("the setting participant-tls/{name}");
+        let dates = expiry::of_bundle(&cas, &source, CertificateUse::Optional, super::unix_seconds());
         let trusted = TrustStore::new(cas).context("invalid CA certificate")?;
         let rule =
             |role| Rule { role, cluster: Some(cluster.to_owned()), common_names: Vec::new(), participants: None };
@@ -84,6 +88,7 @@ impl Participant {
             members: rule(Role::Peer),
             callers: ClientVerifier::new(trusted.clone()),
             called: Arc::new(Called::new(trusted, rule(Role::Server))),
+            dates,
             stands: name.into(),
         })
     }
@@ -146,6 +151,12 @@ impl Participants {
         let all = self.0.load();
         let found = all.by_name.values().find(|participant| participant.vouches_for(leaf, chain, now))?;
         Some(CallRights::Participant(Arc::downgrade(&found.stands)))
+    }
+
+    /// The participants' CAs whose expiry matters at `now`.
+    pub(super) fn dates(&self, now: i64) -> Vec<CertificateDates> {
+        let known = self.0.load();
+        known.by_name.values().flat_map(|one| &one.dates).filter(|one| now <= one.matters_until).cloned().collect()
     }
 
     /// Whether the participant `name` has TLS settings.

@@ -28,12 +28,30 @@ const STAGGER: Duration = Duration::from_millis(250);
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 
+/// A starting member recognizes a plain-text connection for a diagnosis by this window size.
+const DIAGNOSIS_STREAM_WINDOW: u32 = 0x0020_5144;
+
+/// The configuration of a connection, and its purpose.
+pub(super) struct DialOptions {
+    pub config: ClientConfig,
+    pub is_for_diagnosis: bool,
+}
+
+impl std::ops::Deref for DialOptions {
+    type Target = ClientConfig;
+
+    fn deref(&self) -> &ClientConfig {
+        &self.config
+    }
+}
+
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 /// A connection to one member.
 pub(super) struct MemberLink {
     sender: http2::SendRequest<Body>,
+    is_for_diagnosis: bool,
     pub endpoint: Uri,
     pub config: Arc<LoadedConfig>,
     /// The index of this member's endpoint in the round-robin order. It is not reduced modulo the number of endpoints.
@@ -48,7 +66,10 @@ impl MemberLink {
         self.sender.is_closed()
     }
 
-    pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>> {
+    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>> {
+        if self.is_for_diagnosis {
+            request.headers_mut().insert("x-quorate-diagnosis", http::HeaderValue::from_static("true"));
+        }
         send(&self.sender, &self.endpoint, request).await
     }
 }
@@ -69,10 +90,12 @@ async fn send(sender: &http2::SendRequest<Body>, endpoint: &Uri, mut request: Re
 
 /// Connects to the first endpoint that responds and passes `probe`, starting at index `next`. Sets `next` to the index after that
 /// endpoint.
-pub(super) async fn any(options: &ClientConfig, next: &mut usize, probe: Option<&QuorumProbe>) -> Result<MemberLink> {
+pub(super) async fn any(options: &DialOptions, next: &mut usize, probe: Option<&QuorumProbe>) -> Result<MemberLink> {
     let config = Arc::new(options.load()?);
     let uses_tls = config.endpoints.iter().any(is_https);
-    let tls = uses_tls.then(|| super::tls::connector(&config, options.insecure_skip_verify)).transpose()?;
+    let tls = uses_tls
+        .then(|| super::tls::connector(&config, options.insecure_skip_verify, options.is_for_diagnosis))
+        .transpose()?;
     let mut untried = *next..*next + config.endpoints.len();
     // Advance the index before connecting, so that if this call is cancelled, the next call does not start at the same unresponsive
     // endpoint.
@@ -92,7 +115,7 @@ pub(super) async fn any(options: &ClientConfig, next: &mut usize, probe: Option<
             finished = attempts.next() => match finished {
                 Some((turn, endpoint, Ok(sender))) => {
                     *next = turn + 1;
-                    return Ok(MemberLink { sender, endpoint, config, turn, is_isolated: watch::Sender::new(false) });
+                    return Ok(MemberLink { sender, is_for_diagnosis: options.is_for_diagnosis, endpoint, config, turn, is_isolated: watch::Sender::new(false) });
                 }
                 Some((_, endpoint, Err(error))) => failures.push((url(&endpoint), error)),
                 None => break,
@@ -114,7 +137,7 @@ fn host(endpoint: &Uri) -> &str {
 }
 
 async fn one(
-    options: &ClientConfig,
+    options: &DialOptions,
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     round: usize,
@@ -133,7 +156,7 @@ async fn one(
 
 /// Tries all addresses of an endpoint, because a headless Service resolves to all members, including frozen and unreachable members.
 async fn any_address(
-    options: &ClientConfig,
+    options: &DialOptions,
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     addresses: Vec<SocketAddr>,
@@ -171,7 +194,7 @@ async fn any_address(
 }
 
 async fn one_address(
-    options: &ClientConfig,
+    options: &DialOptions,
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     address: SocketAddr,
@@ -197,7 +220,7 @@ async fn one_address(
 }
 
 async fn open_socket(
-    options: &ClientConfig,
+    options: &DialOptions,
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     address: SocketAddr,
@@ -235,7 +258,7 @@ async fn connect_unix(_: &str) -> Result<Box<dyn Socket>> {
 }
 
 async fn handshake(
-    options: &ClientConfig,
+    options: &DialOptions,
     endpoint: &Uri,
     socket: Box<dyn Socket>,
 ) -> Result<http2::SendRequest<Body>, tower::BoxError> {
@@ -243,7 +266,7 @@ async fn handshake(
         .timer(TokioTimer::new())
         .keep_alive_interval(options.keepalive_time)
         .keep_alive_timeout(options.keepalive_timeout)
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(if options.is_for_diagnosis { DIAGNOSIS_STREAM_WINDOW } else { STREAM_WINDOW })
         .initial_connection_window_size(CONNECTION_WINDOW)
         .handshake(TokioIo::new(socket))
         .await?;
@@ -294,7 +317,8 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = vec![silent.local_addr().unwrap(), other.local_addr().unwrap()];
-        let options = ClientConfig { keepalive_timeout: Duration::from_secs(600), ..ClientConfig::default() };
+        let config = ClientConfig { keepalive_timeout: Duration::from_secs(600), ..ClientConfig::default() };
+        let options = DialOptions { config, is_for_diagnosis: false };
         let endpoint = Uri::from_static("http://members:2379");
         let is_reached = tokio::select! {
             _ = any_address(&options, &endpoint, None, addresses, None) => false,

@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::dial::{self, MemberLink};
+use super::dial::{self, DialOptions, MemberLink};
 use super::probe::{self, QuorumProbe};
-use crate::{ClientConfig, Error, Outcome, Reason};
+use crate::{Error, Outcome, Reason};
 
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a probe may take before other members are tried.
@@ -50,7 +50,7 @@ impl Isolation {
 }
 
 /// Probes `link`. If its member is isolated, returns a link to a member that reaches a quorum.
-pub(super) async fn replacement(config: &ClientConfig, link: &MemberLink, probe: &QuorumProbe) -> Option<MemberLink> {
+pub(super) async fn replacement(config: &DialOptions, link: &MemberLink, probe: &QuorumProbe) -> Option<MemberLink> {
     let passes = async {
         while probe.run(|request| link.send(request)).await.is_err() {
             sleep(REPROBE_DELAY).await;

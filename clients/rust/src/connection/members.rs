@@ -14,19 +14,19 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::dial::{self, MemberLink};
+use super::dial::{self, DialOptions, MemberLink};
 use super::isolation::{self, Isolation, PROBE_INTERVAL};
 use super::probe::QuorumProbe;
 use super::unary;
 use crate::config::url;
-use crate::{ClientConfig, Error, Outcome, Reason, Result, locked};
+use crate::{Error, Outcome, Reason, Result, locked};
 
 /// `None` if there is no password or authentication is disabled.
 type AuthToken = Option<HeaderValue>;
 
 pub(super) struct MemberSelector {
     this: Weak<MemberSelector>,
-    config: ClientConfig,
+    config: DialOptions,
     link: watch::Sender<Option<Arc<MemberLink>>>,
     /// The auth token, or `None` if the client must log in. The token is kept when the connection changes, because logging in needs a
     /// leader.
@@ -38,7 +38,7 @@ pub(super) struct MemberSelector {
 }
 
 impl MemberSelector {
-    pub async fn open(config: ClientConfig) -> Result<Arc<MemberSelector>> {
+    pub async fn open(config: DialOptions) -> Result<Arc<MemberSelector>> {
         let mut next = 0;
         let link = dial::any(&config, &mut next, None).await?;
         let members = Arc::new_cyclic(|this| MemberSelector {

@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Layer, Service, ServiceExt};
 
+use self::dial::DialOptions;
 pub use self::isolation::Isolation;
 use self::members::MemberSelector;
 pub(crate) use self::unary::UnaryCall;
@@ -47,7 +48,13 @@ enum Route {
 impl Connection {
     /// Connects and logs in. If no endpoint responds, the error gives the cause for each endpoint.
     pub async fn open(config: ClientConfig) -> Result<Connection> {
-        Ok(Connection(Route::Members(MemberSelector::open(config).await?)))
+        Ok(Connection(Route::Members(MemberSelector::open(DialOptions { config, is_for_diagnosis: false }).await?)))
+    }
+
+    /// Like [`Connection::open`], for `Maintenance.Status` and the `Diagnostics` service. Members of release 0.6 or later
+    /// accept the connection and its login without waiting for a leader, also directly after their start and as learners.
+    pub async fn open_for_diagnosis(config: ClientConfig) -> Result<Connection> {
+        Ok(Connection(Route::Members(MemberSelector::open(DialOptions { config, is_for_diagnosis: true }).await?)))
     }
 
     /// Wraps the connection in a tower layer, which sees each attempt of each call. It does not see logins or the probes that detect

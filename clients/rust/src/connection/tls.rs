@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use crate::config::{LoadedConfig, LoadedPem};
 use crate::{Error, Result};
 
-pub(super) fn connector(config: &LoadedConfig, skip_verify: bool) -> Result<TlsConnector> {
+pub(super) fn connector(config: &LoadedConfig, skip_verify: bool, is_for_diagnosis: bool) -> Result<TlsConnector> {
     let provider = Arc::new(quorate_trust::provider());
     let trusted = match &config.ca {
         Some(ca) => TrustStore::default().with_bundle(certificates(ca)?),
@@ -30,6 +30,8 @@ pub(super) fn connector(config: &LoadedConfig, skip_verify: bool) -> Result<TlsC
         None => builder.with_no_client_auth(),
     };
     tls.alpn_protocols = vec![b"h2".to_vec()];
+    // No server selects this protocol, but a starting member recognizes the connection by it.
+    tls.alpn_protocols.extend(is_for_diagnosis.then(|| b"quorate-diagnosis".to_vec()));
     Ok(Arc::new(tls).into())
 }
 

@@ -69,6 +69,49 @@ fn a_certificate_that_names_no_user_can_check_the_endpoints() {
 }
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
+fn a_member_that_restarts_without_a_quorum_is_diagnosed_with_the_users_in_its_log() {
+    let mut cluster = Testbed::start(3, &["--bcrypt-cost=4"]);
+    let hold = format!("id=$({ROOT} lease grant 600) && {ROOT} put shop/job/$id x --lease $id");
+    check(&cluster, &[(USERS, 0, "enabled"), (&hold, 0, "OK")]);
+    cluster.members[0].kill();
+    cluster.members[1].freeze();
+    cluster.members[2].kill();
+    cluster.members[0].start();
+    finds(&cluster, &format!("{ROOT} status"), 1, &["NoQuorum", "unknown: "]);
+    let steps = [
+        (&*format!("{SHOP} status --cluster -w json"), 1, r#""peers":[{"#),
+        (&format!("{ROOT} report out.json"), 0, "out.json\n"),
+        (&format!("{ROOT} locks"), 0, "shop/job/"),
+        (&format!("{SHOP} locks"), 1, "only for the root role"),
+        ("quoratectl locks", 1, "log in with --user"),
+        ("quoratectl --user root:wrong status --cluster", 1, "authentication failed"),
+    ];
+    check(&cluster, &steps);
+}
+
+#[test]
+fn endpoints_of_different_clusters_are_not_healthy_and_a_blocking_key_is_named() {
+    let (cluster, other) = (Testbed::start(1, &[]), Testbed::start(1, &[]));
+    let status = format!("quoratectl --endpoints $ETCDCTL_ENDPOINTS,{} status", other.members[0].client_url);
+    finds(&cluster, &status, 1, &["degraded", "DifferentClusters"]);
+    finds(&cluster, &format!("{status} --cluster"), 1, &["degraded", "DifferentClusters"]);
+    let wait =
+        "quoratectl put path/data v && id=$(quoratectl lease grant 600) && quoratectl put path/$id x --lease $id";
+    check(&cluster, &[(wait, 0, "OK"), ("quoratectl locks", 0, "the key path/data blocks the lock path")]);
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test slow`"]
+fn a_refusal_names_the_member_that_has_never_started() {
+    let mut cluster = Testbed::configure(3, "http", &["--bcrypt-cost=4"]);
+    cluster.members[0].start();
+    cluster.members[1].start();
+    let cause = format!("{} has never started", cluster.members[2].name);
+    finds(&cluster, "echo pw | quoratectl user add root", 1, &["needs cluster version", &cause]);
+}
+
+#[test]
 fn no_peer_is_examined_below_cluster_version_0_5() {
     let mut cluster = Testbed::configure(3, "http", &[]);
     cluster.members[2].flags.push("--max-cluster-version=0.4".to_owned());

@@ -3,16 +3,19 @@
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, header};
 use quorate_state::request::access::{AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal};
-use quorate_state::{Caller, Overview};
+use quorate_state::{AuthError, Caller, Overview};
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::budgeted::ClientContext;
+use super::outdated_login;
 use crate::api::ForLearner;
 use crate::api::request::details::ErrorDetails;
 use crate::api::request::freshness::{has_outdated_users, overview_with};
+use crate::api::request::logged_state::{DIAGNOSIS_HEADER, LoggedState};
 use crate::api::request::{Call, status};
+use crate::api::rpcs::ServedWhen;
 use crate::auth::Authenticator;
 use crate::config::settings::PARTICIPANT_SECRET;
 use crate::features::transactions::unix_ms;
@@ -61,12 +64,18 @@ pub(crate) fn unknown_cluster() -> Status {
 struct RequestCredentials<'a> {
     authenticator: &'a Authenticator,
     request: &'a Parts,
+    /// The state whose own tokens are accepted too.
+    logged: Option<&'a LoggedState>,
 }
 
 impl PresentedCredentials for RequestCredentials<'_> {
     fn caller(&self, state: &Overview) -> Result<Caller, TokenRefusal> {
         if let Some(token) = token(&self.request.headers) {
-            return self.authenticator.verify(token, state, unix_ms());
+            let caller = self.authenticator.verify(token, state, unix_ms())?;
+            return Ok(match self.logged {
+                Some(logged) => logged.unscoped(caller),
+                None => caller,
+            });
         }
         Ok(match self.request.extensions.get() {
             Some(CallRights::Named(user)) if self.request.extensions.get::<PlainHttp>().is_none() => {
@@ -88,7 +97,7 @@ fn admission<A>(
     state: &Overview,
     freshness: Freshness,
 ) -> CallAdmission {
-    let credentials = RequestCredentials { authenticator: &call.options().authenticator, request };
+    let credentials = RequestCredentials { authenticator: &call.options().authenticator, request, logged: None };
     rule.admit(&credentials, state, freshness, has_outdated_users(call.handle(), credentials.authenticator))
 }
 
@@ -124,6 +133,17 @@ pub(super) async fn admit_caller<A>(call: &Call<A>, rule: AccessRule, request: &
             "the admin port does not serve the JSON API: use gRPC, or send JSON requests to the client port",
         ));
     }
+    let rpc = request.extensions.get::<ClientContext>().and_then(|client| client.rpc);
+    // Monitoring tools poll `Maintenance.Status`, and must not cause a replay of the log.
+    let wants_diagnosis = || !matches!(rule, AccessRule::Identified) || request.headers.contains_key(DIAGNOSIS_HEADER);
+    if rpc.is_some_and(|rpc| rpc.served == ServedWhen::Diagnosis) && wants_diagnosis() {
+        match admit_without_leader(call, rule, request).await {
+            Ok(Some(caller)) => return Ok(call.acting_as(caller)),
+            // Other clients take a denial as final, so a quorum must confirm it.
+            Err(refused) if request.headers.contains_key(DIAGNOSIS_HEADER) => return Err(refused),
+            Ok(None) | Err(_) => {}
+        }
+    }
     let mut freshness = Freshness::Local;
     loop {
         if freshness == Freshness::Recent {
@@ -135,21 +155,47 @@ pub(super) async fn admit_caller<A>(call: &Call<A>, rule: AccessRule, request: &
             CallAdmission::Admit(caller) => return Ok(call.acting_as(caller)),
             CallAdmission::Refresh(needed) => freshness = needed,
             CallAdmission::Deny(denied) => {
-                let credentials = RequestCredentials { authenticator: &call.options().authenticator, request };
-                let record = request.extensions.get::<ClientContext>().and_then(|client| client.record.as_ref());
-                if let (Some(record), Ok(caller)) = (record, credentials.caller(&state)) {
-                    record.lock().set_caller(&caller);
-                }
-                return Err(status::of_auth(denied));
+                let credentials =
+                    RequestCredentials { authenticator: &call.options().authenticator, request, logged: None };
+                return Err(denial(&credentials, &state, denied));
             }
             CallAdmission::UnknownCluster => return Err(unknown_cluster()),
         }
     }
 }
 
+/// Names the caller in the audit record, and returns the error.
+fn denial(credentials: &RequestCredentials<'_>, state: &Overview, denied: AuthError) -> Status {
+    let record = credentials.request.extensions.get::<ClientContext>().and_then(|client| client.record.as_ref());
+    if let (Some(record), Ok(caller)) = (record, credentials.caller(state)) {
+        record.lock().set_caller(&caller);
+    }
+    status::of_auth(denied)
+}
+
+/// Decides by the newest users that this member knows. Returns `None` if it can ask a leader instead.
+async fn admit_without_leader<A>(call: &Call<A>, rule: AccessRule, request: &Parts) -> Result<Option<Caller>, Status> {
+    let (logged, applied) = (call.logged_users().await?, call.handle().overview());
+    if logged.is_none() && call.handle().status().raft.leader.is_some() {
+        return Ok(None);
+    }
+    let logged = logged.as_deref();
+    let state = logged.map_or(&*applied, |logged| &logged.overview);
+    let credentials = RequestCredentials { authenticator: &call.options().authenticator, request, logged };
+    let login = request.extensions.get::<ClientContext>().and_then(|client| client.origin.certificate.as_ref());
+    if login.is_some_and(|login| outdated_login::is_revoked(state, login)) {
+        return Err(denial(&credentials, state, AuthError::PermissionDenied));
+    }
+    match rule.admit(&credentials, state, Freshness::Latest, false) {
+        CallAdmission::Admit(caller) => Ok(Some(caller)),
+        CallAdmission::Deny(denied) => Err(denial(&credentials, state, denied)),
+        CallAdmission::Refresh(_) | CallAdmission::UnknownCluster => Ok(None),
+    }
+}
+
 /// Charges `client` to the user whose credentials the local state accepts, before the call is admitted.
 pub(super) fn charge_presented_user(port: &Call<()>, request: &Parts, client: &mut ClientContext) {
-    let credentials = RequestCredentials { authenticator: &port.options().authenticator, request };
+    let credentials = RequestCredentials { authenticator: &port.options().authenticator, request, logged: None };
     let state = port.handle().overview();
     let caller = match port.caller() {
         Caller::System if request.extensions.get::<PlainHttp>().is_none() => Caller::System,

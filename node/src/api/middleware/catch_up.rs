@@ -18,7 +18,7 @@ pub(super) fn needed_read(handle: &Handle, rpc: &Rpc) -> Option<ReadLevel> {
     handle.read_needed_after_start().filter(|_| match rpc.served {
         ServedWhen::Current | ServedWhen::Diverged => true,
         ServedWhen::Unopposed => clock::now().0 < handle.shared.objections_until_us,
-        ServedWhen::Early | ServedWhen::Always => false,
+        ServedWhen::Early | ServedWhen::Always | ServedWhen::Diagnosis => false,
     })
 }
 

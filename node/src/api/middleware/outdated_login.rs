@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Request;
 use quorate_state::auth::ROOT;
 use quorate_state::quota::tenant_name;
-use quorate_state::{AuthError, StateReader};
+use quorate_state::{AuthError, Overview, StateReader};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
@@ -75,10 +75,12 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Status> {
 pub(super) fn revocation<B>(state: &StateReader, request: &Request<B>) -> Option<Status> {
     let certificate = request.extensions().get::<ClientContext>()?.origin.certificate.as_ref();
     let login = certificate.filter(|login| tenant_name(login) != **login)?;
-    let overview = state.overview();
-    let users = overview.catalog().auth();
-    let is_revoked = !users.is_enabled() && users.user(ROOT).is_some() && users.user(login).is_none();
-    is_revoked.then(|| status::of_auth(AuthError::PermissionDenied))
+    is_revoked(&state.overview(), login).then(|| status::of_auth(AuthError::PermissionDenied))
+}
+
+pub(super) fn is_revoked(state: &Overview, login: &Bytes) -> bool {
+    let users = state.catalog().auth();
+    tenant_name(login) != *login && !users.is_enabled() && users.user(ROOT).is_some() && users.user(login).is_none()
 }
 
 impl ConnectionLogin {

@@ -21,7 +21,7 @@ pub(crate) fn applies(shared: &Shared) -> bool {
 
 /// Returns the error for a call to a quarantined member. The code is `UNAVAILABLE`, so that clients try another member.
 pub(super) fn refusal(shared: &Shared, rpc: &Rpc) -> Option<Status> {
-    (applies(shared) && !matches!(rpc.served, ServedWhen::Diverged | ServedWhen::Always))
+    (applies(shared) && !matches!(rpc.served, ServedWhen::Diverged | ServedWhen::Always | ServedWhen::Diagnosis))
         .then(|| Status::unavailable(REASON).not_applied("NOT_SERVING"))
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod details;
 pub(crate) mod freshness;
 pub(crate) mod guards;
 pub(crate) mod headers;
+pub(crate) mod logged_state;
 pub(crate) mod quota;
 pub(crate) mod reads;
 pub(crate) mod record;

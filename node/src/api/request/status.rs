@@ -133,10 +133,13 @@ pub(crate) fn too_many_learners() -> Status {
     Status::failed_precondition("etcdserver: too many learner members in cluster")
 }
 
+pub(crate) const NEEDS_VERSION: &str = " needs cluster version ";
+pub(crate) const VERSION_RULE: &str = "the version rises automatically once every member is running and supports it";
+
+/// `middleware::version_refusal` appends the members that keep the version from rising.
 pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterVersion) -> Status {
     Status::failed_precondition(format!(
-        "etcdserver: {what} needs cluster version {}, and the cluster has agreed on {agreed}: \
-         the version rises automatically once every member runs a release that supports it, so upgrade all of them first",
+        "etcdserver: {what}{NEEDS_VERSION}{}, and the cluster has agreed on {agreed}: {VERSION_RULE}",
         feature.since()
     ))
     .not_applied("UNSUPPORTED")

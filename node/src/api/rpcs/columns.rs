@@ -63,6 +63,8 @@ pub(crate) enum ServedWhen {
     Unopposed,
     /// In any state, because the call is needed to diagnose or repair a cluster.
     Always,
+    /// Like `Always`, and a member whose users are outdated authorizes the call by the users in its log.
+    Diagnosis,
 }
 
 /// The `quorate-*` headers that a call supports.

@@ -54,7 +54,7 @@ pub(super) const SERVICES: &[(&str, &[PortKind], &[MethodRow])] = &[
     ("etcdserverpb.Maintenance", CLIENT_AND_ADMIN, &[
         // The handler requires the root role to raise or disarm an alarm.
         ("Alarm",      Identified, Admin,  NoKeys,  Change, Doubt, Always,   NONE, &["maintenance/alarm"]),
-        ("Status",     Identified, Status, NoKeys,  Query,  Doubt, Always,   NO_ACK, &["maintenance/status"]),
+        ("Status",     Identified, Status, NoKeys,  Query,  Doubt, Diagnosis, NO_ACK, &["maintenance/status"]),
         ("Defragment", LocalRoot,  Admin,  NoKeys,  Change, Doubt, Early,    NONE, &["maintenance/defragment"]),
         ("Hash",       LocalRoot,  Admin,  Unnamed, Store,  Doubt, Diverged, NONE, &["maintenance/hash"]),
         ("HashKV",     LocalRoot,  Admin,  Unnamed, Store,  Doubt, Diverged, NONE, &["maintenance/hashkv"]),
@@ -152,8 +152,8 @@ pub(super) const SERVICES: &[(&str, &[PortKind], &[MethodRow])] = &[
         ("Top",   User, Status, Unnamed, Query, Doubt, Always,  NONE, &[]),
     ]),
     ("quorate.v1.Diagnostics", CLIENT_AND_ADMIN, &[
-        ("Diagnose", User, Status, Unnamed, Query, Doubt, Always,  NONE, &[]),
-        ("Locks",    User, Status, Unnamed, Query, Doubt, Current, NONE, &[]),
+        ("Diagnose", User, Status, Unnamed, Query, Doubt, Diagnosis, NONE, &[]),
+        ("Locks",    User, Status, Unnamed, Query, Doubt, Diagnosis, NONE, &[]),
     ]),
     ("quorate.admin.v1.Admin", ADMIN_ONLY, &[
         ("Status",         AdminPort, Status, NoKeys, Query,  Doubt, Always, NONE, &[]),

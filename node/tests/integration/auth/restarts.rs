@@ -7,7 +7,7 @@ use quorate_testbed::Testbed;
 use serde_json::{Value, json};
 
 use super::rpc::{RpcCaller, b64, key};
-use super::{ANONYMOUS, PASSWORD, enable};
+use super::{ANONYMOUS, INVALID, PASSWORD, enable};
 use crate::common::until;
 
 async fn connect(url: &str) -> RpcCaller {
@@ -47,6 +47,31 @@ async fn a_restart_without_a_quorum_does_not_disable_authentication() {
     bed.members[(at + 1) % 3].start();
     assert_eq!(final_error(&anonymous, "KV/Range", &read).await, ANONYMOUS);
     anonymous.log_in("app").await.ok("KV/Range", read).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn a_login_by_the_users_in_the_log_permits_only_a_diagnosis() {
+    let mut bed = Testbed::start(3, &["--bcrypt-cost=4"]);
+    let at = bed.leader();
+    let (admin, url) = (RpcCaller::to(&bed.members[at].admin_url), bed.members[at].client_url.clone());
+    enable(&admin).await;
+    let revoked = RpcCaller::to(&url).log_in("app").await;
+    admin.ok("Auth/UserChangePassword", json!({"name": "app", "password": "changed"})).await;
+    bed.members.iter_mut().for_each(|member| member.kill());
+    bed.members[at].start();
+    let anonymous = connect(&url).await.with("x-quorate-diagnosis", "true");
+    let root = anonymous.log_in("root").await;
+    for name in ["Diagnostics/Diagnose", "Diagnostics/Locks"] {
+        assert_eq!(anonymous.error(name, json!({})).await, ANONYMOUS);
+        assert_eq!(anonymous.with("token", revoked.token()).error(name, json!({})).await, INVALID);
+        root.ok(name, json!({})).await;
+    }
+    let refused = anonymous.error("Auth/Authenticate", json!({"name": "app", "password": PASSWORD})).await;
+    assert!(refused.contains("authentication failed"), "{refused}");
+
+    bed.members[(at + 1) % 3].start();
+    assert_eq!(final_error(&root, "KV/Range", &key("app/k")).await, INVALID);
 }
 
 #[tokio::test]

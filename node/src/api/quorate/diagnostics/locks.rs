@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::quorate::v1::{ListLocksRequest, ListLocksResponse, LockContender, LockQueue};
@@ -10,10 +12,15 @@ use tonic::Status;
 
 use super::{DiagnosticsApi, LEASE_ADDRESSES};
 use crate::api::etcd::lock_queue::line_of;
+use crate::api::middleware::quarantine;
 use crate::api::quorate::usage::bounded;
+use crate::api::request::details::ErrorDetails;
 use crate::api::request::{Call, status};
 
 const CONTENDERS_MAX: usize = 10;
+/// After this time, the list is returned without the addresses that only other members know.
+const ADDRESS_WAIT: Duration = Duration::from_millis(1_500);
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
 fn queue_of(view: &View, name: Bytes) -> Result<LockQueue, Status> {
     let (sort_target, sort_order) = (SortTarget::CreateRevision, SortOrder::Ascend);
@@ -54,16 +61,48 @@ fn queues(view: &View, caller: &Caller, prefix: &[u8]) -> Result<Vec<LockQueue>,
 }
 
 impl Call<DiagnosticsApi> {
+    /// Returns the best state that this member has, and whether it may differ from that of the cluster.
+    async fn lock_view(&self) -> Result<(Arc<View>, bool), Status> {
+        let is_confirmed = tokio::time::timeout(QUORUM_WAIT, self.catch_up_if_possible()).await.unwrap_or(false);
+        let handle = self.handle();
+        let mut logged = None;
+        if handle.read_needed_after_start().is_some() {
+            logged = self.logged_state().await?;
+            if logged.is_none() {
+                self.latest_overview().await?;
+            }
+        }
+        let (view, why) = match logged {
+            Some(logged) => (logged.view.clone(), "has not caught up since it started"),
+            None if quarantine::applies(&handle.shared) => (handle.view(), "has a CORRUPT alarm"),
+            None => return Ok((handle.view(), !is_confirmed)),
+        };
+        // The permissions for keys in this state may be wrong.
+        let users = view.catalog().auth();
+        let may_need_login = users.is_in_use() && !users.is_enabled() && !matches!(self.caller(), Caller::System);
+        if may_need_login || view.rights(self.caller()).and_then(|rights| rights.root()).is_err() {
+            let message =
+                format!("etcdserver: this member {why}, so it lists locks only for the root role: use another member");
+            return Err(Status::unavailable(message).not_applied("NOT_SERVING"));
+        }
+        Ok((view, true))
+    }
+
     pub(super) async fn list_locks(&self, request: ListLocksRequest) -> Result<ListLocksResponse, Status> {
         let (limit, handle) = (bounded("limit", request.limit, 100, 1_000)? as usize, self.handle());
-        let is_stale = !self.catch_up_if_possible().await;
-        let (view, caller) = (handle.view(), self.caller().clone());
+        let deadline = tokio::time::Instant::now() + ADDRESS_WAIT;
+        let ((view, is_stale), caller) = (self.lock_view().await?, self.caller().clone());
         let tenant = view.tenant(&caller).filter(|tenant| !tenant.is_root);
         let mut locks = self.scans.run_long(self.caller(), move || queues(&view, &caller, &request.prefix)).await?;
         let total = locks.len() as u64;
         locks.truncate(limit);
-        let states = if locks.is_empty() { Vec::new() } else { self.states(LEASE_ADDRESSES).await };
-        let addresses: HashMap<i64, String> = states.into_iter().flat_map(|state| state.lease_addresses).collect();
+        let mut addresses: HashMap<i64, String> = HashMap::new();
+        if !locks.is_empty() {
+            addresses = match tokio::time::timeout_at(deadline, self.states(LEASE_ADDRESSES)).await {
+                Ok(states) => states.into_iter().flat_map(|state| state.lease_addresses).collect(),
+                Err(_) => self.leases.addresses(),
+            };
+        }
         for contender in locks.iter_mut().flat_map(|lock| &mut lock.contenders) {
             let (earliest_us, latest_us) = handle.shared.journal.lock().timeline.time_bounds(contender.create_revision);
             // Without a lower bound, the upper one is only the time at which this member replayed its log.

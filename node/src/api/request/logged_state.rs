@@ -1,0 +1,120 @@
+//! The state at the end of the log, by which a restarted member without a leader authorizes a diagnosis.
+//!
+//! Such a member has applied only its last checkpoint, whose users may be outdated. It therefore replays its log on a
+//! copy, as it does for a backup. The last entries may never be committed, so a token that this state issues must not
+//! outlive it: the token names a user that exists in no other state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_datadir::survivor;
+use quorate_state::{Caller, Overview, View};
+use tokio::sync::Mutex;
+use tonic::Status;
+
+use super::Call;
+use super::details::ErrorDetails;
+use super::freshness::has_outdated_users;
+use crate::engine::leader_watch::KnownLeader;
+use crate::system::tasks;
+
+/// With this header, a client prefers this member's own answer to a wait for a leader. Older members ignore it.
+pub(crate) const DIAGNOSIS_HEADER: &str = "x-quorate-diagnosis";
+const CATCH_UP_POLL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(crate) struct LoggedState {
+    pub view: Arc<View>,
+    pub overview: Overview,
+    /// A random prefix for the user names in tokens.
+    scope: String,
+}
+
+/// The result of the replay, with the period without a leader to which it applies. The log cannot change in that period.
+pub(crate) type ReplayCache = Arc<Mutex<Option<(KnownLeader, Result<Arc<LoggedState>, Status>)>>>;
+
+impl LoggedState {
+    /// The name of `user` in a token that only this state accepts.
+    pub(crate) fn scoped_name(&self, user: &[u8]) -> Bytes {
+        [self.scope.as_bytes(), user].concat().into()
+    }
+
+    /// Reverses [`LoggedState::scoped_name`].
+    pub(crate) fn unscoped(&self, caller: Caller) -> Caller {
+        match caller {
+            Caller::Token { user, revision } if user.starts_with(self.scope.as_bytes()) => {
+                Caller::Token { user: user.slice(self.scope.len()..), revision }
+            }
+            other => other,
+        }
+    }
+}
+
+fn unknown_state(why: &str) -> Status {
+    let message = format!(
+        "etcdserver: this member has not caught up since it started, and {why}: use another member, or the admin port"
+    );
+    Status::unavailable(message).not_applied("NOT_SERVING")
+}
+
+fn replay(data_dir: &std::path::Path, applied: &View) -> anyhow::Result<Arc<LoggedState>> {
+    let view = survivor::salvage_running(data_dir, applied)?.view;
+    let (overview, scope) = (view.to_machine().overview(), format!("{:016x}:", crate::random()?));
+    Ok(Arc::new(LoggedState { view: Arc::new(view), overview, scope }))
+}
+
+impl<A> Call<A> {
+    /// Returns the state at the end of the log, or `None` if the member has a leader.
+    pub(crate) async fn logged_state(&self) -> Result<Option<Arc<LoggedState>>, Status> {
+        let mut cache = self.options().replay.clone().lock_owned().await;
+        let mut leader = self.handle().shared.leader.subscribe();
+        let period = *leader.borrow_and_update();
+        if period.leader.is_some() {
+            return Ok(None);
+        }
+        if let Some((_, replayed)) = cache.as_ref().filter(|(known, _)| *known == period) {
+            return replayed.clone().map(Some);
+        }
+        // The replay holds the entries and their results. The entries are smaller than both the log and the process.
+        let (memory, log_bytes) = (self.handle().memory(), self.handle().disk().log_bytes());
+        if memory.used_bytes() + 2 * log_bytes.min(memory.used_bytes()) > memory.limit_bytes() / 10 * 9 {
+            return Err(unknown_state("has too little memory to replay its log"));
+        }
+        let expiring = self.options().replay.clone();
+        tasks::spawn(async move {
+            let _ = leader.changed().await;
+            expiring.lock().await.take_if(|(known, _)| *known == period);
+        });
+        let (data_dir, applied) = (self.options().data_dir.clone(), self.handle().view());
+        // The thread keeps the lock, so that callers cannot start more replays by cancelling their calls.
+        let replaying = tokio::task::spawn_blocking(move || {
+            let replayed = replay(&data_dir, &applied).map_err(|error| {
+                tracing::info!("cannot replay the log for a diagnosis: {error:#}");
+                unknown_state("cannot replay its log")
+            });
+            *cache = Some((period, replayed.clone()));
+            replayed
+        });
+        replaying.await.map_err(|error| Status::internal(error.to_string()))?.map(Some)
+    }
+
+    /// Returns the state that has this member's newest users, or `None` if the applied state has them.
+    pub(crate) async fn logged_users(&self) -> Result<Option<Arc<LoggedState>>, Status> {
+        let deadline = tokio::time::Instant::now() + self.handle().leaderless_timeout();
+        while has_outdated_users(self.handle(), &self.options().authenticator) {
+            if let Some(logged) = self.logged_state().await? {
+                if self.handle().overview().catalog().auth().is_enabled() && !logged.view.catalog().auth().is_enabled()
+                {
+                    return Err(unknown_state("cannot confirm that authentication was disabled"));
+                }
+                return Ok(Some(logged));
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(unknown_state("its users are outdated"));
+            }
+            tokio::time::sleep(CATCH_UP_POLL).await;
+        }
+        Ok(None)
+    }
+}
