@@ -7,6 +7,7 @@ mod acks;
 mod application;
 mod bench;
 mod chaos;
+mod diagnosis;
 mod explore;
 mod hosted;
 mod kube_apiserver;
@@ -61,6 +62,8 @@ enum Command {
     Migration(migration::MigrationArgs),
     /// Explores the life of a member: lost, outdated and misplaced data directories, new addresses, restarts, pauses and partitions
     Lives(lives::LivesArgs),
+    /// Injects faults, and checks that `quoratectl status` names them and that its remedies repair them
+    Diagnosis(diagnosis::DiagnosisArgs),
     /// Explores members under cgroup memory limits and on small ext4 volumes; needs root
     Limits(limits::LimitsArgs),
     /// Runs members, the operator, an archiver and a follower with a constant amount of data, and checks that none of them grows
@@ -109,6 +112,7 @@ async fn main() -> anyhow::Result<()> {
         Command::SwitchoverLoad(args) => switchover_load::run(args).await,
         Command::Migration(args) => migration::run(args).await,
         Command::Lives(args) => lives::run(args).await,
+        Command::Diagnosis(args) => diagnosis::run(args).await,
         Command::Limits(args) => limits::run(args).await,
         Command::Soak(args) => soak::run(args).await,
         Command::Hosted(args) => hosted::run(args).await,

@@ -155,11 +155,11 @@ pub fn migration_suite(programs: &Programs) -> Result<()> {
     cmd::run(command.arg("--kube-apiserver").arg(tools::kube_apiserver()?))
 }
 
-/// Runs the explorer of members' lives with the first `runs` seeds.
-pub fn lives_suite(programs: &Programs, runs: u64) -> Result<()> {
+/// Runs an explorer that needs no root, with the first `runs` seeds.
+pub fn explorer_suite(programs: &Programs, explorer: &str, runs: u64) -> Result<()> {
     cmd::run(
         Command::new(programs.e2e())
-            .args(["lives", "--runs", &runs.to_string()])
+            .args([explorer, "--runs", &runs.to_string()])
             .env("QUORATE_PROGRAMS", &programs.dir),
     )
 }

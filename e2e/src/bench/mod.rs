@@ -1,6 +1,6 @@
 //! The benchmarks of `cargo xtask bench`, and the load generators and the relay that they start.
 
-mod admin;
+pub mod admin;
 mod archive;
 mod auth;
 mod backup;

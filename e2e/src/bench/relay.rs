@@ -1,8 +1,9 @@
-//! A TCP proxy that adds network latency between members on one machine.
+//! A TCP proxy that adds network latency between members on one machine, or cuts their links.
 //!
 //! The proxy sits in front of each member's peer port. It keeps data in order and can delay many chunks at once, so throughput is
 //! unaffected. The kernel's netem would have the same effect, but it is not available everywhere.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -20,7 +21,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// The maximum size of one socket read. `READS_MAX` limits how many chunks read this way can be in flight in each direction.
 const READ_BYTES: usize = 64 << 10;
@@ -35,11 +36,32 @@ pub struct RelayArgs {
 
 /// The proxy route to one member.
 #[derive(Clone, Debug)]
-pub(super) struct Route {
+pub struct Route {
     pub listen: SocketAddr,
     pub member: SocketAddr,
     /// The one-way delay, which can be changed while the relay runs.
     pub delay_us: Arc<AtomicU64>,
+    /// The state of the link from each calling member.
+    cuts: watch::Sender<BTreeMap<usize, Option<RelayCut>>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RelayCut {
+    /// Connections stay open, and forward nothing until the cut ends.
+    Silent,
+    /// Connections are closed.
+    Reset,
+}
+
+impl Route {
+    pub fn new(listen: SocketAddr, member: SocketAddr, delay_us: u64) -> Route {
+        Route { listen, member, delay_us: Arc::new(delay_us.into()), cuts: watch::Sender::default() }
+    }
+
+    /// Cuts or restores the present and future connections that member `from` opens to this member.
+    pub fn set_cut(&self, from: usize, cut: Option<RelayCut>) {
+        self.cuts.send_modify(|cuts| cuts.extend([(from, cut)]));
+    }
 }
 
 /// The address from which the relay connects to member `to` on behalf of member `from`. A firewall rule can select a link by it.
@@ -50,11 +72,11 @@ pub(super) fn link_address(from: usize, to: usize) -> Ipv4Addr {
 fn route(text: &str) -> Result<Route, String> {
     let wrong = || format!("{text:?} is not a valid route; write 127.0.0.1:2480=127.0.0.1:2380=1000");
     let [listen, member, delay_us] = text.split('=').collect::<Vec<_>>()[..] else { return Err(wrong()) };
-    Ok(Route {
-        listen: listen.parse().map_err(|_| wrong())?,
-        member: member.parse().map_err(|_| wrong())?,
-        delay_us: Arc::new(AtomicU64::new(delay_us.parse().map_err(|_| wrong())?)),
-    })
+    Ok(Route::new(
+        listen.parse().map_err(|_| wrong())?,
+        member.parse().map_err(|_| wrong())?,
+        delay_us.parse().map_err(|_| wrong())?,
+    ))
 }
 
 /// Relays until the process is killed.
@@ -67,17 +89,19 @@ pub async fn run(args: RelayArgs) -> Result<()> {
     serve(listeners, args.routes.into()).await
 }
 
-pub(super) async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<()> {
+pub async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<()> {
     ensure!(listeners.len() == routes.len(), "each route needs exactly one listener");
     let mut serving = tokio::task::JoinSet::new();
     for (at, listener) in listeners.into_iter().enumerate() {
         let routes = routes.clone();
         serving.spawn(async move {
+            let mut connections = tokio::task::JoinSet::new();
             loop {
                 let (dialled, _) = listener.accept().await?;
                 let routes = routes.clone();
                 // Ignore connection errors: the members reconnect.
-                tokio::spawn(async move { connection(dialled, &routes, at).await.ok() });
+                connections.spawn(async move { connection(dialled, &routes, at).await.ok() });
+                while connections.try_join_next().is_some() {}
             }
         });
     }
@@ -92,6 +116,21 @@ async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::
     let count = dialled.read(&mut first).await?;
     first.truncate(count);
     let from = dialler(routes, &first).unwrap_or(to);
+    let mut cuts = routes[to].cuts.subscribe();
+    let mut forwarding = std::pin::pin!(forward(dialled, first, routes, from, to));
+    loop {
+        let cut = cuts.borrow_and_update().get(&from).copied().flatten();
+        if cut == Some(RelayCut::Reset) {
+            return Ok(());
+        }
+        tokio::select! {
+            ended = &mut forwarding, if cut.is_none() => return ended,
+            _ = cuts.changed() => {}
+        }
+    }
+}
+
+async fn forward(dialled: TcpStream, first: Vec<u8>, routes: &[Route], from: usize, to: usize) -> io::Result<()> {
     let delay = || between(routes, from, to);
     let socket = TcpSocket::new_v4()?;
     socket.bind((link_address(from, to), 0).into())?;
@@ -197,8 +236,8 @@ mod tests {
         let member = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let relay = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let listen = relay.local_addr().expect("bound");
-        let delay_us = Arc::new(AtomicU64::new(delay.as_micros().try_into().expect("a short delay")));
-        let route = Route { listen, member: member.local_addr().expect("bound"), delay_us };
+        let delay_us = delay.as_micros().try_into().expect("a short delay");
+        let route = Route::new(listen, member.local_addr().expect("bound"), delay_us);
         tokio::spawn(async move {
             let (stream, _) = member.accept().await.expect("the relay connects");
             let (mut from, mut to) = stream.into_split();

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::chaos::members::Members;
 use crate::chaos::rig::{Image, tool};
 use crate::chaos::{Campaign, ClassResult, Setting};
+use crate::diagnosis::oracle::KnownFault;
 use crate::poll;
 
 const ROUNDS: u32 = 2;
@@ -79,6 +80,8 @@ async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> R
     for victim in victims {
         ballasts.push(ballast(&images[*victim]).await?);
     }
+    let faults: Vec<_> = victims.iter().copied().map(KnownFault::VolumeFull).collect();
+    let diagnosed = campaign.check_status(0, &faults).await;
     campaign.recorder().pad_values(VALUE_BYTES);
     let shown = shows(campaign, victims, &log_from).await;
     let reads = if shown.is_ok() { reads_go_on(campaign, victims).await } else { Ok(()) };
@@ -87,7 +90,7 @@ async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> R
         std::fs::remove_file(ballast)?;
     }
     let shown = shown?;
-    reads?;
+    reads.and(diagnosed)?;
     eprintln!("      {shown:?}");
     // Other members with a full disk may exit shortly after the first.
     tokio::time::sleep(LAST_ENDS).await;

@@ -24,6 +24,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use fastrand::Rng;
 
+use crate::diagnosis::oracle::{KnownFault, await_diagnosis};
 use load::{ChaosRecorder, Load};
 use members::{Home, Kind, Members, Program};
 use rig::Image;
@@ -32,6 +33,8 @@ use rig::Image;
 const HEAL_LIMIT: Duration = Duration::from_secs(20);
 /// The number of writes that must succeed between faults, so that each fault hits a working cluster.
 const WRITES_BETWEEN: u64 = 20;
+/// The findings that stay true between faults: the clients never compact, and a slow member stays marked for minutes.
+const LOAD_FINDINGS: [&str; 2] = ["StoreFilling", "MemberSlow"];
 
 #[derive(Args, Debug, Clone)]
 pub struct ChaosArgs {
@@ -271,6 +274,10 @@ impl Campaign {
                 break;
             }
         }
+        // Only the last round waits for this, so that the others can hit a cluster that is still recovering.
+        if row.problem.is_none() {
+            row.problem = self.check_status(0, &[]).await.err().map(|error| format!("{error:#}"));
+        }
         row.operations = self.recorder().operations() - operations;
         eprintln!(
             "    {name}: {} rounds, {} faults, worst gap {} ms{}",
@@ -283,6 +290,11 @@ impl Campaign {
         self.rows.push(row);
         ensure!(!is_broken, "fault class {name} failed");
         Ok(())
+    }
+
+    /// Waits until the status through member `via` names one of `faults`, or is healthy if there are none.
+    async fn check_status(&self, via: usize, faults: &[KnownFault]) -> Result<()> {
+        await_diagnosis(&self.members.list[via].client_url, faults, &LOAD_FINDINGS).await
     }
 
     /// Checks that every member is running and accepts writes, and that the clients make progress.

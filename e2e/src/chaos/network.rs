@@ -12,6 +12,7 @@ use fastrand::Rng;
 use crate::chaos::members::{Home, Members};
 use crate::chaos::rig::{run, tool};
 use crate::chaos::{Campaign, ClassResult, Setting};
+use crate::diagnosis::oracle::KnownFault;
 
 const ROUNDS: u32 = 4;
 /// The average duration of a fault, long enough for many elections.
@@ -107,6 +108,7 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             cut_for_a_while(&[Cut::between(a, b), Cut::between(b, a)], &[], &mut rng).await
         })
         .await?;
+    campaign.class("cut until diagnosed", 3, async |c, n| cut_until_diagnosed(c, n as usize).await).await?;
     let loss = ["-m", "statistic", "--mode", "random", "--probability", LOSS];
     campaign
         .class("random loss", rounds, async |c, _| {
@@ -120,6 +122,15 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             mend(&idle, &loss).await.and(seen)
         })
         .await
+}
+
+/// Drops the packets from one member to the next until every member reports that link.
+async fn cut_until_diagnosed(campaign: &Campaign, from: usize) -> Result<u32> {
+    let at = (from + 1) % CLUSTER;
+    let (cuts, faults) = ([Cut::between(from, at)], [KnownFault::Link(from, at)]);
+    cut(&cuts, &[]).await?;
+    let diagnosed = futures::future::try_join_all((0..CLUSTER).map(|via| campaign.check_status(via, &faults))).await;
+    mend(&cuts, &[]).await.and(diagnosed).map(|_| 1)
 }
 
 async fn cut_for_a_while(cuts: &[Cut], condition: &[&str], rng: &mut Rng) -> Result<u32> {

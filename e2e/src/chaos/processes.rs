@@ -9,6 +9,7 @@ use rustix::process::Signal;
 
 use crate::chaos::members::Members;
 use crate::chaos::{Campaign, ClassResult, Setting};
+use crate::diagnosis::oracle::KnownFault;
 use crate::poll;
 
 const KILL_ROUNDS: u32 = 10;
@@ -34,6 +35,14 @@ pub async fn kill(setting: &Setting) -> Result<Vec<ClassResult>> {
             .class("kill follower", rounds, async |c, _| {
                 let victim = (c.members.led().await? + 1) % 3;
                 kill_some(c, &[victim], &mut rng).await
+            })
+            .await?;
+        campaign
+            .class("kill until diagnosed", 1, async |c, _| {
+                let victim = c.members.led().await?;
+                c.members.list[victim].kill().await?;
+                c.check_status((victim + 1) % 3, &[KnownFault::Down(victim)]).await?;
+                c.members.start_missing().map(|()| 1)
             })
             .await?;
         campaign.class("kill all", rounds, async |c, _| kill_some(c, &[0, 1, 2], &mut rng).await).await
@@ -67,6 +76,14 @@ pub async fn stop(setting: &Setting) -> Result<Vec<ClassResult>> {
                 let victim = c.members.led().await?;
                 pause(&c.members, victim, &mut rng).await?;
                 Ok(1)
+            })
+            .await?;
+        campaign
+            .class("stop until diagnosed", 1, async |c, _| {
+                let victim = c.members.led().await?;
+                c.members.list[victim].signal(Signal::STOP)?;
+                let diagnosed = c.check_status((victim + 1) % 3, &[KnownFault::Down(victim)]).await;
+                c.members.list[victim].signal(Signal::CONT).and(diagnosed).map(|()| 1)
             })
             .await?;
         campaign

@@ -16,6 +16,7 @@ use quorate_testbed::{initial_cluster, program};
 
 use crate::chaos::members::admin_status;
 use crate::chaos::rig::{tool, tool_within};
+use crate::diagnosis::oracle::{KnownFault, await_diagnosis};
 use crate::scenario::ScenarioReport;
 use crate::{explore, poll};
 use pod::{LimitedPod, PodSize};
@@ -33,6 +34,8 @@ const BACKUP_LIMIT: Duration = Duration::from_secs(900);
 const LARGE_EVERY: u64 = 100;
 /// Some are just above a size class of the allocator, where they waste the most memory.
 const VALUE_SIZES: [u64; 7] = [200, 1_025, 4_097, 10_241, 65_537, 262_144, 1_048_577];
+/// The findings that are true of a small pod under this load, without a fault.
+const LOAD_FINDINGS: [&str; 4] = ["StoreNearlyFull", "StoreFilling", "LimitNear", "MemberSlow"];
 
 #[derive(Args, Debug)]
 pub struct LimitsArgs {
@@ -219,10 +222,12 @@ impl<'a> LimitExplorer<'a> {
             LimitEpisode::FillOneVolume => {
                 let at = if self.draw(4) == 0 { usize::try_from(self.draw(3))? } else { self.leader().await? };
                 self.fill_volume(at).await?;
+                self.check_status(&[KnownFault::VolumeFull(at)]).await?;
                 self.writer.slowest.take();
                 churn.await?;
                 self.note(format!("slowest put {} ms", self.writer.slowest.take().as_millis()));
-                self.pods.borrow()[at].free_volume()
+                self.pods.borrow()[at].free_volume()?;
+                self.check_status(&[]).await
             }
             LimitEpisode::FillAllVolumes => self.fill_all_volumes(keys, quota_keys).await,
             LimitEpisode::RaiseMemory => {
@@ -233,6 +238,11 @@ impl<'a> LimitExplorer<'a> {
                 churn.await
             }
         }
+    }
+
+    async fn check_status(&self, faults: &[KnownFault]) -> Result<()> {
+        let url = self.pods.borrow()[0].member.client_url.clone();
+        await_diagnosis(&url, faults, &LOAD_FINDINGS).await
     }
 
     fn admin_urls(&self) -> Vec<String> {
@@ -357,6 +367,7 @@ impl<'a> LimitExplorer<'a> {
         for at in 0..self.count() {
             self.fill_volume(at).await?;
         }
+        self.check_status(&Vec::from_iter((0..self.count()).map(KnownFault::VolumeFull))).await?;
         match self.writer.churn(keys, quota_keys).await {
             Err(error) if !error.is::<NoSpace>() => return Err(error),
             _ if self.draw(2) == 0 => (0..self.count()).try_for_each(|at| self.restart(at))?,
@@ -367,6 +378,7 @@ impl<'a> LimitExplorer<'a> {
         self.note(format!("resumed in {} ms", took.as_millis()));
         self.pods.borrow().iter().try_for_each(LimitedPod::free_volume)?;
         self.settle().await?;
+        self.check_status(&[]).await?;
         self.writer.churn(keys, keys).await
     }
 }

@@ -14,6 +14,8 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use rustix::process::Signal;
 
+use crate::diagnosis::oracle::await_diagnosis;
+use crate::diagnosis::remedies::quoted_commands;
 use crate::explore;
 use crate::scenario::ScenarioReport;
 use oracle::LifeOracle;
@@ -93,7 +95,8 @@ impl LifeExplorer {
             }
             self.settle(MEMBERS).await?;
         }
-        Ok(())
+        // A member that was paused repeatedly counts as slow for some time.
+        await_diagnosis(&self.rig.members[self.rng.usize(..MEMBERS)].client_url, &[], &["MemberSlow"]).await
     }
 
     /// Prefers the first member, whose flags may list only itself.
@@ -290,7 +293,7 @@ impl LifeExplorer {
     async fn follow(&mut self, at: usize, log: &str, marker: &str) -> Result<String> {
         let line = log.lines().rfind(|line| line.contains(marker)).context("no remedy")?;
         let mut output = String::new();
-        for command in line.split('`').filter_map(|text| text.strip_prefix("quoratectl ")) {
+        for command in quoted_commands(line) {
             output = self.run_command(command, at).await?;
         }
         Ok(output)

@@ -96,7 +96,7 @@ pub static PARTS: &[TestPart] = {
         part("tools", System, Foreground, &[Tests, Servers, Utilities], |run| {
             run.ignored_tests().and(suite::local_suite(&run.programs()?, Some(tools::etcdctl()?)))
         }),
-        part("lives", System, Foreground, &[Build], |run| suite::lives_suite(&run.programs()?, 6)),
+        part("lives", System, Foreground, &[Build], |run| suite::explorer_suite(&run.programs()?, "lives", 6)),
         part("postgres", System, Foreground, &[Tests, Postgres], TestRun::ignored_tests),
         part("fixtures", System, Foreground, &[Build, Postgres], |run| compatibility::check_fixtures(&run.programs()?)),
         part("upgrade", System, Foreground, &[Build, History], |run| run.upgrade(&LATEST_RELEASE)),
@@ -148,7 +148,8 @@ pub static PARTS: &[TestPart] = {
             tests.arg("slow_machines::");
             cmd::run(tests.env("ALL_FAULTS", "1").env("QUORATE_PROGRAMS", run.programs()?.dir))
         }),
-        full("lives-long", Code, &[Build], |run| suite::lives_suite(&run.programs()?, 200)),
+        full("lives-long", Code, &[Build], |run| suite::explorer_suite(&run.programs()?, "lives", 200)),
+        full("diagnosis", Code, &[Build, Utilities], |run| suite::explorer_suite(&run.programs()?, "diagnosis", 200)),
         full("limits", Code, &[History, Root, Faults], |_| suite::limits_suite(&optimized()?)),
         full("soak", Code, &[], |_| suite::soak_suite(&optimized()?)),
         full("replicas", Code, &[Tests], TestRun::ignored_tests),

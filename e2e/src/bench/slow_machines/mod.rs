@@ -114,7 +114,7 @@ impl SlowMachineOptions {
             let listener = TcpListener::bind((LOOPBACK, 0)).await?;
             let (listen, address) = (listener.local_addr()?, format!("{LOOPBACK}:{}", member.ports.peer));
             member.peer_url = format!("http://{listen}");
-            routes.push(Route { listen, member: address.parse()?, delay_us: Default::default() });
+            routes.push(Route::new(listen, address.parse()?, 0));
             listeners.push(listener);
         }
         relaying.spawn(relay::serve(listeners, routes.clone().into()));

@@ -1,0 +1,210 @@
+//! Chooses and injects the faults of a run.
+
+use anyhow::{Context, Result, bail};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use rustix::process::Signal;
+
+use super::certificates::ChainFlaw;
+use super::oracle::{HEALTH_LIMIT, KnownFault, POLL};
+use super::rig::{DiagnosisRig, DiagnosisSetup};
+use crate::bench::relay::RelayCut;
+use crate::chaos::members::admin_status;
+use crate::chaos::rig::Tamper;
+use crate::poll;
+
+/// The prefix of the keys that fill the store, which a remedy may delete.
+pub const BALLAST: &str = "ballast/";
+
+/// A pair is injected in this order, so that the faults that need a working cluster come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Injection {
+    FullStore,
+    UnknownDomain,
+    NoSpaceAlarm,
+    CorruptAlarm,
+    LostDisk,
+    Down,
+    LostMajority,
+    CutLink,
+    WrongCertificate,
+    ExpiringCertificate,
+    NewAddress,
+    ShiftedClock,
+    SlowDisk,
+}
+
+use Injection::*;
+
+/// The faults with many variants are listed twice.
+pub const INJECTIONS: [Injection; 16] = [
+    Down,
+    CutLink,
+    WrongCertificate,
+    LostMajority,
+    LostDisk,
+    ExpiringCertificate,
+    NewAddress,
+    FullStore,
+    NoSpaceAlarm,
+    CorruptAlarm,
+    SlowDisk,
+    ShiftedClock,
+    UnknownDomain,
+    Down,
+    CutLink,
+    WrongCertificate,
+];
+
+fn needs_peer_tls(injections: &[Injection]) -> bool {
+    injections.contains(&WrongCertificate) || injections.contains(&ExpiringCertificate)
+}
+
+/// Returns `first`, in half of the runs with a second fault.
+pub fn choose(first: Injection, rng: &mut fastrand::Rng) -> Vec<Injection> {
+    let mut pair = vec![first, INJECTIONS[rng.usize(..INJECTIONS.len())]];
+    pair.sort();
+    pair.dedup();
+    // The relay recognizes a caller by its first message, which TLS hides.
+    let is_possible = !(pair.contains(&CutLink) && needs_peer_tls(&pair));
+    if rng.bool() && is_possible { pair } else { vec![first] }
+}
+
+pub fn setup_for(injections: &[Injection], rng: &mut fastrand::Rng) -> DiagnosisSetup {
+    let has = |injection| injections.contains(&injection);
+    // One member must remain to be asked, and the members that keep their disks and addresses must be a majority.
+    let needs_five =
+        (has(LostMajority) && [Down, LostDisk, CutLink].into_iter().any(has)) || (has(LostDisk) && has(NewAddress));
+    DiagnosisSetup {
+        size: if rng.u8(..6) == 0 || needs_five { 5 } else { 3 },
+        has_peer_tls: needs_peer_tls(injections) || (rng.u8(..3) == 0 && !has(CutLink)),
+        has_login: rng.u8(..3) == 0,
+        has_relay: rng.u8(..6) == 0 || has(CutLink),
+        has_small_quota: has(FullStore),
+        has_shifted_clocks: has(ShiftedClock),
+    }
+}
+
+impl DiagnosisRig {
+    /// Injects a fault into members that it takes from `unaffected`.
+    pub async fn inject(&mut self, injection: Injection, unaffected: &mut Vec<usize>) -> Result<()> {
+        let mut victim = || unaffected.pop().context("every member already has a fault");
+        let fault = match injection {
+            FullStore => self.fill_store().await?,
+            // Tabs keep the policy in one argument.
+            UnknownDomain => {
+                self.command("settings set synchronous=ANY\t1\t(retired)").await.map(|_| KnownFault::Policy)?
+            }
+            NoSpaceAlarm => self.raise(AlarmType::Nospace).await.map(|()| KnownFault::NoSpaceAlarm)?,
+            CorruptAlarm => self.raise(AlarmType::Corrupt).await.map(|()| KnownFault::CorruptAlarm)?,
+            Down => self.take_down(victim()?).await?,
+            LostMajority => {
+                for _ in 0..=self.setup.size / 2 {
+                    let fault = self.take_down(victim()?).await?;
+                    self.faults.push(fault);
+                }
+                let restarted = if self.rng.u8(..3) == 0 { Vec::new() } else { self.running() };
+                return restarted.into_iter().try_for_each(|at| self.start(at, &[]));
+            }
+            LostDisk => {
+                let at = victim()?;
+                self.erase(at)?;
+                self.maybe_restart(at)?;
+                KnownFault::DiskLost(at)
+            }
+            CutLink => self.cut(victim()?, victim()?),
+            WrongCertificate => KnownFault::WrongCertificate(
+                self.spoil_chain(victim()?, [ChainFlaw::OtherMachine, ChainFlaw::OtherCa])?,
+            ),
+            ExpiringCertificate => {
+                let flaws = [ChainFlaw::ExpiringLeaf, ChainFlaw::ExpiringIntermediate];
+                KnownFault::ExpiringCertificate(self.spoil_chain(victim()?, flaws)?)
+            }
+            NewAddress => {
+                let at = victim()?;
+                self.change_address(at);
+                self.start(at, &[])?;
+                KnownFault::Moved(at)
+            }
+            ShiftedClock => {
+                let (at, seconds) = (victim()?, self.pick([-3_600, -30, 30, 600]));
+                self.clocks[at].set_offset_ms(seconds * 1_000);
+                KnownFault::Clock(at)
+            }
+            SlowDisk => return self.delay_flushes(victim()?).await,
+        };
+        self.faults.push(fault);
+        Ok(())
+    }
+
+    /// Chooses a variant of a fault, and records it.
+    fn pick<T: Copy + std::fmt::Debug, const N: usize>(&mut self, variants: [T; N]) -> T {
+        let variant = variants[self.rng.usize(..N)];
+        self.note(&format!("variant {variant:?}"));
+        variant
+    }
+
+    fn maybe_restart(&mut self, at: usize) -> Result<()> {
+        if self.rng.bool() { self.start(at, &[]) } else { Ok(()) }
+    }
+
+    async fn take_down(&mut self, at: usize) -> Result<KnownFault> {
+        let signal = self.pick([Signal::KILL, Signal::TERM, Signal::STOP]);
+        let member = &mut self.members[at];
+        member.signal(signal)?;
+        if signal != Signal::STOP {
+            poll::until("an exit", HEALTH_LIMIT, POLL / 10, async || member.try_ended()?.context("it runs")).await?;
+        }
+        Ok(KnownFault::Down(at))
+    }
+
+    fn cut(&mut self, from: usize, to: usize) -> KnownFault {
+        let cut = Some(self.pick([RelayCut::Silent, RelayCut::Reset]));
+        self.routes[to].set_cut(from, cut);
+        if self.pick(["one-way", "two-way"]) == "two-way" {
+            self.routes[from].set_cut(to, cut);
+        }
+        KnownFault::Link(from, to)
+    }
+
+    fn spoil_chain(&mut self, at: usize, flaws: [ChainFlaw; 2]) -> Result<usize> {
+        let flaw = self.pick(flaws);
+        self.chains.install(at, Some(flaw))?;
+        self.maybe_restart(at).map(|()| at)
+    }
+
+    async fn raise(&self, alarm: AlarmType) -> Result<()> {
+        let request = AlarmRequest { action: AlarmAction::Activate.into(), alarm: alarm.into(), member_id: 0 };
+        Ok(MaintenanceClient::new(self.admin(0).await?).alarm(request).await.map(drop)?)
+    }
+
+    async fn fill_store(&self) -> Result<KnownFault> {
+        for n in 0..100 {
+            let result = self.put(0, format!("{BALLAST}{n}").into(), vec![0; 32 << 10].into()).await;
+            if result.is_err_and(|error| error.to_string().contains("space exceeded")) {
+                return Ok(KnownFault::StoreFull);
+            }
+        }
+        bail!("the store does not become full")
+    }
+
+    async fn delay_flushes(&mut self, at: usize) -> Result<()> {
+        // A member that has just been restarted cannot answer until its first flushes have returned.
+        let url = &self.members[at].admin_url;
+        poll::until("the member to start", HEALTH_LIMIT, POLL, async || admin_status(url).await).await?;
+        let inject = format!("fdatasync,fsync:delay_enter={}", self.pick(["700ms", "1000s"]));
+        match Tamper::attach(self.members[at].pid()?, "fdatasync,fsync", &inject, self.dir.path().join("trace")).await {
+            Ok(tracer) => {
+                self.tracer = Some(tracer);
+                self.faults.push(KnownFault::SlowDisk(at));
+            }
+            // Many distributions let only root trace a process that is not a child.
+            Err(error) if !rustix::process::geteuid().is_root() => {
+                eprintln!("    the slow disk is left out: {error:#}")
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
