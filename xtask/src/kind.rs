@@ -335,6 +335,7 @@ impl KindCluster {
         write(&policy, rig_file("audit-policy.yaml")?)?;
         let config_path = self.slot.config_file();
         write(&config_path, config)?;
+        self.engine.weigh_containers()?;
         step("kind", &format!("creating a cluster of three nodes from {}", image.name), || {
             self.kind("kind create cluster")
                 // Containers of a failed attempt are kept, so that their logs can be shown.
@@ -343,7 +344,6 @@ impl KindCluster {
                 .limit(CREATE_LIMIT_SECONDS)
                 .run()
         })?;
-        self.engine.weigh_containers()?;
         if image.local {
             for node in self.slot.nodes() {
                 let make = ["exec", node, "pod-network", &ip_family()?];

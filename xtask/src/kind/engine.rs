@@ -89,11 +89,14 @@ impl Engine {
         self.host.is_some()
     }
 
-    /// Raises the CPU shares of the private engine's containers. Call it after they have been created.
+    /// Raises the CPU shares of the private engine's containers. Call it before they are created, because a control
+    /// plane with the default shares does not start beside other tests.
     pub fn weigh_containers(&self) -> Result<()> {
-        if !self.is_own() || !Path::new(CONTAINER_SHARES).exists() {
+        let group = Path::new(CONTAINER_SHARES).parent().context("the cgroup has no directory")?;
+        if !self.is_own() || !group.with_file_name("cpu.shares").exists() {
             return Ok(());
         }
+        as_root("mkdir", "creating the containers' cgroup").arg("-p").arg(group).run()?;
         as_root("tee", "raising the containers' CPU shares").arg(CONTAINER_SHARES).input(RAISED_SHARES).run()
     }
 
