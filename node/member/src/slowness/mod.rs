@@ -17,6 +17,7 @@
 //! timeout by three times the longest recent delay of a round trip. Neither changes for how long a
 //! member refuses to vote, on which lease reads depend.
 
+mod distance;
 mod verdict;
 mod window;
 
@@ -29,6 +30,7 @@ use quorate_state::ClusterVersion;
 
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
+use distance::PeerDistance;
 use verdict::{GrowingPause, find_slowness};
 use window::DelayWindow;
 
@@ -77,9 +79,8 @@ struct Unwritten {
 struct ProbedPeer {
     report: DelayReport,
     answered: Time,
-    /// The shortest round trip since the peer connected, which is taken as the distance.
-    distance_us: u64,
-    /// The time by which round trips exceed `distance_us`.
+    distance: PeerDistance,
+    /// The time by which round trips exceed the distance.
     excess: DelayWindow,
 }
 
@@ -209,8 +210,8 @@ impl Slowness {
     }
 
     /// The lowest value that holds for enough peers to form a majority with this member, or 0 if too few have ever answered.
-    fn to_majority(&self, voters: usize, value: impl Fn(&DelayWindow) -> u64) -> u64 {
-        let mut values: Vec<u64> = self.peers.values().map(|peer| value(&peer.excess)).collect();
+    fn to_majority(&self, voters: usize, value: impl Fn(&ProbedPeer) -> u64) -> u64 {
+        let mut values: Vec<u64> = self.peers.values().map(value).collect();
         values.sort_unstable();
         majority(voters).checked_sub(2).and_then(|at| values.get(at)).copied().unwrap_or(0)
     }
@@ -218,8 +219,8 @@ impl Slowness {
     /// Updates the report and the mark of the member `own`, and returns the confirmed evidence that it is slow now.
     fn judge(&mut self, now: Time, own: MemberId, voters: usize) -> Option<SlowFinding> {
         let network = DelayFigures {
-            typical_us: self.to_majority(voters, |window| window.figures(now).typical_us),
-            worst_us: self.to_majority(voters, |window| window.figures(now).worst_us),
+            typical_us: self.to_majority(voters, |peer| peer.excess.figures(now).typical_us),
+            worst_us: self.to_majority(voters, |peer| peer.excess.figures(now).worst_us),
         };
         self.report.delays = [self.lateness.figures(now), self.flushes.figures(now), network];
         let peers: Vec<DelayReport> = self.responding(now).map(|(_, peer)| peer.report).collect();
@@ -323,7 +324,8 @@ impl Member {
         for to in config.voters.iter().copied().filter(|id| takes_part && *id != own) {
             out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::Probe { sent: now, is_busy } });
         }
-        let peak_us = self.slowness.to_majority(config.voters.len(), |window| window.peak_us(now));
+        let peak_us =
+            self.slowness.to_majority(config.voters.len(), |peer| peer.excess.peak_us(now) + peer.distance.growth_us());
         self.check_resting(now);
         let margin_us = peak_us.saturating_mul(MARGIN_FACTOR).min(MARGIN_US_MAX) + self.resting_margin_us();
         self.node_mut().set_timeout_margin(margin_us);
@@ -381,10 +383,15 @@ impl Member {
             return;
         }
         let round_trip_us = now.since(sent);
-        let first = || ProbedPeer { report, answered: now, distance_us: round_trip_us, excess: DelayWindow::default() };
+        let first = || ProbedPeer {
+            report,
+            answered: now,
+            distance: PeerDistance::new(now, round_trip_us),
+            excess: DelayWindow::default(),
+        };
         let peer = self.slowness.peers.entry(from).or_insert_with(first);
-        (peer.report, peer.answered, peer.distance_us) = (report, now, peer.distance_us.min(round_trip_us));
-        peer.excess.add(now, round_trip_us - peer.distance_us);
+        (peer.report, peer.answered) = (report, now);
+        peer.excess.add(now, peer.distance.excess_us(now, round_trip_us));
     }
 }
 

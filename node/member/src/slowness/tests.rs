@@ -15,7 +15,10 @@ fn judge(slowness: &mut Slowness, second: u64, cause: SlowCause, peers: [DelayRe
     let window = if cause == SlowCause::Disk { &mut slowness.flushes } else { &mut slowness.lateness };
     window.add(now, 200_000);
     for (id, report) in [1, 3].map(MemberId).into_iter().zip(peers) {
-        slowness.peers.insert(id, ProbedPeer { report, answered: now, distance_us: 0, excess: DelayWindow::default() });
+        slowness.peers.insert(
+            id,
+            ProbedPeer { report, answered: now, distance: PeerDistance::new(now, 0), excess: DelayWindow::default() },
+        );
     }
     slowness.judge(now, OWN, 3)
 }
