@@ -101,7 +101,7 @@ impl Wiring {
         tls: Tls,
         connections: Connections,
     ) -> Wiring {
-        let Services { leases, registers, holds, load } = services;
+        let Services { leases, registers, holds, load, .. } = services;
         let hub = Hub::start(handle.clone());
         let transactions = Transactions::new(handle.clone(), tls.clone(), holds);
         let tenants = Arc::<Tenants>::default();
@@ -117,9 +117,16 @@ impl Wiring {
         let monitoring =
             MonitoringApi { readiness: Arc::default(), hub, registers, calls: Arc::default(), connections, tls };
         let options = Arc::new(options);
-        let MonitoringApi { readiness, registers, tls, .. } = monitoring.clone();
-        let admin =
-            AdminApi { writes: kv.writes.clone(), registers, transactions: transactions.clone(), readiness, tls };
+        let MonitoringApi { readiness, registers, tls, connections, .. } = monitoring.clone();
+        let admin = AdminApi {
+            writes: kv.writes.clone(),
+            registers,
+            transactions: transactions.clone(),
+            readiness,
+            tls,
+            connections,
+            history: Arc::default(),
+        };
         let diagnostics = DiagnosticsApi {
             admin: Call::new(admin, Caller::Anonymous, handle.clone(), options.clone(), tenants.clone()),
             monitoring: Call::new(
@@ -132,7 +139,7 @@ impl Wiring {
             load: load.clone(),
             leases: leases.clone(),
             scans: kv.scans.clone(),
-            history: Arc::default(),
+            started: std::time::Instant::now(),
         };
         Wiring { handle, options, monitoring, transactions, load, diagnostics, leases, tenants, kv }
     }

@@ -80,6 +80,8 @@ pub(crate) struct SharedParts {
     pub journal: SharedJournal,
     pub apply_time: SharedApplyTime,
     pub stages: StageTimes,
+    /// The stored peer URLs of this member and those in its flags, if they are different addresses.
+    pub peer_url_mismatch: arc_swap::ArcSwapOption<(String, String)>,
 }
 
 /// Counts one waiting read for as long as this value exists.
@@ -154,6 +156,7 @@ impl Shared {
             journal: SharedJournal::default(),
             apply_time: SharedApplyTime::default(),
             stages: StageTimes::default(),
+            peer_url_mismatch: Default::default(),
         })
     }
 

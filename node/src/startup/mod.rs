@@ -52,7 +52,7 @@ use crate::features::load::LoadService;
 use crate::features::publish::publish;
 use crate::features::registers::{RegisterPaths, RegisterWorker, Registers};
 use crate::features::transactions::VoteHoldService;
-use crate::features::{compaction, consistency_check};
+use crate::features::{compaction, consistency_check, wall_clock};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox;
 use crate::mailbox::inbox::Inbox;
@@ -134,11 +134,12 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let threads = Threads { args: &args, inbox: inbox.clone(), shared, snapshots, ending, starting_point };
     let driver = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
     start_services(&args, &handle, &local, &tls, &leases, &registers)?;
+    tasks::spawn(wall_clock::follow(handle.clone(), options.authenticator.clone()));
     let identity = handle.identity();
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
     let exiting = handle.shared.exiting.clone();
     let served = async {
-        let services = api::Services { leases, registers, holds, load };
+        let services = api::Services { leases, registers, holds, load, local };
         api::serve(handle, services, options, tls, listeners.api).await.context("serving ended")?;
         inbox.post(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
@@ -300,6 +301,7 @@ impl Origin<'_> {
             journal: Default::default(),
             apply_time: Default::default(),
             stages: StageTimes::default(),
+            peer_url_mismatch: Default::default(),
         }))
     }
 

@@ -1,6 +1,7 @@
 //! Compares the flags with the stored membership, to notice a data directory at the wrong member and a member at a new address.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -13,7 +14,7 @@ use crate::engine::handle::Handle;
 
 /// The delay before the addresses are first compared. A member whose URLs were updated while it was stopped learns of that in this time.
 const COMPARE_AFTER: Duration = Duration::from_secs(3);
-const COMPARE_EVERY: Duration = Duration::from_secs(10);
+const COMPARE_EVERY: Duration = Duration::from_secs(3);
 
 /// Fails if the data directory is another member's. If the member ran, the peers would see two directories with one ID, and halt both.
 pub(super) fn check_owner(args: &Args, opened: &OpenedDirectory) -> Result<()> {
@@ -52,7 +53,7 @@ fn other_owner<'a>(
     (is_stored || is_listed).then_some(owner)
 }
 
-/// Logs a warning whenever the cluster stores another peer address for this member than the flags have. The member keeps working while
+/// Logs and reports it whenever the cluster stores another peer address for this member than the flags have. The member keeps working while
 /// it can call its peers, which hides the wrong address.
 pub(super) async fn watch_address(handle: Handle, args: Args) {
     let (id, flagged) = (handle.identity().member_id, &args.initial_advertise_peer_urls);
@@ -65,15 +66,19 @@ pub(super) async fn watch_address(handle: Handle, args: Args) {
     let mut compared = None;
     loop {
         let stored = handle.status().raft.newest_config.config.members.get(&id).map(|info| info.peer_urls.clone());
-        if let Some(stored) = stored.as_ref().filter(|_| stored != compared)
-            && !share_an_address(stored, flagged)
-            && !resolve_to_same_member(stored, flagged).await
-        {
-            let (stored, flagged) = (stored.join(","), flagged.join(","));
-            tracing::warn!(
-                "the cluster expects this member at {stored}, but its flags give it the peer URL {flagged}. If the flags \
-                 are right, run `quoratectl member update {id} --peer-urls {flagged}` against a member that has a quorum"
-            );
+        let reported = &handle.shared.peer_url_mismatch;
+        // A mismatch is checked again, because it may have been a failure of DNS.
+        if let Some(urls) = stored.as_ref().filter(|_| stored != compared || reported.load().is_some()) {
+            let is_same = share_an_address(urls, flagged) || resolve_to_same_member(urls, flagged).await;
+            let mismatch = (!is_same).then(|| Arc::new((urls.join(","), flagged.join(","))));
+            if let Some((stored, flagged)) = mismatch.as_deref().filter(|_| stored != compared) {
+                tracing::warn!(
+                    "the cluster expects this member at {stored}, but its flags give it the peer URL {flagged}. If the \
+                     flags are right, run `quoratectl member update {id} --peer-urls {flagged}` against a member that \
+                     has a quorum"
+                );
+            }
+            reported.store(mismatch);
         }
         compared = stored;
         tokio::time::sleep(COMPARE_EVERY).await;

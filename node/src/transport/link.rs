@@ -10,17 +10,20 @@ use anyhow::{Context, Result, bail};
 use bytes::BytesMut;
 use quorate_member::objection::REDIAL_US;
 use quorate_member::{MemberInput, is_stale_copy_refusal};
+use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_raft::frame as envelope;
 use quorate_raft::types::MemberId;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
 
+use super::contact::ContactError;
 use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::shared::SharedSocket;
 use super::{ConnectionLine, Local, Queued, Refused};
 use crate::config::urls::host_and_port;
 use crate::mailbox::channels::DriverInput;
+use crate::system::clock;
 use crate::tls::{ListenerGroup, Mode, Stream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,6 +34,7 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(4);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_micros(REDIAL_US));
 /// Queued frames are combined into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
+const ERROR_CHARS_MAX: usize = 400;
 
 /// Reads one frame.
 pub(crate) async fn read_frame(stream: &mut (impl AsyncReadExt + Unpin)) -> Result<Frame> {
@@ -91,6 +95,29 @@ async fn connect_as(urls: &[String], peer_tls: &ListenerGroup, caller: Dialer<'_
 #[error("the name does not resolve")]
 struct Unresolved;
 
+#[derive(Debug, thiserror::Error)]
+#[error("no answer within {} s", CONNECT_TIMEOUT.as_secs())]
+struct ConnectTimedOut;
+
+/// Classifies the error of a connection attempt.
+pub(super) fn contact_error(error: &anyhow::Error) -> ContactError {
+    let is_of_rustls = |error: &io::Error| error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
+    let is_revoked = error.downcast_ref::<NoTls>().is_some_and(|tls| tls.0.kind() == io::ErrorKind::PermissionDenied);
+    let failure = if error.is::<RefusedByPeer>() {
+        Failure::Rejected
+    } else if is_revoked || error.chain().filter_map(|cause| cause.downcast_ref()).any(is_of_rustls) {
+        Failure::Tls
+    } else if error.is::<Unresolved>() {
+        Failure::NameUnresolved
+    } else if error.is::<ConnectTimedOut>() {
+        Failure::NoResponse
+    } else {
+        Failure::ConnectionFailed
+    };
+    // The text can come from whatever listens at the address.
+    (failure, format!("{error:#}").chars().filter(|letter| !letter.is_control()).take(ERROR_CHARS_MAX).collect())
+}
+
 /// Resolves the host name of a URL. The result is not cached, because a restarted pod has a new address.
 pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
     let found = tokio::time::timeout(CONNECT_TIMEOUT, lookup_host(host_and_port(url)?)).await;
@@ -111,7 +138,7 @@ async fn connect_any(
         match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, peer_tls, caller)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => last = error,
-            Err(_) => last = anyhow::anyhow!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
+            Err(_) => last = ConnectTimedOut.into(),
         }
     }
     Err(last)
@@ -149,7 +176,7 @@ fn is_no_tls(error: &anyhow::Error) -> bool {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("TLS: {0}")]
+#[error("TLS")]
 pub(crate) struct NoTls(#[source] pub io::Error);
 
 async fn introduced(
@@ -220,8 +247,7 @@ pub(super) async fn keep(
                 continue;
             }
         };
-        let is_unresolved = connected.as_ref().is_err_and(anyhow::Error::is::<Unresolved>);
-        line.traffic.is_unresolved.store(is_unresolved, std::sync::atomic::Ordering::Relaxed);
+        line.traffic.contact().note(clock::now(), purpose, connected.as_ref().err().map(contact_error));
         match connected {
             Ok(stream) => {
                 // Keep etcd's wording for this message, because third-party start scripts wait for it.
@@ -233,6 +259,7 @@ pub(super) async fn keep(
                 line.stream.store(Some(socket.clone()));
                 let ended = carry(line.traffic.counted(&*socket), &line, &mut queued).await;
                 line.stream.store(None);
+                line.traffic.contact().note(clock::now(), purpose, Some(contact_error(&ended)));
                 discard(&line, &mut queued);
                 tracing::debug!(%to, ?purpose, "connection ended: {ended:#}");
                 if purpose == ConnectionPurpose::Bulk {

@@ -23,7 +23,7 @@ use super::{Local, Refused, checks, holds, leases, load, registers, repairs, res
 use crate::mailbox::channels::{DriverInput, PeerInput};
 use crate::system::connections::{ConnectionSlot, ConnectionSlots};
 use crate::system::memory::budget::ClientBudgets;
-use crate::system::tasks;
+use crate::system::{clock, tasks};
 use crate::tls::{ListenerGroup, Stream, is_silence};
 
 /// The time within which a caller must send its hello frame.
@@ -114,7 +114,7 @@ async fn connection(
     };
     if let Err(refused) = checked {
         let why = refused.why.clone();
-        refusals.note(hello.member, &refused);
+        refusals.note(&local.hello, &hello, &refused);
         write_frame(&mut stream, &Frame::Welcome { refusal: Some(refused) }).await?;
         if is_link && hello.cluster_id != local.hello.cluster_id && has_met_callee(&mut stream, &hello).await {
             let call = PeerCall { has_met_callee: true, ..call(&local.hello, &hello) };
@@ -132,8 +132,7 @@ async fn connection(
     }
     write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
     if is_link {
-        local.learn_announced_urls(&hello);
-        local.peer_restarts.note(hello.member, hello.boot_nonce);
+        note_link(local, &hello);
     }
     match hello.purpose {
         ConnectionPurpose::Members => members(&mut stream, local).await,
@@ -143,7 +142,7 @@ async fn connection(
         ConnectionPurpose::Registers => registers::answer(stream, local, hello.member).await,
         ConnectionPurpose::ConsistencyCheck => checks::answer(&mut stream, local).await,
         ConnectionPurpose::VoteHolds => holds::answer(stream, local).await,
-        ConnectionPurpose::Load => load::answer(stream, local).await,
+        ConnectionPurpose::Load => load::answer(stream, local, hello.member).await,
         ConnectionPurpose::Snapshot => {
             let mut stream = local.traffic.of(hello.member).counted(stream);
             snapshots::receive(&mut stream, &local.snapshots, &local.inbox, hello.member).await
@@ -157,6 +156,13 @@ async fn connection(
             local.inbox.post(MemberInput::PeerGone { peer: hello.member });
             ended
         }
+    }
+}
+
+fn note_link(local: &Local, hello: &Hello) {
+    local.learn_announced_urls(hello);
+    if local.peer_restarts.note(hello.member, hello.boot_nonce) {
+        local.traffic.of(hello.member).contact().note_return(clock::now());
     }
 }
 
@@ -230,22 +236,18 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         // because it cannot open its own log.
         return Ok(());
     }
-    if hello.member == own.member {
+    // This member may have connected to itself through another member's outdated address.
+    if hello.member == own.member && hello.boot_nonce != own.boot_nonce {
         let why =
             format!("the peer uses this member's own id {}: two processes run with the same identity", hello.member);
-        // Halt only if the caller is a different process. This member may have connected to itself through another member's outdated
-        // address.
-        let is_twin = hello.boot_nonce != own.boot_nonce;
-        if is_twin {
-            local.inbox.post(DriverInput::Halt { why: why.clone() });
-        }
+        local.inbox.post(DriverInput::Halt { why: why.clone() });
         // If this directory has no record of the member that belongs at this address, it is an early copy of the caller's. Halting the
         // caller too would cost the cluster a second member.
         let (_, config) = locked(&local.members).clone();
         let is_early_copy = !config.contains(hello.to) && !config.removed.contains(&hello.to);
-        return Err(Refused { why, halts: is_twin && !is_early_copy });
+        return Err(Refused { why, halts: !is_early_copy });
     }
-    if hello.to.0 != 0 && hello.to != own.member {
+    if hello.member == own.member || (hello.to.0 != 0 && hello.to != own.member) {
         let why = format!("this is member {}, not {}, which has moved or was replaced", own.member, hello.to);
         return Err(why.into());
     }
@@ -290,6 +292,7 @@ async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<(
         if local.identities.is_revoked(from, hello.generation) {
             bail!("member {from} has another data directory, or has started again");
         }
+        traffic.contact().note_heard(clock::now());
         let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(WAITING_KIB_MAX);
         let buffer_permit = buffer_permit.clone().acquire_many_owned(kib).await?;
         local.inbox.send(DriverInput::Peer { from, inputs, buffer_permit })?;

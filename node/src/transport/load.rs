@@ -10,6 +10,7 @@ use quorate_raft::types::MemberId;
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame};
 use super::questions::{self, Inquiry, MemberLinks};
+use crate::system::clock;
 use crate::tls::Stream;
 
 #[derive(Clone, Copy, Debug)]
@@ -63,10 +64,15 @@ impl LoadLinks {
     pub(crate) async fn ask(&self, member: MemberId, question: LoadQuestion) -> Option<Bytes> {
         self.0.to(member).ask(question).await
     }
+
+    pub(crate) fn close_all(&self) {
+        self.0.close_all();
+    }
 }
 
-pub(super) async fn answer(stream: Stream, local: &Local) -> Result<()> {
+pub(super) async fn answer(stream: Stream, local: &Local, caller: MemberId) -> Result<()> {
     let answer = |question| async move {
+        local.traffic.of(caller).contact().note_heard(clock::now());
         Ok(match question {
             LoadQuestion::Summary { window_seconds } => local.handlers.load.get()?(window_seconds).await,
             LoadQuestion::State { parts } => local.handlers.state.get()?(parts).await,

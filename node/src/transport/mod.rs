@@ -11,6 +11,7 @@
 //! recovering follower with duplicates.
 
 mod checks;
+mod contact;
 pub mod frame;
 mod handlers;
 mod holds;
@@ -47,6 +48,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 pub(crate) use checks::ask_check;
+pub(crate) use contact::PEER_SILENT_MS_MAX;
 use frame::FRAME_HEADER_BYTES;
 pub use frame::{ConnectionPurpose, Frame, Hello};
 pub(crate) use handlers::PeerHandlers;

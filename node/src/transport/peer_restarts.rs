@@ -25,13 +25,15 @@ impl Default for PeerRestarts {
 }
 
 impl PeerRestarts {
-    /// Records a handshake. Only the first handshake from each process causes a notification.
-    pub(super) fn note(&self, member: MemberId, boot_nonce: u64) {
+    /// Records a handshake. Only the first handshake from each process causes a notification, and returns true.
+    pub(super) fn note(&self, member: MemberId, boot_nonce: u64) -> bool {
         let before = self.boots.lock().unwrap_or_else(PoisonError::into_inner).insert(member, boot_nonce);
-        if before != Some(boot_nonce) {
+        let is_new = before != Some(boot_nonce);
+        if is_new {
             // Sending fails only if no dialer is subscribed.
             let _ = self.notifications.send(member);
         }
+        is_new
     }
 
     pub(super) fn of(&self, member: MemberId) -> RestartWatch {
@@ -86,7 +88,7 @@ mod tests {
     fn a_subscriber_that_falls_behind_the_restart_notifications_is_woken_once() {
         let peer_restarts = PeerRestarts::default();
         let mut restarts = peer_restarts.of(MemberId(1));
-        (0..=WAITING_MAX as u64).for_each(|nonce| peer_restarts.note(MemberId(2), nonce));
+        (0..=WAITING_MAX as u64).for_each(|nonce| _ = peer_restarts.note(MemberId(2), nonce));
         assert!(restarts.next().now_or_never().is_some());
         assert!(restarts.next().now_or_never().is_none());
     }

@@ -12,9 +12,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame, Hello};
-use super::link::{connect, read_frame, write_frame};
+use super::link::{connect, contact_error, read_frame, write_frame};
 use super::listener::check;
-use crate::system::tasks;
+use crate::system::{clock, tasks};
 use crate::tls::Stream;
 
 /// A request and response protocol between members.
@@ -109,6 +109,11 @@ impl<I: Inquiry> MemberLinks<I> {
         links.retain(|_, link| !link.is_over());
         links.entry(member).or_insert_with(|| QuestionLink::begin(self.local.clone(), member)).clone()
     }
+
+    /// Closes each connection once its requests have ended.
+    pub(crate) fn close_all(&self) {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
 }
 
 /// Sends requests until all senders are dropped or the connection fails.
@@ -118,7 +123,8 @@ async fn carry<I: Inquiry>(
     questions: &mut mpsc::Receiver<SentQuestion<I>>,
 ) -> Result<()> {
     let hello = Hello { purpose: I::PURPOSE, to, ..local.hello.clone() };
-    let mut stream = connect(&local.urls_of(to), &local.peer_tls, &hello).await?;
+    let note = |error: &_| local.traffic.of(to).contact().note(clock::now(), I::PURPOSE, Some(contact_error(error)));
+    let mut stream = connect(&local.urls_of(to), &local.peer_tls, &hello).await.inspect_err(note)?;
     if I::NEEDS_IDENTITY {
         check_identity(local, to, &mut stream).await?;
     }

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use quorate_process::locked;
 use quorate_raft::types::MemberId;
 
-use super::Refused;
+use super::{Hello, Refused};
 
+/// A refusal is logged again if it has not occurred for this long.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 const REMEMBERED_MAX: usize = 32;
 
@@ -16,13 +17,19 @@ const REMEMBERED_MAX: usize = 32;
 pub(super) struct RefusalLog(Mutex<VecDeque<(Instant, MemberId, Refused)>>);
 
 impl RefusalLog {
-    pub(super) fn note(&self, member: MemberId, refused: &Refused) {
-        let mut recent = locked(&self.0);
+    pub(super) fn note(&self, own: &Hello, caller: &Hello, refused: &Refused) {
+        let (member, mut recent) = (caller.member, locked(&self.0));
         recent.retain(|(at, ..)| at.elapsed() < REPEAT_AFTER);
-        let is_new = !recent.iter().any(|(_, other, earlier)| (*other, earlier) == (member, refused));
-        if is_new && recent.len() < REMEMBERED_MAX {
+        if let Some((at, ..)) = recent.iter_mut().find(|(_, other, earlier)| (*other, earlier) == (member, refused)) {
+            *at = Instant::now();
+        } else if recent.len() < REMEMBERED_MAX {
             recent.push_back((Instant::now(), member, refused.clone()));
-            tracing::warn!(%member, halts = refused.halts, "refused a peer: {}", refused.why);
+            // Members call a replaced peer for another minute. If that peer is still a member, they report the refusal.
+            if caller.cluster_id == own.cluster_id && ![0, own.member.0].contains(&caller.to.0) && !refused.halts {
+                tracing::info!(%member, "refused a peer: {}", refused.why);
+            } else {
+                tracing::warn!(%member, halts = refused.halts, "refused a peer: {}", refused.why);
+            }
         }
     }
 }

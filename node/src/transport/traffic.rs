@@ -1,14 +1,18 @@
-//! Per-peer metrics: bytes sent and received, dropped messages and heartbeat round-trip times.
+//! Per-peer metrics: bytes sent and received, dropped messages, heartbeat round-trip times and reachability.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_process::locked;
+use quorate_proto::quorate::v1::PeerContact;
+use quorate_proto::quorate::v1::peer_contact::Failure;
 use quorate_raft::types::{MemberId, Membership, Term, Time};
 use quorate_raft::wire::Msg;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{InspectReader, InspectWriter};
 
+use super::contact::ContactRecord;
 use crate::system::clock;
 use crate::system::durations::Durations;
 
@@ -17,7 +21,7 @@ use crate::system::durations::Durations;
 pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<PeerTraffic>>>);
 
 impl Traffic {
-    pub(super) fn of(&self, member: MemberId) -> Arc<PeerTraffic> {
+    pub(crate) fn of(&self, member: MemberId) -> Arc<PeerTraffic> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(member).or_default().clone()
     }
 
@@ -27,8 +31,17 @@ impl Traffic {
     }
 
     pub(crate) fn is_unresolved(&self, member: MemberId) -> bool {
-        let peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        peers.get(&member).is_some_and(|traffic| traffic.is_unresolved.load(Ordering::Relaxed))
+        self.contact(member).failure() == Failure::NameUnresolved
+    }
+
+    pub(crate) fn contact(&self, member: MemberId) -> PeerContact {
+        self.of(member).contact().report(member, clock::now())
+    }
+
+    /// Returns how far the clock of each reachable peer is ahead of this member's.
+    pub(crate) fn clock_offsets_ms(&self) -> Vec<i64> {
+        let contacts = self.all().into_iter().map(|(member, _)| self.contact(member));
+        contacts.filter(|contact| contact.failure() == Failure::None).filter_map(|one| one.clock_offset_ms).collect()
     }
 
     /// Drops the counters of removed members once their connections have closed.
@@ -44,13 +57,16 @@ pub(crate) struct PeerTraffic {
     pub received_bytes: AtomicU64,
     /// Messages dropped because there was no connection or its queue was full.
     pub unsent: AtomicU64,
-    /// Whether the last attempt to connect failed at the DNS lookup.
-    pub is_unresolved: AtomicBool,
+    contact: Mutex<ContactRecord>,
     pub round_trips: Durations,
     awaited: Mutex<Option<AwaitedHeartbeat>>,
 }
 
 impl PeerTraffic {
+    pub(crate) fn contact(&self) -> MutexGuard<'_, ContactRecord> {
+        locked(&self.contact)
+    }
+
     pub(super) fn sent(&self, bytes: usize) {
         self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }

@@ -114,12 +114,13 @@ pub use model::kv::validate::Limits;
 pub use model::kv::{
     Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
 };
-pub use model::lease::Lease;
+pub use model::lease::{LEASES_MAX, Lease};
 pub use model::lease_remainder::{LeaseRemainder, LeaseRemainders, REMAINDERS_MAX};
 pub use model::response::{
     DecidedWrite, DeleteRangeResult, Event, EventKind, PutResult, RangeResult, Response, TxnResult,
 };
 pub use model::restore::{ImageSource, RestoreCommand, RestoreImage, RestorePlan};
+pub use model::sessions::SESSIONS_MAX;
 pub use model::setting::SettingChange;
 pub use model::transaction::{BeginTransaction, TransactionAnswer, TransactionCommand};
 pub use model::version::{KeyValue, KeyValueFields, VERSION_OVERHEAD_BYTES};

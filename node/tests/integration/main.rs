@@ -15,6 +15,7 @@ mod etcdutl;
 mod fencing;
 mod gateway;
 mod guarantees;
+mod health;
 mod identity;
 mod leases;
 mod limits;

@@ -195,6 +195,9 @@ pub struct StatusResponse {
     /// those that this member contributes to Diagnostics.Diagnose
     #[prost(message, repeated, tag = "82")]
     pub findings: ::prost::alloc::vec::Vec<super::super::v1::ClusterFinding>,
+    /// this member's verdict and findings for the whole cluster, without members; absent before release 0.6
+    #[prost(message, optional, tag = "83")]
+    pub diagnosis: ::core::option::Option<super::super::v1::Diagnosis>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Slowness {

@@ -13,7 +13,7 @@ pub struct Diagnosis {
     pub verdict: i32,
     #[prost(message, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<MemberState>,
-    /// the most severe first
+    /// the most severe first, except that causes precede their effects
     #[prost(message, repeated, tag = "3")]
     pub findings: ::prost::alloc::vec::Vec<ClusterFinding>,
     #[prost(uint64, tag = "4")]
@@ -167,7 +167,7 @@ pub struct MemberState {
     /// in the Prometheus text format
     #[prost(string, tag = "16")]
     pub metrics: ::prost::alloc::string::String,
-    /// The last two fields are used only between members.
+    /// The next two fields are used only between members.
     #[prost(message, repeated, tag = "17")]
     pub findings: ::prost::alloc::vec::Vec<ClusterFinding>,
     #[prost(map = "int64, string", tag = "18")]
@@ -175,6 +175,102 @@ pub struct MemberState {
         i64,
         ::prost::alloc::string::String,
     >,
+    /// Members before release 0.6 do not report the remaining fields.
+    ///
+    /// the member's wall clock
+    #[prost(uint64, tag = "19")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "20")]
+    pub uptime_ms: u64,
+    #[prost(message, repeated, tag = "21")]
+    pub peers: ::prost::alloc::vec::Vec<PeerContact>,
+    #[prost(message, repeated, tag = "22")]
+    pub limits: ::prost::alloc::vec::Vec<LimitUse>,
+    /// the earliest expiry in the certificate chains that the member uses or trusts
+    #[prost(uint64, tag = "23")]
+    pub certificate_expiry_ms: u64,
+}
+/// Whether a member can reach one of its peers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerContact {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(enumeration = "peer_contact::Failure", tag = "2")]
+    pub failure: i32,
+    /// the last error, if there is a failure
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// how long the peer has been reachable, or unreachable
+    #[prost(uint64, tag = "4")]
+    pub for_ms: u64,
+    /// the age of the peer's last message; absent if there was none
+    #[prost(uint64, optional, tag = "5")]
+    pub silent_ms: ::core::option::Option<u64>,
+    /// how far the peer's clock is ahead at least; negative if it is behind
+    #[prost(sint64, optional, tag = "6")]
+    pub clock_offset_ms: ::core::option::Option<i64>,
+}
+/// Nested message and enum types in `PeerContact`.
+pub mod peer_contact {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Failure {
+        None = 0,
+        NoResponse = 1,
+        ConnectionFailed = 2,
+        NameUnresolved = 3,
+        Tls = 4,
+        /// a member runs at the address, but it is another one, or does not accept the caller
+        Rejected = 5,
+    }
+    impl Failure {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "NONE",
+                Self::NoResponse => "NO_RESPONSE",
+                Self::ConnectionFailed => "CONNECTION_FAILED",
+                Self::NameUnresolved => "NAME_UNRESOLVED",
+                Self::Tls => "TLS",
+                Self::Rejected => "REJECTED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NONE" => Some(Self::None),
+                "NO_RESPONSE" => Some(Self::NoResponse),
+                "CONNECTION_FAILED" => Some(Self::ConnectionFailed),
+                "NAME_UNRESOLVED" => Some(Self::NameUnresolved),
+                "TLS" => Some(Self::Tls),
+                "REJECTED" => Some(Self::Rejected),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitUse {
+    /// such as data_bytes or client_connections
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub used: u64,
+    #[prost(uint64, tag = "3")]
+    pub limit: u64,
 }
 /// Rates and means cover the time since the previous sample.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -744,6 +840,12 @@ pub struct ReadLogResponse {
     pub marks: ::prost::alloc::vec::Vec<LogMark>,
     #[prost(bool, tag = "4")]
     pub is_leader: bool,
+    /// the member's clock when it sent this message; 0 before release 0.6
+    #[prost(uint64, tag = "5")]
+    pub now_us: u64,
+    /// how far that clock has stepped since it applied the first entry; the marks include the step
+    #[prost(sint64, tag = "6")]
+    pub step_us: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadRegistersRequest {}
@@ -817,6 +919,9 @@ pub struct ChangesResponse {
     /// if start_revision is 0: keys that prepared cross-cluster transactions lock, up to one page
     #[prost(bytes = "bytes", repeated, tag = "9")]
     pub locked_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// the member's clock; 0 before release 0.6
+    #[prost(uint64, tag = "10")]
+    pub now_us: u64,
 }
 /// The changes that one revision made to a range of keys. Times are Unix microseconds on a member's clock, or 0 if unknown.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -898,6 +1003,12 @@ pub struct RevisionAtTime {
     /// the next revision may have been acknowledged up to this long before that time
     #[prost(uint64, tag = "2")]
     pub uncertainty_us: u64,
+    /// If a clock stepped, the time can mean any revision from this one to latest_revision, and uncertainty_us is at least the
+    /// size of the step. Otherwise both are 0.
+    #[prost(int64, tag = "3")]
+    pub earliest_revision: i64,
+    #[prost(int64, tag = "4")]
+    pub latest_revision: i64,
 }
 /// Generated client implementations.
 pub mod archive_client {

@@ -6,10 +6,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use futures::Stream;
 use quorate_proto::health::v1::health_check_response::ServingStatus;
 use quorate_proto::health::v1::health_server::Health;
 use quorate_proto::health::v1::{HealthCheckRequest, HealthCheckResponse};
+use quorate_proto::quorate::v1::Diagnosis;
 use quorate_raft::RoleName;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
@@ -35,11 +37,17 @@ const PROBE_LIMIT: Duration = Duration::from_secs(1);
 pub(crate) struct Readiness {
     reason: watch::Sender<Option<Arc<str>>>,
     pub(super) probes: ProbeCounts,
+    /// The latest diagnosis of the whole cluster, without its members. It does not affect readiness.
+    pub diagnosis: ArcSwapOption<Diagnosis>,
 }
 
 impl Default for Readiness {
     fn default() -> Readiness {
-        Readiness { reason: watch::Sender::new(Some(Arc::from("not probed yet"))), probes: ProbeCounts::default() }
+        Readiness {
+            reason: watch::Sender::new(Some(Arc::from("not probed yet"))),
+            probes: ProbeCounts::default(),
+            diagnosis: ArcSwapOption::empty(),
+        }
     }
 }
 
@@ -47,6 +55,10 @@ impl Readiness {
     /// Why this member is not ready; `None` when it is.
     pub(crate) fn reason(&self) -> Option<Arc<str>> {
         self.reason.borrow().clone()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<str>>> {
+        self.reason.subscribe()
     }
 
     fn set(&self, found: Option<Arc<str>>) {

@@ -90,6 +90,7 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
     replication(&mut page, &status, now_us);
     super::quotas::add(&mut page, api, &view);
     super::role::add(&mut page, &view);
+    super::diagnosis::add(&mut page, api, &raft.newest_config.config);
     membership(&mut page, &status, view.catalog());
     page.counter(
         &["quorate_failovers_total"],
@@ -386,9 +387,11 @@ fn tls(page: &mut Page, api: &Call<MonitoringApi>) {
         }
     };
     let count = |number: &AtomicU64| i64::try_from(number.load(Ordering::Relaxed)).ok();
-    let family =
-        page.gauges("quorate_tls_certificate_not_after_seconds", "Expiry of the certificate in use, in Unix time.");
-    of_each(family, &|group| group.certificate_info().map(|certificate_info| certificate_info.not_after));
+    let family = page.gauges(
+        "quorate_tls_certificate_not_after_seconds",
+        "Earliest expiry in the chains used or trusted, in Unix time.",
+    );
+    of_each(family, &|group| group.earliest_expiry());
     let family = page.counters("quorate_tls_reloads_total", "Reloads of certificates and revocation lists.");
     of_each(family, &|group| count(&group.reloads));
     let family = page.counters(

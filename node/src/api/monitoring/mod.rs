@@ -1,5 +1,6 @@
 //! Health checks, metrics, and the logs and spans of requests.
 
+mod diagnosis;
 pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod metrics;

@@ -1,12 +1,10 @@
 //! `quorate.admin.v1.Admin`: the operator's API, served only on the admin listener.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use quorate_member::slowness::SlowCause;
 use quorate_proto::admin::v1 as pb;
 use quorate_proto::admin::v1::admin_server::Admin;
-use quorate_proto::etcdserverpb::AlarmType;
 use quorate_raft::RoleName;
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership};
@@ -14,11 +12,10 @@ use quorate_state::{Command, Feature, Overview, SettingChange};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use crate::api::etcd::alarms;
 use crate::api::etcd::cluster::await_config;
 use crate::api::monitoring::health::Readiness;
 use crate::api::monitoring::replication::policy_status;
-use crate::api::quorate::findings::{OwnFacts, SpaceFacts};
+use crate::api::quorate::diagnostics::MemberHistory;
 use crate::api::quorate::register::register_status;
 use crate::api::quorate::replica::replica_status;
 use crate::api::request::{Call, WritePath, status};
@@ -30,8 +27,9 @@ use crate::config::synchronous::OVERRIDES;
 use crate::engine::handle::NodeStatus;
 use crate::features::registers::Registers;
 use crate::features::registers::change_members;
-use crate::features::transactions::{Transactions, unix_ms};
+use crate::features::transactions::Transactions;
 use crate::system::clock;
+use crate::system::connections::Connections;
 use crate::tls::ListenerGroup;
 use crate::tls::Tls;
 
@@ -164,33 +162,11 @@ pub(crate) struct AdminApi {
     pub transactions: Arc<Transactions>,
     pub readiness: Arc<Readiness>,
     pub tls: Tls,
+    pub connections: Connections,
+    pub history: Arc<Mutex<MemberHistory>>,
 }
 
 impl Call<AdminApi> {
-    pub(super) fn own_facts<'a>(&self, status: &'a pb::StatusResponse) -> OwnFacts<'a> {
-        let handle = self.handle();
-        let delays = handle.status().delays;
-        OwnFacts {
-            status,
-            space: SpaceFacts {
-                data_bytes: status.db_size_bytes,
-                data_limit: handle.memory().data_limit(),
-                free_bytes: status.disk_free_bytes,
-                shortfall_bytes: handle.disk().shortfall_bytes(),
-                is_full: !alarms::active(handle, AlarmType::Nospace).is_empty(),
-                is_disk_low: status.disk_low,
-                is_refused_for_disk: handle.disk().is_growth_refused(),
-                is_memory_low: handle.memory().is_low(),
-                checkpoint_failure: handle.checkpoints().failure(),
-                oversized_quota: handle.memory().why_quota_is_too_large(),
-            },
-            is_corrupt: alarms::is_corrupt(handle),
-            flush_us: delays.of(SlowCause::Disk).typical_us,
-            lateness_us: delays.of(SlowCause::Cpu).typical_us,
-            now_ms: unix_ms(),
-        }
-    }
-
     /// Returns the status without its findings.
     pub(super) fn own_status(&self) -> pb::StatusResponse {
         let (status, overview, now_us) = (self.handle().status(), self.handle().overview(), clock::now().0);
@@ -201,6 +177,7 @@ impl Call<AdminApi> {
         let reason = self.readiness.reason();
         pb::StatusResponse {
             findings: Vec::new(),
+            diagnosis: None,
             cluster_id: identity.cluster_id,
             member_id: identity.member_id.0,
             name: identity.name.clone(),
@@ -287,8 +264,10 @@ impl Call<AdminApi> {
 #[tonic::async_trait]
 impl Admin for Call<AdminApi> {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        let status = self.own_status();
-        Ok(Response::new(pb::StatusResponse { findings: self.own_facts(&status).findings(), ..status }))
+        let (facts, diagnosis) = (self.own_facts(), self.readiness.diagnosis.load().as_deref().cloned());
+        // The facts date a seed by this member's clock, but the operator's failover token needs the replicated time.
+        let replica = replica_status(self.handle());
+        Ok(Response::new(pb::StatusResponse { findings: facts.findings(), diagnosis, replica, ..facts.status }))
     }
 
     async fn probe(&self, _: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {

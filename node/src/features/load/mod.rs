@@ -6,6 +6,7 @@
 //! cannot reach each member.
 
 mod report;
+mod states;
 mod table;
 mod tables;
 #[cfg(test)]
@@ -13,11 +14,12 @@ mod tests;
 mod window;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
-use quorate_proto::quorate::v1::{MemberState, TopResponse};
+use quorate_proto::quorate::v1::TopResponse;
 use quorate_raft::types::MemberId;
 use quorate_state::ClusterVersion;
 use tokio::sync::Semaphore;
@@ -28,12 +30,12 @@ use crate::transport::{LoadLinks, LoadQuestion, Local};
 
 use report::MemberLoad;
 pub(crate) use report::TopQuery;
+pub(crate) use states::{OLDER_RELEASE, STATE_WITHIN};
 pub(crate) use tables::LoadSample;
 use window::LoadWindow;
 pub(crate) use window::WINDOW_SECONDS_MAX;
 
-/// Why the state of a running member can be missing.
-pub(crate) const OLDER_RELEASE: &str = "it or the cluster is limited to a version below 0.5";
+const NO_RESPONSE: &str = "it did not respond";
 
 #[derive(Debug)]
 pub struct LoadService {
@@ -95,62 +97,26 @@ impl LoadService {
         members
     }
 
-    /// Makes `report` answer the other members' requests for this member's state.
-    pub(crate) fn serve_states<S, F>(&self, source: S, report: impl Fn(S, u32) -> F + Send + Sync + 'static)
-    where
-        S: Clone + Send + Sync + 'static,
-        F: Future<Output = MemberState> + Send + 'static,
-    {
-        self.local.handlers.state.set(source, move |source, parts| {
-            futures::FutureExt::map(report(source, parts), |state| Bytes::from(state.encode_to_vec()))
-        });
-    }
-
-    /// Returns `own` and the states of the other members, sorted by name. This needs no leader.
-    pub(crate) async fn collect_states(&self, own: MemberState, parts: u32) -> Vec<MemberState> {
-        let (mut asked, is_ready) = (Vec::new(), own.is_ready);
-        for (id, name) in self.members().into_iter().filter(|(id, _)| id.0 != own.id) {
-            let name = if name.is_empty() { format!("{:x}", id.0) } else { name };
-            asked.push(async move {
-                let missing =
-                    |why: &str| MemberState { id: id.0, name, error: why.to_owned(), ..MemberState::default() };
-                self.ask_state(id, parts, is_ready).await.unwrap_or_else(missing)
-            });
-        }
-        let mut states = join_all(asked).await;
-        states.push(own);
-        states.sort_by(|a, b| a.name.cmp(&b.name));
-        states
-    }
-
-    async fn ask_state(&self, member: MemberId, parts: u32, is_ready: bool) -> Result<MemberState, &'static str> {
-        let mut version = self.version_of(member)?;
-        // A member that is not ready may have an outdated cluster version, so it relies on the version that the peer has announced.
-        if is_ready {
-            version = version.min(self.handle.overview().cluster_version());
-        }
-        if version < ClusterVersion::V0_5 {
-            return Err(OLDER_RELEASE);
-        }
-        self.ask(member, LoadQuestion::State { parts }).await
-    }
-
     fn version_of(&self, member: MemberId) -> Result<ClusterVersion, &'static str> {
         self.local.versions.of(member).ok_or("it is not connected")
     }
 
     async fn ask<T: Message + Default>(&self, member: MemberId, question: LoadQuestion) -> Result<T, &'static str> {
-        let encoded = self.peers.ask(member, question).await.ok_or("it did not respond")?;
+        let encoded = self.peers.ask(member, question).await.ok_or(NO_RESPONSE)?;
         T::decode(encoded).map_err(|_| "its response is invalid")
     }
 
     /// Asks every member for its load. This needs no leader.
     pub(crate) async fn collect(&self, window_seconds: u32) -> Vec<MemberLoad> {
+        self.collect_within(window_seconds, Duration::MAX).await
+    }
+
+    pub(crate) async fn collect_within(&self, window_seconds: u32, limit: Duration) -> Vec<MemberLoad> {
         let mut loads = Vec::new();
         for (id, name) in self.members() {
-            loads.push(
-                async move { MemberLoad { id: id.0, name, summary: self.ask_summary(id, window_seconds).await } },
-            );
+            let summary = tokio::time::timeout(limit, self.ask_summary(id, window_seconds));
+            loads
+                .push(async move { MemberLoad { id: id.0, name, summary: summary.await.unwrap_or(Err(NO_RESPONSE)) } });
         }
         join_all(loads).await
     }

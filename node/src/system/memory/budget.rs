@@ -160,6 +160,11 @@ impl ClientBudgets {
         self.identified.load(Relaxed) < connections_max && permits(self.memory_bytes(), BudgetKind::Connections, demand)
     }
 
+    /// The number of connections that cannot be evicted.
+    pub(crate) fn identified(&self) -> usize {
+        self.identified.load(Relaxed)
+    }
+
     pub(crate) fn lacks_buffers(&self) -> bool {
         self.used[BudgetKind::Buffers as usize].load(Relaxed) > self.memory_bytes() / 16
     }

@@ -24,7 +24,7 @@ impl Catalog {
         self.get(Table::Sessions, &lease.to_be_bytes()).is_some()
     }
 
-    pub(crate) fn session_count(&self) -> u64 {
+    pub fn session_count(&self) -> u64 {
         let count = self.get(Table::Sessions, SESSION_COUNT).cloned();
         count.and_then(|mut count| get_u64(&mut count, "sessions").ok()).unwrap_or(0)
     }

@@ -10,6 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::DiagnosticsApi;
+use crate::api::quorate::findings::{DataGrowth, SeedProgress};
 use crate::features::transactions::unix_ms;
 use crate::system::bounded::push_bounded;
 use crate::system::clock;
@@ -24,9 +25,24 @@ pub(crate) struct MemberHistory {
     events: VecDeque<MemberEvent>,
     /// When each current finding was first seen, by its reason and member.
     open: BTreeMap<(String, String), u64>,
+    /// The compaction revision, and the number of samples since it changed.
+    compaction: (i64, usize),
+    pub(super) growth: DataGrowth,
+    pub(super) seed: SeedProgress,
 }
 
 impl MemberHistory {
+    fn add_sample(&mut self, sample: MemberSample, compact_revision: i64, compacts_automatically: bool) {
+        push_bounded(&mut self.samples, sample, SAMPLES_MAX);
+        let age = if self.compaction.0 == compact_revision { self.compaction.1 + 1 } else { 1 };
+        self.compaction = (compact_revision, age);
+        if self.samples.len() == SAMPLES_MAX {
+            let sizes = Vec::from_iter(self.samples.iter().map(|sample| sample.size_bytes));
+            let awaits_compaction = compacts_automatically && age >= SAMPLES_MAX;
+            self.growth = DataGrowth { bytes_per_hour: DataGrowth::sustained_in(&sizes), awaits_compaction };
+        }
+    }
+
     pub(super) fn recorded(&self) -> (Vec<MemberSample>, Vec<MemberEvent>) {
         (self.samples.iter().copied().collect(), self.events.iter().cloned().collect())
     }
@@ -83,7 +99,7 @@ impl DiagnosticsApi {
     }
 
     fn sample(&self, before: &mut SampledCounters) {
-        let (now, state) = (self.counters(), self.own_state(0));
+        let (now, view) = (self.counters(), self.admin.handle().overview());
         let elapsed_us = now.at_us.saturating_sub(before.at_us).max(1);
         let sample = MemberSample {
             time_ms: unix_ms(),
@@ -92,13 +108,14 @@ impl DiagnosticsApi {
             flush_us: mean_since(now.flushes, before.flushes),
             cpu_millicores: now.cpu_us.saturating_sub(before.cpu_us) * 1_000 / elapsed_us,
             memory_bytes: self.admin.handle().memory().used_bytes(),
-            size_bytes: state.size_bytes,
+            size_bytes: view.size_bytes(),
         };
-        push_bounded(&mut locked(&self.history).samples, sample, SAMPLES_MAX);
+        let mut history = locked(&self.admin.history);
+        history.add_sample(sample, view.compact_revision(), self.admin.options().compacts_automatically);
         *before = now;
         if let Some(report) = self.admin.options().request_logs.take_drop_report() {
             tracing::warn!("{report}");
-            locked(&self.history).add_event(unix_ms(), "AuditRecordsDropped", report, true);
+            history.add_event(unix_ms(), "AuditRecordsDropped", report, true);
         }
     }
 
@@ -106,7 +123,7 @@ impl DiagnosticsApi {
     pub(super) async fn record_history(&self) {
         let handle = self.admin.handle();
         let own = &handle.identity().name;
-        locked(&self.history).add_event(unix_ms(), "Started", format!("{own} started"), false);
+        locked(&self.admin.history).add_event(unix_ms(), "Started", format!("{own} started"), false);
         let (mut leaders, mut counters, mut ticks) =
             (handle.shared.leader.subscribe(), self.counters(), interval(SAMPLE_EVERY));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -124,7 +141,7 @@ impl DiagnosticsApi {
                             ("Election", format!("{name} became the leader in term {term}"))
                         }
                     };
-                    locked(&self.history).add_event(unix_ms(), reason, message, leader.is_none());
+                    locked(&self.admin.history).add_event(unix_ms(), reason, message, leader.is_none());
                 }
             }
         }

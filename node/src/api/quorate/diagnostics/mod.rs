@@ -1,26 +1,32 @@
 //! `quorate.v1.Diagnostics`: collects the state of every member, and answers the same question from other members.
 
+mod facts;
 mod history;
 mod locks;
+mod survey;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use quorate_process::locked;
 use quorate_proto::quorate::v1::diagnostics_server::Diagnostics;
 use quorate_proto::quorate::v1::top_request::Order;
-use quorate_proto::quorate::v1::{DiagnoseRequest, Diagnosis, ListLocksRequest, ListLocksResponse, MemberState};
+use quorate_proto::quorate::v1::{
+    DiagnoseRequest, Diagnosis, LimitUse, ListLocksRequest, ListLocksResponse, MemberState, TopResponse,
+};
+use quorate_state::Overview;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::admin::AdminApi;
-use super::findings;
+use super::findings::{self, SurveyFacts};
 use crate::api::ForLearner;
 use crate::api::monitoring::{MonitoringApi, metrics};
-use crate::api::request::freshness::recent_overview;
+use crate::api::request::freshness::{has_outdated_users, recent_overview};
 use crate::api::request::{Call, Scans};
 use crate::features::leases::LeaseService;
-use crate::features::load::{LoadService, TopQuery};
-use history::MemberHistory;
+use crate::features::load::{LoadService, STATE_WITHIN, TopQuery};
+pub(crate) use history::MemberHistory;
 
 /// The optional parts of a member's state, as bits of the request to that member.
 const HISTORY: u32 = 1;
@@ -39,19 +45,20 @@ pub(crate) struct DiagnosticsApi {
     pub load: Arc<LoadService>,
     pub leases: LeaseService,
     pub scans: Scans,
-    pub history: Arc<Mutex<MemberHistory>>,
+    pub started: Instant,
 }
 
 impl DiagnosticsApi {
-    /// Answers the requests of other members, and records this member's history until the process ends.
+    /// Answers the requests of other members, records this member's history and surveys the cluster until the process ends.
     pub(crate) async fn run(self) {
         self.load.serve_states(self.clone(), |api, parts| async move { api.own_state(parts) });
-        self.record_history().await;
+        tokio::join!(self.record_history(), self.survey());
     }
 
     fn own_state(&self, parts: u32) -> MemberState {
-        let status = self.admin.own_status();
-        let facts = self.admin.own_facts(&status);
+        let (handle, facts) = (self.admin.handle(), self.admin.own_facts());
+        let (status, config) = (&facts.status, handle.status().raft.newest_config.config.clone());
+        let peers = config.members.keys().filter(|id| id.0 != status.member_id);
         let mut state = MemberState {
             id: status.member_id,
             name: status.name.clone(),
@@ -61,15 +68,24 @@ impl DiagnosticsApi {
             applied_index: status.applied_index,
             is_ready: status.ready,
             size_bytes: status.db_size_bytes,
-            quota_bytes: self.admin.handle().memory().quota_bytes(),
+            quota_bytes: handle.memory().quota_bytes(),
             disk_free_bytes: status.disk_free_bytes,
             flush_us: facts.flush_us,
             findings: facts.findings(),
+            time_ms: facts.now_ms,
+            uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            peers: peers.map(|id| handle.traffic().contact(*id)).collect(),
+            limits: facts
+                .limits
+                .iter()
+                .map(|&(kind, used, limit)| LimitUse { name: kind.name(), used, limit })
+                .collect(),
+            certificate_expiry_ms: facts.certificates.earliest_expiry_ms(),
             ..MemberState::default()
         };
-        locked(&self.history).track(&mut state.findings, facts.now_ms);
+        locked(&self.admin.history).track(&mut state.findings, facts.now_ms);
         if parts & HISTORY != 0 {
-            (state.samples, state.events) = locked(&self.history).recorded();
+            (state.samples, state.events) = locked(&self.admin.history).recorded();
             state.slow_requests = self.admin.options().request_logs.recent_slow();
         }
         if parts & METRICS != 0 {
@@ -82,21 +98,31 @@ impl DiagnosticsApi {
     }
 
     async fn states(&self, parts: u32) -> Vec<MemberState> {
-        self.load.collect_states(self.own_state(parts), parts).await
+        self.diagnosis(parts, STATE_WITHIN, async { TopResponse::default() }).await.members
     }
-}
 
-#[tonic::async_trait]
-impl Diagnostics for Call<DiagnosticsApi> {
-    async fn diagnose(&self, request: Request<DiagnoseRequest>) -> Result<Response<Diagnosis>, Status> {
-        self.admit(request.metadata(), ForLearner::Allowed)?;
-        let DiagnoseRequest { with_history, with_metrics } = request.into_inner();
-        let overview = recent_overview(self.handle()).await;
-        let is_root = overview.rights(self.caller()).is_ok_and(|rights| rights.root().is_ok());
-        let _turn = if is_root { None } else { RESTRICTED_CALLS.acquire().await.ok() };
-        let parts = if with_history { HISTORY } else { 0 } | if with_metrics { METRICS } else { 0 };
-        let loads = async { if is_root { self.load.collect(LOAD_SECONDS).await } else { Vec::new() } };
-        let (mut members, loads) = tokio::join!(self.states(parts), loads);
+    /// Asks the other members, waits up to `limit` for them, and judges the cluster. This needs no leader.
+    async fn diagnosis(&self, parts: u32, limit: Duration, top: impl Future<Output = TopResponse>) -> Diagnosis {
+        let handle = self.admin.handle();
+        // After a restart, the member does not know which configuration is committed.
+        let config = &handle.status().raft.newest_config.config.clone();
+        let (mut members, top) = tokio::join!(self.load.peer_states(config, parts, limit), top);
+        members.push(self.own_state(parts));
+        let own = &members[members.len() - 1];
+        let findings = findings::of_cluster(SurveyFacts { own, members: &members, config, top: &top });
+        members.iter_mut().for_each(|member| member.findings.clear());
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        Diagnosis {
+            verdict: findings::verdict(&findings).into(),
+            members,
+            findings,
+            cluster_id: handle.identity().cluster_id,
+            cluster_version: handle.overview().cluster_version().to_string(),
+        }
+    }
+
+    async fn load_of_users(&self) -> TopResponse {
+        let loads = self.load.collect_within(LOAD_SECONDS, STATE_WITHIN).await;
         let query = TopQuery {
             order: Order::Requests,
             limit: 100,
@@ -105,17 +131,39 @@ impl Diagnostics for Call<DiagnosticsApi> {
             only_user: None,
             may_read: &|_| false,
         };
-        let findings = findings::of_cluster(&mut members, &query.report(&loads));
-        for member in members.iter_mut().filter(|_| !is_root) {
+        query.report(&loads)
+    }
+}
+
+#[tonic::async_trait]
+impl Diagnostics for Call<DiagnosticsApi> {
+    async fn diagnose(&self, request: Request<DiagnoseRequest>) -> Result<Response<Diagnosis>, Status> {
+        self.admit(request.metadata(), ForLearner::Allowed)?;
+        let DiagnoseRequest { with_history, with_metrics } = request.into_inner();
+        let is_root =
+            |overview: Arc<Overview>| overview.rights(self.caller()).is_ok_and(|rights| rights.root().is_ok());
+        // Outdated users may show authentication as disabled, or a role that was revoked.
+        let is_outdated = has_outdated_users(self.handle(), &self.options().authenticator);
+        let was_root = !is_outdated && is_root(self.handle().overview());
+        let _turn = if was_root { None } else { RESTRICTED_CALLS.acquire().await.ok() };
+        let parts = if with_history { HISTORY } else { 0 } | if with_metrics { METRICS } else { 0 };
+        // The role is confirmed while the members are asked, because both can wait for a frozen leader.
+        let mut sees_users = false;
+        let top = async {
+            if was_root {
+                let (overview, top) = tokio::join!(recent_overview(self.handle()), self.load_of_users());
+                sees_users = is_root(overview);
+                if sees_users {
+                    return top;
+                }
+            }
+            TopResponse::default()
+        };
+        let mut diagnosis = self.diagnosis(parts, STATE_WITHIN, top).await;
+        for member in diagnosis.members.iter_mut().filter(|_| !sees_users) {
             member.slow_requests.clear();
         }
-        Ok(Response::new(Diagnosis {
-            verdict: findings::verdict(&findings).into(),
-            members,
-            findings,
-            cluster_id: self.handle().identity().cluster_id,
-            cluster_version: overview.cluster_version().to_string(),
-        }))
+        Ok(Response::new(diagnosis))
     }
 
     async fn locks(&self, request: Request<ListLocksRequest>) -> Result<Response<ListLocksResponse>, Status> {

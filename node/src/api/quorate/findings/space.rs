@@ -1,12 +1,12 @@
 //! The findings about a member's quota, memory and volume.
 
+use quorate_member::health::NEARLY_FULL_PERCENT;
 use quorate_process::size;
 use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
 
-use super::finding;
+use super::{DataGrowth, finding};
 
-const FILL_PERCENT_MAX: u64 = 90;
 const REFUSED: &str = "puts are refused (NOSPACE)";
 const FREE_SPACE: &str = "raise the quota, the memory limit or the volume size, whichever is the bound; or find the largest prefixes with \
                           `quoratectl du`, delete keys, and run `quoratectl compact REVISION`. Compaction ends undo for earlier \
@@ -24,6 +24,9 @@ pub(in crate::api::quorate) struct SpaceFacts {
     pub shortfall_bytes: u64,
     /// Whether puts are refused, by this member or by the leader.
     pub is_full: bool,
+    /// Whether an administrator has raised the NOSPACE alarm.
+    pub has_alarm: bool,
+    pub growth: DataGrowth,
     pub is_disk_low: bool,
     /// Whether this member is the leader, and refuses puts because volumes are full.
     pub is_refused_for_disk: bool,
@@ -41,20 +44,26 @@ impl SpaceFacts {
         let oversized = self.oversized_quota.as_ref().map(|why| {
             finding(Notice, "QuotaTooLarge", name, format!("{name}: {why}"), "lower the quota, or raise that limit")
         });
-        [self.of_data(name), self.of_volume(name), failed, oversized].into_iter().flatten().collect()
+        let alarm = self.has_alarm.then(|| {
+            let message = "an administrator has raised the NOSPACE alarm, so puts are refused".to_owned();
+            finding(Critical, "NoSpaceAlarm", "", message, "if it is no longer needed, run `quoratectl alarm disarm`")
+        });
+        [self.of_data(name), self.of_volume(name), alarm, failed, oversized].into_iter().flatten().collect()
     }
 
     fn of_data(&self, name: &str) -> Option<ClusterFinding> {
         let usage = format!("the data uses {} of {}", size(self.data_bytes), size(self.data_limit));
-        let is_nearly_full = self.data_bytes >= self.data_limit / 100 * FILL_PERCENT_MAX;
+        let is_nearly_full = self.data_bytes >= self.data_limit / 100 * NEARLY_FULL_PERCENT;
         if self.is_memory_low && !is_nearly_full {
             let message = format!("{REFUSED} by {name}, whose memory is almost exhausted; {usage}");
             let remedy = "raise its memory limit, or move other programs out of its machine or cgroup";
             Some(finding(Critical, "StoreFull", name, message, remedy))
         } else if self.is_full && !self.is_refused_for_disk {
             Some(finding(Critical, "StoreFull", "", format!("{REFUSED}: {usage}"), FREE_SPACE))
+        } else if is_nearly_full {
+            Some(finding(Warning, "StoreNearlyFull", "", usage, FREE_SPACE))
         } else {
-            is_nearly_full.then(|| finding(Warning, "StoreNearlyFull", "", usage, FREE_SPACE))
+            self.growth.finding(self.data_limit.saturating_sub(self.data_bytes))
         }
     }
 

@@ -1,0 +1,258 @@
+//! Tells a member that is down from a link that is down, by comparing which peers each member can reach.
+
+use std::collections::BTreeSet;
+
+use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
+use quorate_proto::quorate::v1::peer_contact::Failure;
+use quorate_proto::quorate::v1::{ClusterFinding, MemberState, PeerContact};
+use quorate_raft::quorum::majority;
+use quorate_raft::types::MemberId;
+
+use super::{EFFECTS, REPLACE, SurveyFacts, finding};
+use crate::features::load::OLDER_RELEASE;
+use crate::transport::PEER_SILENT_MS_MAX;
+
+/// Members reconnect within this time after a restart.
+const RECONNECT_MS: u64 = 3_000;
+/// The last messages of a member can arrive this long after its end.
+const IN_FLIGHT_MS: u64 = 500;
+/// For this long, a member that is down may only be restarting.
+const RESTART_MS: u64 = 60_000;
+/// For this long, a learner that has not started is a planned operation.
+const JOIN_MS: u64 = 600_000;
+const LINKS_NAMED_MAX: usize = 4;
+
+pub(super) fn member_down(name: &str, evidence: &str, for_ms: u64, has_quorum: bool) -> ClusterFinding {
+    let start = "start it, or check its process, log and network";
+    let remedy = match (for_ms < RESTART_MS, has_quorum) {
+        (true, _) => format!("wait if it is restarting, and stop no other member. Otherwise {start}"),
+        (false, true) => format!("{start}. If its disk is lost, {REPLACE}"),
+        (false, false) => start.to_owned(),
+    };
+    finding(Warning, "MemberDown", name, format!("{name} is unreachable: {evidence}"), &remedy)
+}
+
+pub(super) fn joining(name: &str) -> ClusterFinding {
+    let remedy = "wait until it has joined, or start it if it is not running";
+    finding(Notice, "MemberJoining", name, format!("{name} was added, but has not joined yet"), remedy)
+}
+
+fn contact<'a>(from: &'a MemberState, to: &MemberState) -> Option<&'a PeerContact> {
+    from.peers.iter().find(|peer| peer.id == to.id)
+}
+
+/// A member that cannot reach a running peer.
+struct BrokenLink<'a> {
+    from: &'a MemberState,
+    to: &'a MemberState,
+    contact: &'a PeerContact,
+}
+
+impl BrokenLink<'_> {
+    fn touches(&self, name: &str) -> bool {
+        self.from.name == name || self.to.name == name
+    }
+
+    fn cause(&self) -> Failure {
+        self.contact.failure().max(Failure::ConnectionFailed)
+    }
+
+    fn reason_and_remedy(&self) -> (&'static str, &'static str) {
+        match self.cause() {
+            Failure::Tls => (
+                "PeerTlsFailed",
+                "correct the peer certificates: each must be current, name the host of its member's peer URL, and come \
+                 from a CA in every member's --peer-trusted-ca-file. The members reload their files without a restart",
+            ),
+            Failure::Rejected => (
+                "PeerRejected",
+                "check the flags and the log of the process at that address. If the member has moved, correct its peer \
+                 URL with `quoratectl member update`",
+            ),
+            Failure::NameUnresolved => {
+                ("PeerNameUnresolved", "repair the DNS record or the resolver, and stop no member until then")
+            }
+            Failure::None | Failure::NoResponse | Failure::ConnectionFailed => (
+                "LinkDown",
+                "repair the network between these members: check firewalls, routes and --listen-peer-urls. Stop no \
+                 member until then",
+            ),
+        }
+    }
+}
+
+impl<'a> SurveyFacts<'a> {
+    fn contacts_with(self, member: &'a MemberState) -> impl Iterator<Item = &'a PeerContact> {
+        self.answered().filter_map(move |from| contact(from, member))
+    }
+
+    /// Whether any member has heard from `member` since the asking member lost contact with it.
+    fn is_running(self, member: &'a MemberState) -> bool {
+        let lost_ms = contact(self.own, member).map_or(0, |own| own.for_ms);
+        let recent_ms = lost_ms.saturating_sub(IN_FLIGHT_MS).min(PEER_SILENT_MS_MAX);
+        // A member that a witness has lost after hearing from it may have ended since.
+        let is_witness = |one: &PeerContact| {
+            let is_later = |ms| one.failure() == Failure::None || ms + IN_FLIGHT_MS < one.for_ms;
+            one.silent_ms.is_some_and(|ms| ms < recent_ms && is_later(ms))
+        };
+        ["", OLDER_RELEASE].contains(&member.error.as_str()) || self.contacts_with(member).any(is_witness)
+    }
+
+    /// Whether the member has been back for long enough that all its links should work.
+    fn has_settled(self, member: &'a MemberState) -> bool {
+        let is_heard = |one: &&PeerContact| one.silent_ms.is_some_and(|ms| ms < PEER_SILENT_MS_MAX);
+        let longest_ms = self.contacts_with(member).filter(is_heard).map(|one| one.for_ms).max();
+        longest_ms.unwrap_or(member.uptime_ms) >= RECONNECT_MS
+    }
+
+    /// Whether a process at the member's address refuses the asking member.
+    fn refuses(self, member: &'a MemberState) -> bool {
+        contact(self.own, member).is_some_and(|own| match own.failure() {
+            Failure::Tls => true,
+            // A new member's predecessor may still be exiting.
+            Failure::Rejected => self.has_joined(member),
+            _ => false,
+        })
+    }
+
+    fn has_joined(self, member: &MemberState) -> bool {
+        self.config.members.get(&MemberId(member.id)).is_some_and(|info| !info.client_urls.is_empty())
+    }
+
+    fn is_majority(self, counts: impl Fn(&'a MemberState) -> bool) -> bool {
+        [&self.config.voters, &self.config.voters_outgoing].into_iter().filter(|ids| !ids.is_empty()).all(|ids| {
+            self.members.iter().filter(|one| ids.contains(&MemberId(one.id)) && counts(one)).count()
+                >= majority(ids.len())
+        })
+    }
+
+    pub(super) fn has_running_majority(self) -> bool {
+        self.is_majority(|member| self.is_running(member) || self.refuses(member))
+    }
+
+    fn broken_links(self) -> Vec<BrokenLink<'a>> {
+        let mut links = Vec::new();
+        for to in self.members.iter().filter(|to| self.refuses(to) || (self.is_running(to) && self.has_settled(to))) {
+            for from in self.answered() {
+                let Some(contact) = contact(from, to).filter(|one| one.failure() != Failure::None) else { continue };
+                // The asking member must explain every missing state at once.
+                let is_missing = from.id == self.own.id && !to.error.is_empty() && from.uptime_ms >= RECONNECT_MS;
+                if contact.for_ms >= RECONNECT_MS || contact.failure() == Failure::Tls || is_missing {
+                    links.push(BrokenLink { from, to, contact });
+                }
+            }
+        }
+        links
+    }
+
+    /// Returns one finding for each cause. It names a member if all of several links have that member in common.
+    fn link_findings(self, links: &[BrokenLink<'a>]) -> Vec<ClusterFinding> {
+        // A refused handshake can look like a closed connection from one side.
+        let is_explained = |link: &BrokenLink<'_>| {
+            let is_reverse = |other: &BrokenLink<'_>| (other.from.id, other.to.id) == (link.to.id, link.from.id);
+            links.iter().any(|other| is_reverse(other) && other.cause() > link.cause())
+        };
+        let of_cause = |cause| {
+            let group = Vec::from_iter(links.iter().filter(|link| link.cause() == cause && !is_explained(link)));
+            let oldest = group.iter().max_by_key(|link| link.contact.for_ms)?;
+            let common =
+                Vec::from_iter(self.members.iter().filter(|one| group.iter().all(|link| link.touches(&one.name))));
+            let member = if let [only] = common[..] { only.name.as_str() } else { "" };
+            let named = group.iter().take(LINKS_NAMED_MAX);
+            let named =
+                named.map(|link| format!("{} cannot reach {}: {}", link.from.name, link.to.name, link.contact.error));
+            let (reason, remedy) = oldest.reason_and_remedy();
+            let found = finding(Warning, reason, member, Vec::from_iter(named).join("; "), remedy);
+            Some(self.lasting(oldest.contact.for_ms, found))
+        };
+        BTreeSet::from_iter(links.iter().map(BrokenLink::cause)).into_iter().filter_map(of_cause).collect()
+    }
+
+    /// Reports a link that has not come up yet after a start. Until it has, stopping another member could end the quorum.
+    fn pending_link(self) -> Option<ClusterFinding> {
+        let mut pairs = self.answered().flat_map(|from| self.answered().map(move |to| (from, to)));
+        let (from, to) = pairs.find(|(from, to)| {
+            [from, to].iter().any(|one| one.time_ms > 0 && one.uptime_ms < 2 * RECONNECT_MS)
+                && contact(from, to).is_some_and(|one| one.failure() != Failure::None)
+        })?;
+        let message = format!("{} has not connected to {} yet", from.name, to.name);
+        Some(finding(Warning, "LinkDown", "", message, "wait until it has, and stop no other member"))
+    }
+
+    fn lasting(self, for_ms: u64, found: ClusterFinding) -> ClusterFinding {
+        ClusterFinding { since_ms: self.own.time_ms.saturating_sub(for_ms), ..found }
+    }
+
+    /// Explains a missing state for which no link is at fault.
+    fn absence(self, member: &'a MemberState, has_quorum: bool) -> ClusterFinding {
+        let name = &member.name;
+        if member.error == OLDER_RELEASE {
+            let remedy = "run `quoratectl status` against that member, or finish the upgrade";
+            return finding(Notice, "MemberOlder", name, format!("{name} was not examined: {OLDER_RELEASE}"), remedy);
+        }
+        // Another member can have lost its link long before, and the asking member can have started long after.
+        let failing = self.contacts_with(member).filter(|one| one.failure() != Failure::None);
+        let silent_ms = self.contacts_with(member).filter_map(|one| one.silent_ms).min().unwrap_or(u64::MAX);
+        let for_ms = failing.map(|one| one.for_ms).max().unwrap_or(0).min(silent_ms);
+        let is_new = !self.has_joined(member);
+        let found = if is_new && self.config.learners.contains(&MemberId(member.id)) && for_ms < JOIN_MS {
+            joining(name)
+        } else if is_new && silent_ms == u64::MAX {
+            member_down(name, &format!("it has never started ({})", member.error), for_ms, false)
+        } else {
+            member_down(name, &member.error, for_ms, has_quorum)
+        };
+        self.lasting(for_ms, found)
+    }
+
+    fn no_quorum(self, reported: &[ClusterFinding]) -> Option<ClusterFinding> {
+        // Readiness can be a few seconds old, so it does not count if most voters are known to be down.
+        let may_serve = |member: &MemberState| member.is_ready || member.error == OLDER_RELEASE;
+        // Members before release 0.6 do not say whom they can reach.
+        let is_older = |member: &MemberState| member.time_ms == 0;
+        if self.members.iter().any(|one| may_serve(one) && (is_older(one) || self.has_running_majority())) {
+            return None;
+        }
+        let message = format!(
+            "{} of {} members can be reached from here, and none of them can serve requests",
+            self.answered().count(),
+            self.members.len()
+        );
+        let remedy = if self.is_majority(|member| member.error.is_empty()) {
+            "wait for the election. If this lasts, follow the other findings, and keep every data directory"
+        } else if self.has_running_majority() || self.own.uptime_ms < IN_FLIGHT_MS {
+            "wait until the members are connected, or follow the other findings. Keep every data directory"
+        } else if self.members.iter().all(|member| !self.has_joined(member)) {
+            "wait until a majority of the initial members has started, or start them"
+        } else {
+            "run `quoratectl status` against the other members, which may have a quorum. Otherwise bring a majority \
+             back, and keep every data directory. If their machines are lost, follow docs/operate/recovery.md"
+        };
+        let since_ms =
+            reported.iter().filter(|found| found.reason == "MemberNotReady").map(|found| found.since_ms).max();
+        Some(ClusterFinding { since_ms: since_ms.unwrap_or(0), ..finding(Critical, "NoQuorum", "", message, remedy) })
+    }
+
+    /// Adds the findings about members and links to those that the members have `reported`, and removes their effects.
+    pub(super) fn add_reachability(self, reported: &mut Vec<ClusterFinding>) {
+        let (links, outage) = (self.broken_links(), self.no_quorum(reported));
+        for member in self.members {
+            let (name, is_missing) = (&member.name, !["", OLDER_RELEASE].contains(&member.error.as_str()));
+            if is_missing || links.iter().any(|link| link.touches(name)) {
+                let is_effect =
+                    |reason: &str| EFFECTS.contains(&reason) || ["MemberDown", "MemberJoining"].contains(&reason);
+                reported.retain(|found| found.member != *name || !is_effect(&found.reason));
+            }
+            if member.error.is_empty() {
+                // A member that responds is not lost, however long the leader has missed it.
+                for found in reported.iter_mut().filter(|found| found.member == *name && found.reason == "MemberDown") {
+                    found.remedy = member_down(name, "", member.uptime_ms, false).remedy;
+                }
+            } else if !links.iter().any(|link| link.to.id == member.id) {
+                reported.push(self.absence(member, outage.is_none()));
+            }
+        }
+        let pending = self.pending_link().filter(|_| links.is_empty() && outage.is_none());
+        reported.extend(self.link_findings(&links).into_iter().chain(pending).chain(outage));
+    }
+}

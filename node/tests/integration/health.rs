@@ -1,0 +1,75 @@
+//! Tests the diagnosis that members keep current for their metrics and logs.
+#![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+use std::process::Command;
+
+use quorate_testbed::{ShiftedClock, TcpProxy, Testbed, TestbedMember, program, wait_for};
+
+fn await_series<'a>(members: impl IntoIterator<Item = &'a TestbedMember>, series: &str) {
+    for member in members {
+        wait_for(&format!("{series} on {}", member.name), || {
+            member.get("/metrics").filter(|page| page.contains(series))
+        });
+    }
+}
+
+fn warnings(member: &TestbedMember, text: &str) -> usize {
+    member.log().lines().filter(|line| line.contains("WARN") && line.contains(text)).count()
+}
+
+/// Repeats a command of `quoratectl` until it succeeds, and returns its output.
+fn ctl(member: &TestbedMember, words: &str) -> String {
+    wait_for(words, || {
+        let mut command = Command::new(program("quoratectl"));
+        let output = command.args(["--endpoints", &member.client_url]).args(words.split(' ')).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
+async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
+    let mut cluster = Testbed::configure(3, "http", &[]);
+    let proxy = TcpProxy::start(cluster.members[2].ports.peer).await.unwrap();
+    let (direct, clock) = (cluster.members[2].peer_url.clone(), ShiftedClock::new(&cluster.dir().join("clock")));
+    for flag in cluster.members.iter_mut().flat_map(|member| &mut member.flags) {
+        if !flag.starts_with("--listen") {
+            *flag = flag.replace(&direct, &proxy.url());
+        }
+    }
+    let variables = clock.env().into_iter().map(|(name, value)| format!("{name}={value}"));
+    cluster.members[1].wrapper = ["env".to_owned()].into_iter().chain(variables).collect();
+    let cluster = cluster.launch();
+    ctl(&cluster.members[0], "move-leader m0");
+    await_series(&cluster.members, "quorate_health 0");
+
+    proxy.cut_callers(vec![cluster.members[1].peer_url.clone()]);
+    await_series(&cluster.members, r#"quorate_finding{reason="LinkDown",severity="warning",subject=""} 1"#);
+    await_series([&cluster.members[1]], r#"quorate_peer_reachable{peer="m2"} 0"#);
+    wait_for("the warning", || (warnings(&cluster.members[0], "LinkDown") > 0).then_some(()));
+    proxy.cut_callers(Vec::new());
+    clock.set_offset_ms(-60_000);
+    await_series(&cluster.members, r#"quorate_finding{reason="ClockSkew",severity="warning",subject="m1"} 1"#);
+    wait_for("the warning", || (warnings(&cluster.members[0], "the clock of m1 is") > 0).then_some(()));
+    clock.set_offset_ms(0);
+    await_series(&cluster.members, "quorate_health 0");
+    assert_eq!(warnings(&cluster.members[0], "the clock of m1 is"), 1);
+}
+
+#[test]
+#[ignore = "slow: `cargo xtask test slow`"]
+fn a_replacement_at_the_same_address_is_a_notice_and_logs_no_warning() {
+    let mut cluster = Testbed::start(3, &[]);
+    let [first, _, third] = &mut cluster.members[..] else { unreachable!() };
+    ctl(first, "member remove m2");
+    third.kill();
+    std::fs::remove_dir_all(&third.data_dir).unwrap();
+    std::fs::remove_file(&third.log).unwrap();
+    ctl(first, &format!("member add m2 --learner --peer-urls {}", third.peer_url));
+    assert!(ctl(first, "status --cluster").contains("NOTICE MemberJoining"));
+    third.flags.push("--initial-cluster-state=existing".to_owned());
+    third.start();
+    wait_for("a call for the former member", || third.log().contains("refused a peer").then_some(()));
+    ctl(third, "status --cluster");
+    assert_eq!(warnings(third, "refused a peer"), 0, "{}", third.log());
+}
