@@ -97,7 +97,9 @@ impl DiagnosisRig {
                 listeners.push(listener);
             }
             if setup.has_shifted_clocks {
-                rig.clocks.push(ShiftedClock::new(&rig.dir.path().join(format!("clock{at}"))));
+                // This runs a compiler, which must not block the task that all runs share.
+                let dir = rig.dir.path().join(format!("clock{at}"));
+                rig.clocks.push(tokio::task::spawn_blocking(move || ShiftedClock::new(&dir)).await?);
             }
             rig.chains.install(at, None)?;
             rig.members.push(member);
