@@ -3261,7 +3261,9 @@ spec:
                 - count
                 type: object
               findings:
-                description: The warnings and critical findings that the members report, as `quoratectl status` shows them. The most severe come first.
+                description: |-
+                  The warnings and critical findings of the members' diagnosis, in the order of `quoratectl status`. The effects
+                  of planned restarts and membership changes are left out.
                 items:
                   properties:
                     member:

@@ -132,9 +132,9 @@ mod tests {
     fn the_contents_follow_the_index_and_include_every_linked_file() {
         let src = staged(&[
             (HOME, "[Examples](examples/)"),
-            (INDEX, "## Learn\n- [Z](z.md): first\n- [A](../A.md)\n## Moved\nSee [Z](z.md)."),
+            (INDEX, "## Learn\n- [Z](faq.md): first\n- [A](../A.md)\n## Moved\nSee [Z](faq.md)."),
             ("A.md", ""),
-            ("docs/z.md", "![Figure](z.svg) [CI](../.ci/run)"),
+            ("docs/faq.md", "![Figure](z.svg) [CI](../.ci/run)"),
             ("docs/z.svg", "<svg/>"),
             (".ci/run", ""),
             ("examples/a.yaml", "```\n[not](a-link)"),
@@ -146,7 +146,7 @@ mod tests {
             "[Overview](README.md)",
             "[Contents](docs/README.md)",
             "# Learn",
-            "- [Z](docs/z.md)",
+            "- [Z](docs/faq.md)",
             "- [A](A.md)",
             "# Appendix",
             "- [Linked files]()",
@@ -155,7 +155,7 @@ mod tests {
             "  - [`examples/a.yaml`](files/examples/a.yaml.md)",
         ];
         assert_eq!(read("SUMMARY.md").lines().filter(|line| !line.is_empty()).collect::<Vec<_>>(), expected);
-        assert_eq!(read("docs/z.md"), "![Figure](../docs/z.svg) [CI](../files/ci/run.md)");
+        assert_eq!(read("docs/faq.md"), "![Figure](../docs/z.svg) [CI](../files/ci/run.md)");
         assert_eq!(read("docs/z.svg"), "<svg/>");
     }
 

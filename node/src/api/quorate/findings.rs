@@ -38,8 +38,8 @@ const ROOT_CAUSES: [&str; 8] = [
     "PeerTlsFailed",
     "PeerRejected",
     "PeerNameUnresolved",
-    "MemberSlow",
     "LinkDown",
+    "MemberSlow",
     "DiskStalled",
 ];
 /// The reasons that usually follow from another finding.

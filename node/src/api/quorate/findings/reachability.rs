@@ -14,6 +14,8 @@ use crate::transport::PEER_SILENT_MS_MAX;
 
 /// Members reconnect within this time after a restart.
 const RECONNECT_MS: u64 = 3_000;
+/// A starting member on a busy machine can take this long for its first handshakes.
+const FIRST_CONNECTIONS_MS: u64 = 10_000;
 /// The last messages of a member can arrive this long after its end.
 const IN_FLIGHT_MS: u64 = 500;
 /// For this long, a member that is down may only be restarting.
@@ -218,9 +220,11 @@ impl<'a> SurveyFacts<'a> {
             self.answered().count(),
             self.members.len()
         );
+        let is_pending = |one: &PeerContact| one.failure() <= Failure::NoResponse;
+        let is_connecting = self.own.uptime_ms < FIRST_CONNECTIONS_MS && self.own.peers.iter().any(is_pending);
         let remedy = if self.is_majority(|member| member.error.is_empty()) {
             "wait for the election. If this lasts, follow the other findings, and keep every data directory"
-        } else if self.has_running_majority() || self.own.uptime_ms < IN_FLIGHT_MS {
+        } else if self.has_running_majority() || is_connecting {
             "wait until the members are connected, or follow the other findings. Keep every data directory"
         } else if self.members.iter().all(|member| !self.has_joined(member)) {
             "wait until a majority of the initial members has started, or start them"
