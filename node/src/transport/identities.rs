@@ -184,6 +184,12 @@ impl Identities {
         checked
     }
 
+    /// Whether this process of the peer has been admitted. This never waits for the disk.
+    pub(super) fn has_admitted(&self, hello: &Hello) -> bool {
+        let (seen, presented) = (self.seen.load(), Boot { generation: hello.generation, nonce: hello.boot_nonce });
+        seen.boots.get(&hello.member) == Some(&presented) && !seen.halted.contains(&hello.member)
+    }
+
     /// Merges the process starts that a peer has recorded into this member's record. May block on the disk, but only if the record
     /// changes.
     pub(crate) fn merge(&self, starts: &[KnownStart]) -> Result<(), String> {

@@ -251,6 +251,10 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         let why = format!("this is member {}, not {}, which has moved or was replaced", own.member, hello.to);
         return Err(why.into());
     }
+    // A member whose disk hangs must still be able to report that. These connections only read.
+    if hello.purpose == ConnectionPurpose::Load && local.identities.has_admitted(hello) {
+        return Ok(());
+    }
     local.identities.admit(hello)
 }
 

@@ -38,9 +38,10 @@ const ROOT_CAUSES: [&str; 8] = [
     "PeerTlsFailed",
     "PeerRejected",
     "PeerNameUnresolved",
+    // A member accepts a restarted peer only after it has recorded that start on its disk.
+    "DiskStalled",
     "LinkDown",
     "MemberSlow",
-    "DiskStalled",
 ];
 /// The reasons that usually follow from another finding.
 const EFFECTS: [&str; 3] = ["MemberNotReady", "MemberBehind", "ReplicationUnsatisfied"];

@@ -74,6 +74,11 @@ impl BrokenLink<'_> {
             Failure::NameUnresolved => {
                 ("PeerNameUnresolved", "repair the DNS record or the resolver, and stop no member until then")
             }
+            _ if self.contact.for_ms < FIRST_CONNECTIONS_MS => (
+                "LinkDown",
+                "wait ten seconds, because one of them may be starting or overloaded, and stop no member. If this lasts, \
+                 check the network between them",
+            ),
             Failure::None | Failure::NoResponse | Failure::ConnectionFailed => (
                 "LinkDown",
                 "repair the network between these members: check firewalls, routes and --listen-peer-urls. Stop no \
@@ -255,6 +260,10 @@ impl<'a> SurveyFacts<'a> {
             } else if !links.iter().any(|link| link.to.id == member.id) {
                 reported.push(self.absence(member, outage.is_none()));
             }
+        }
+        for found in reported.iter_mut().filter(|found| found.reason == "MemberNotReady" && outage.is_some()) {
+            found.remedy =
+                "wait for a quorum. Until then, a restarted member shows only the data of its last checkpoint".into();
         }
         let pending = self.pending_link().filter(|_| links.is_empty() && outage.is_none());
         reported.extend(self.link_findings(&links).into_iter().chain(pending).chain(outage));

@@ -193,6 +193,15 @@ fn a_member_that_has_just_returned_needs_no_repair() {
 }
 
 #[test]
+fn a_link_needs_a_repair_only_if_neither_a_start_nor_a_disk_explains_it() {
+    let cut = |for_ms| ReportedCluster::new().cut(&[(1, 0)], Failure::NoResponse, for_ms);
+    assert_eq!([9_000, 10_000].map(|for_ms| needs_action(&cut(for_ms).through(0)[0])), [false, true]);
+    let mut cluster = cut(LONG_MS);
+    cluster.members[0].findings = of_leader(|own| own.is_disk_stalled = true);
+    cluster.expect(&["Warning DiskStalled m0, Warning LinkDown"]);
+}
+
+#[test]
 fn a_new_learner_is_a_notice_for_ten_minutes() {
     for (for_ms, expected) in [(90_000, "Notice MemberJoining m2"), (LONG_MS, "Warning MemberDown m2")] {
         let mut cluster = ReportedCluster::new().isolate(2, Failure::Rejected, for_ms);
