@@ -41,7 +41,8 @@ const IP_FAMILY_VARIABLE: &str = "QUORATE_IP_FAMILY";
 const CREATE_LIMIT_SECONDS: u64 = 8 * 60;
 const DELETE_LIMIT_SECONDS: u64 = 120;
 const READY_LIMIT: Duration = Duration::from_secs(180);
-const LOAD_LIMIT_SECONDS: u64 = 180;
+/// The time limit for building or loading an image beside other tests.
+const LOAD_LIMIT_SECONDS: u64 = 480;
 /// The timeout for an API server response. A healthy server responds within it even on a busy machine.
 const ANSWER_LIMIT_SECONDS: u64 = 15;
 
@@ -502,7 +503,7 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
             .docker(format!("building {image}"))
             .args(["build", "-q", "--build-arg", "PROGRAMS=prebuilt", "-t", image])
             .arg(&context)
-            .limit(180)
+            .limit(LOAD_LIMIT_SECONDS)
             .run()?;
         if engine.is_own() {
             // Prune untagged images, because the image that previously had this tag is now untagged.

@@ -92,10 +92,6 @@ pub static PARTS: &[TestPart] = {
         part("kubernetes", System, Lane::Kind, &[Build, Kind, Servers, Utilities], |run| {
             on_kind(&run.programs()?, None)
         }),
-        part("slow", System, Foreground, &[Tests], TestRun::ignored_tests),
-        part("tools", System, Foreground, &[Tests, Servers, Utilities], |run| {
-            run.ignored_tests().and(suite::local_suite(&run.programs()?, Some(tools::etcdctl()?)))
-        }),
         part("lives", System, Foreground, &[Build], |run| suite::explorer_suite(&run.programs()?, "lives", 6)),
         part("postgres", System, Foreground, &[Tests, Postgres], TestRun::ignored_tests),
         part("fixtures", System, Foreground, &[Build, Postgres], |run| compatibility::check_fixtures(&run.programs()?)),
@@ -110,6 +106,11 @@ pub static PARTS: &[TestPart] = {
         part("packaging", System, Foreground, &[Build, History, Go, Python], |run| {
             release::check::files(&run.programs()?).and(suite::argocd_health())
         }),
+        part("tools", System, Foreground, &[Tests, Servers, Utilities], |run| {
+            run.ignored_tests().and(suite::local_suite(&run.programs()?, Some(tools::etcdctl()?)))
+        }),
+        // These tests keep dozens of threads busy, which would starve Docker and the control plane.
+        part("slow", System, Lane::Exclusive, &[Tests], TestRun::ignored_tests),
         full("applications", Code, &[Build, Servers, Utilities, Python], |run| clients::applications(&run.programs()?)),
         full("ecosystem", Code, &[Tests, Postgres, Ecosystem, Node], |run| {
             let examples = crate::ecosystem::build_examples()?;
