@@ -104,7 +104,9 @@ pub(super) fn of_cluster(facts: SurveyFacts<'_>) -> Vec<ClusterFinding> {
             || (found.reason == "MemberSlow" && !needs_action(found))
             || (found.reason.starts_with("Certificate") && skewed.contains(&found.member));
         let explains_outage = is_stuck && cause.is_some();
-        let rank = (found.severity() == Notice, is_effect, !explains_outage, Reverse(found.severity));
+        // The remedies for a full store or an alarm need a quorum.
+        let urgency = Reverse((explains_outage, found.reason == "NoQuorum", found.severity));
+        let rank = (found.severity() == Notice, is_effect, urgency);
         (rank, cause.unwrap_or(ROOT_CAUSES.len()), found.since_ms == 0, found.since_ms)
     });
     let mut seen = BTreeSet::new();

@@ -202,6 +202,13 @@ fn a_link_needs_a_repair_only_if_neither_a_start_nor_a_disk_explains_it() {
 }
 
 #[test]
+fn a_lost_quorum_precedes_a_full_store() {
+    let mut cluster = ReportedCluster::new().isolate(0, Failure::ConnectionFailed, 9_000);
+    cluster.members[0].findings = of_leader(|own| own.space.is_full = true);
+    assert!(summary(&cluster.through(0)).starts_with("Critical NoQuorum, Critical StoreFull"));
+}
+
+#[test]
 fn a_new_learner_is_a_notice_for_ten_minutes() {
     for (for_ms, expected) in [(90_000, "Notice MemberJoining m2"), (LONG_MS, "Warning MemberDown m2")] {
         let mut cluster = ReportedCluster::new().isolate(2, Failure::Rejected, for_ms);
