@@ -80,16 +80,18 @@ async fn compaction_releases_memory_without_further_writes() {
         let txn = pb::TxnRequest { success: (0..128).map(small).collect(), ..Default::default() };
         member.kv().txn(txn).await.expect("writes");
     }
+    // Most of this is the program's code, whose size depends on the build.
+    let before = resident(member).expect("the metric is exported");
     let value = "x".repeat(1_000_000);
     let mut revision = 0;
     for _ in 0..80 {
         revision = member.put("large", &value).await.expect("writes");
     }
     assert!(size(member).await.expect("answers") > 80 * 1_000_000);
-    assert!(resident(member).expect("the metric is exported") > 80 * MIB);
+    assert!(resident(member).expect("the metric is exported") > before + 50 * MIB);
     compact(member, revision).await;
     until("the state is small", || async { size(member).await.filter(|size| *size < 2 * MIB) }).await;
-    until("the process is small", || async { resident(member).filter(|bytes| *bytes < 60 * MIB) }).await;
+    until("the process is small", || async { resident(member).filter(|bytes| *bytes < before + 20 * MIB) }).await;
 }
 
 #[tokio::test]
