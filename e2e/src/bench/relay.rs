@@ -31,12 +31,12 @@ const READS_MAX: usize = 1024;
 pub struct RelayArgs {
     /// LISTEN=MEMBER=MICROSECONDS for each member: the relay's address, the member's address, and the one-way delay
     #[arg(long, value_delimiter = ',', required = true, value_parser = route)]
-    routes: Vec<Route>,
+    routes: Vec<RelayRoute>,
 }
 
 /// The proxy route to one member.
 #[derive(Clone, Debug)]
-pub struct Route {
+pub struct RelayRoute {
     pub listen: SocketAddr,
     pub member: SocketAddr,
     /// The one-way delay, which can be changed while the relay runs.
@@ -53,9 +53,9 @@ pub enum RelayCut {
     Reset,
 }
 
-impl Route {
-    pub fn new(listen: SocketAddr, member: SocketAddr, delay_us: u64) -> Route {
-        Route { listen, member, delay_us: Arc::new(delay_us.into()), cuts: watch::Sender::default() }
+impl RelayRoute {
+    pub fn new(listen: SocketAddr, member: SocketAddr, delay_us: u64) -> RelayRoute {
+        RelayRoute { listen, member, delay_us: Arc::new(delay_us.into()), cuts: watch::Sender::default() }
     }
 
     /// Cuts or restores the present and future connections that member `from` opens to this member.
@@ -69,10 +69,10 @@ pub(super) fn link_address(from: usize, to: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 1, from as u8, 1 + to as u8)
 }
 
-fn route(text: &str) -> Result<Route, String> {
+fn route(text: &str) -> Result<RelayRoute, String> {
     let wrong = || format!("{text:?} is not a valid route; write 127.0.0.1:2480=127.0.0.1:2380=1000");
     let [listen, member, delay_us] = text.split('=').collect::<Vec<_>>()[..] else { return Err(wrong()) };
-    Ok(Route::new(
+    Ok(RelayRoute::new(
         listen.parse().map_err(|_| wrong())?,
         member.parse().map_err(|_| wrong())?,
         delay_us.parse().map_err(|_| wrong())?,
@@ -89,7 +89,7 @@ pub async fn run(args: RelayArgs) -> Result<()> {
     serve(listeners, args.routes.into()).await
 }
 
-pub async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<()> {
+pub async fn serve(listeners: Vec<TcpListener>, routes: Arc<[RelayRoute]>) -> Result<()> {
     ensure!(listeners.len() == routes.len(), "each route needs exactly one listener");
     let mut serving = tokio::task::JoinSet::new();
     for (at, listener) in listeners.into_iter().enumerate() {
@@ -111,7 +111,7 @@ pub async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<
     }
 }
 
-async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::Result<()> {
+async fn connection(mut dialled: TcpStream, routes: &[RelayRoute], to: usize) -> io::Result<()> {
     let mut first = vec![0; READ_BYTES];
     let count = dialled.read(&mut first).await?;
     first.truncate(count);
@@ -130,7 +130,7 @@ async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::
     }
 }
 
-async fn forward(dialled: TcpStream, first: Vec<u8>, routes: &[Route], from: usize, to: usize) -> io::Result<()> {
+async fn forward(dialled: TcpStream, first: Vec<u8>, routes: &[RelayRoute], from: usize, to: usize) -> io::Result<()> {
     let delay = || between(routes, from, to);
     let socket = TcpSocket::new_v4()?;
     socket.bind((link_address(from, to), 0).into())?;
@@ -146,7 +146,7 @@ async fn forward(dialled: TcpStream, first: Vec<u8>, routes: &[Route], from: usi
 }
 
 /// Identifies the connecting member by searching the first bytes that it sent for its address.
-fn dialler(routes: &[Route], first: &[u8]) -> Option<usize> {
+fn dialler(routes: &[RelayRoute], first: &[u8]) -> Option<usize> {
     routes.iter().position(|route| {
         let name = route.listen.to_string();
         first.windows(name.len()).any(|words| words == name.as_bytes())
@@ -154,7 +154,7 @@ fn dialler(routes: &[Route], first: &[u8]) -> Option<usize> {
 }
 
 /// Returns the delay of a link, which is the larger of the delays of the two members that it connects.
-fn between(routes: &[Route], from: usize, to: usize) -> Duration {
+fn between(routes: &[RelayRoute], from: usize, to: usize) -> Duration {
     let delay_us = |member: usize| routes[member].delay_us.load(Ordering::Relaxed);
     Duration::from_micros(delay_us(from).max(delay_us(to)))
 }
@@ -237,7 +237,7 @@ mod tests {
         let relay = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let listen = relay.local_addr().expect("bound");
         let delay_us = delay.as_micros().try_into().expect("a short delay");
-        let route = Route::new(listen, member.local_addr().expect("bound"), delay_us);
+        let route = RelayRoute::new(listen, member.local_addr().expect("bound"), delay_us);
         tokio::spawn(async move {
             let (stream, _) = member.accept().await.expect("the relay connects");
             let (mut from, mut to) = stream.into_split();
@@ -302,7 +302,7 @@ mod tests {
         let far = route("127.0.0.1:1002=127.0.0.1:2=20000").expect("a route");
         let other = route("127.0.0.1:1003=127.0.0.1:3=1000").expect("a route");
         let routes = [near.clone(), far.clone(), other];
-        let hello = |route: &Route| format!("\0\x02http://{}\0", route.listen).into_bytes();
+        let hello = |route: &RelayRoute| format!("\0\x02http://{}\0", route.listen).into_bytes();
         assert_eq!(
             [&hello(&near), &hello(&far), &Vec::new()].map(|first| dialler(&routes, first)),
             [Some(0), Some(1), None]

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use super::certificates::PeerChains;
 use super::oracle::{self, HEALTH_LIMIT, KnownFault, POLL, PrintedStatus};
 use crate::bench::admin::Administrator;
-use crate::bench::relay::{self, Route};
+use crate::bench::relay::{self, RelayRoute};
 use crate::chaos::members::{admin_status, channel};
 use crate::chaos::rig::Tamper;
 use crate::poll;
@@ -41,7 +41,7 @@ pub struct DiagnosisRig {
     /// Declared before `members`, because a traced process cannot be reaped until its tracer has ended.
     pub tracer: Option<Tamper>,
     pub members: Vec<TestbedMember>,
-    pub routes: Vec<Route>,
+    pub routes: Vec<RelayRoute>,
     pub chains: PeerChains,
     pub clocks: Vec<ShiftedClock>,
     /// The faults that have not been repaired.
@@ -93,7 +93,7 @@ impl DiagnosisRig {
                 let listener = TcpListener::bind((LOOPBACK, 0)).await?;
                 let listen = listener.local_addr()?;
                 member.peer_url = rig.peer_url(listen.port());
-                rig.routes.push(Route::new(listen, (listen.ip(), member.ports.peer).into(), 0));
+                rig.routes.push(RelayRoute::new(listen, (listen.ip(), member.ports.peer).into(), 0));
                 listeners.push(listener);
             }
             if setup.has_shifted_clocks {

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 
-use crate::bench::relay::{Route, link_address};
+use crate::bench::relay::{RelayRoute, link_address};
 use crate::chaos::rig::{Tamper, run};
 
 const FLUSHES: &str = "fdatasync,fsync";
@@ -43,7 +43,12 @@ impl MachineFault {
     }
 
     /// Applies the fault to the members with these positions and process IDs.
-    pub(super) async fn begin(self, members: &[(usize, u32)], routes: &[Route], dir: &Path) -> Result<ActiveFault> {
+    pub(super) async fn begin(
+        self,
+        members: &[(usize, u32)],
+        routes: &[RelayRoute],
+        dir: &Path,
+    ) -> Result<ActiveFault> {
         let mut active = ActiveFault::default();
         let pids = members.iter().map(|(_, pid)| *pid);
         match self {

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use super::OtherServerArgs;
 use super::cluster::BenchCluster;
 use super::load::LoadRound;
-use super::relay::{self, Route};
+use super::relay::{self, RelayRoute};
 use super::rounds::PairedRounds;
 use super::setup::{BenchSetup, wait_for};
 use super::table::ResultTable;
@@ -114,7 +114,7 @@ impl SlowMachineOptions {
             let listener = TcpListener::bind((LOOPBACK, 0)).await?;
             let (listen, address) = (listener.local_addr()?, format!("{LOOPBACK}:{}", member.ports.peer));
             member.peer_url = format!("http://{listen}");
-            routes.push(Route::new(listen, address.parse()?, 0));
+            routes.push(RelayRoute::new(listen, address.parse()?, 0));
             listeners.push(listener);
         }
         relaying.spawn(relay::serve(listeners, routes.clone().into()));
