@@ -29,8 +29,8 @@ const FILES: [&str; 20] = [
     "quorate/v1/diagnostics.proto",
 ];
 
-/// Messages that contain passwords, hashes or tokens. `Debug` is not derived for them, because `quorate-proto` provides its own
-/// implementation.
+/// Messages that contain passwords, hashes or tokens. `Debug` is not derived for them, because `quorate-proto` provides
+/// its own implementation.
 const SECRET: [&str; 5] = [
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",

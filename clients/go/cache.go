@@ -27,7 +27,8 @@ type Cache struct {
 	err       *Error
 }
 
-// cacheLoad is shared by the snapshots that derive from one load. Discarding it ends their watch, which causes a reload.
+// cacheLoad is shared by the snapshots that derive from one load. Discarding it ends their watch, which causes a
+// reload.
 type cacheLoad struct {
 	ctx     context.Context
 	discard context.CancelCauseFunc

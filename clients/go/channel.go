@@ -156,7 +156,8 @@ func (c channel) read(ctx context.Context, rpc *call, isWeak bool) *Error {
 	if rpc.isLocal = needsToken; needsToken {
 		remaining = c.seen.load()
 	}
-	// A request carries one token. With tokens of several clusters, repeat the read until one token includes all the others.
+	// A request carries one token. With tokens of several clusters, repeat the read until one token includes all the
+	// others.
 	for {
 		count := min(1, len(remaining))
 		rpc.carried, remaining = remaining[:count], remaining[count:]
@@ -250,8 +251,8 @@ func (s *reportingStream) RecvMsg(message any) error {
 	return err
 }
 
-// byBranch corrects the outcome that members before release 0.4 report. They report every executed Txn as applied, even if it
-// wrote nothing, and may omit which branch ran.
+// byBranch corrects the outcome that members before release 0.4 report. They report every executed Txn as applied, even
+// if it wrote nothing, and may omit which branch ran.
 func byBranch(txn *pb.TxnRequest, err *Error) *Error {
 	if err == nil || err.Outcome != Applied {
 		return err

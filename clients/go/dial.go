@@ -121,7 +121,8 @@ func dialAny(ctx context.Context, s *settings, first int, passes linkCheck) (*li
 	return result, nil
 }
 
-// firstToRespond starts count attempts in turn. Each starts when the previous attempt fails or does not respond in time.
+// firstToRespond starts count attempts in turn. Each starts when the previous attempt fails or does not respond in
+// time.
 func firstToRespond(ctx context.Context, count, first int, dial func(context.Context, int) (*link, error)) (*link, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -15,8 +15,8 @@ import (
 const firstKeepAliveTimeout = 5 * time.Second
 
 // Etcd returns an etcd client that sends its calls through this client, for packages such as etcd's concurrency,
-// naming and mirror. Its writes are retried but take effect at most once, and its watches and sessions survive failovers and
-// new logins.
+// naming and mirror. Its writes are retried but take effect at most once, and its watches and sessions survive
+// failovers and new logins.
 //
 // Each call returns a new client. Closing it ends its own watches and sessions; closing this client ends them too.
 // It has no endpoints of its own: do not call SetEndpoints, Sync, Dial or ActiveConnection. Status, Defragment and
@@ -39,7 +39,8 @@ func (c *Client) newEtcdClient() *clientv3.Client {
 	return clientv3.NewCtxClient(c.conn.ctx, clientv3.WithZapLogger(zap.New(zapBridge{c.log()})))
 }
 
-// etcdChannel returns the errors of etcd and of the context unwrapped, because code written for etcd compares them with ==.
+// etcdChannel returns the errors of etcd and of the context unwrapped, because code written for etcd compares them with
+// ==.
 type etcdChannel struct{ channel }
 
 func (c etcdChannel) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {

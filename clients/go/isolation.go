@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A member that is cut off from its peers may not detect that: if only its outgoing traffic is lost, it still receives the
-// leader's messages. The client therefore probes its member while calls are open, and fails over only to a member that passes the
-// same probe. An election or a cluster-wide overload interrupts no call.
+// A member that is cut off from its peers may not detect that: if only its outgoing traffic is lost, it still receives
+// the leader's messages. The client therefore probes its member while calls are open, and fails over only to a member
+// that passes the same probe. An election or a cluster-wide overload interrupts no call.
 const (
 	probeInterval = 300 * time.Millisecond
 	// probeTimeout is how long a probe may take before other members are tried.
@@ -88,8 +88,8 @@ func (c *connection) replacement(l *link) *link {
 	if !sleep(ctx, probeTimeout) {
 		return nil
 	}
-	// The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is queued behind
-	// both, so wait for any response to it first.
+	// The probe may be queued behind a large transfer, which a failover would only restart. A ping sent now is queued
+	// behind both, so wait for any response to it first.
 	_, _ = grpc_health_v1.NewHealthClient(l).Check(ctx, &grpc_health_v1.HealthCheckRequest{})
 	if ctx.Err() != nil || l.GetState() != connectivity.Ready {
 		return nil

@@ -12,8 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// startIsolatable starts three members. After cut, the first member receives nothing from its peers, and needs 50 seconds to
-// detect that. The peers still execute the writes that it forwards.
+// startIsolatable starts three members. After cut, the first member receives nothing from its peers, and needs 50
+// seconds to detect that. The peers still execute the writes that it forwards.
 func startIsolatable(t *testing.T) (urls []string, cut func()) {
 	listener, target := must(net.Listen("tcp", "127.0.0.1:0")), freeAddress()
 	t.Cleanup(func() { listener.Close() })

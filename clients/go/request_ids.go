@@ -15,7 +15,8 @@ const (
 	window = 32
 )
 
-// writeSession assigns request numbers under one lease. It issues no number that would evict the result of an unfinished write.
+// writeSession assigns request numbers under one lease. It issues no number that would evict the result of an
+// unfinished write.
 type writeSession struct {
 	*keptLease
 	last uint64

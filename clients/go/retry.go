@@ -10,7 +10,8 @@ const (
 	minBackoff = 20 * time.Millisecond
 	maxBackoff = time.Second
 	maxLogins  = 2
-	// maxReplicaBackoff is short because a client may have to try every member of a replica cluster before it reaches the primary.
+	// maxReplicaBackoff is short because a client may have to try every member of a replica cluster before it reaches the
+	// primary.
 	maxReplicaBackoff = 200 * time.Millisecond
 )
 

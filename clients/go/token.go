@@ -42,8 +42,8 @@ func parseToken(text string) (sessionToken, bool) {
 	return sessionToken{text, history{cluster, incarnation}, index}, cmp.Or(err1, err2, err3) == nil
 }
 
-// tokens holds the newest token of each cluster, and is never modified. Tokens of two clusters, such as a primary and its
-// replica, cannot be ordered, so each is kept until a response is known to include it.
+// tokens holds the newest token of each cluster, and is never modified. Tokens of two clusters, such as a primary and
+// its replica, cannot be ordered, so each is kept until a response is known to include it.
 type tokens []sessionToken
 
 func (t tokens) merge(token sessionToken, positionIfNew int) tokens {

@@ -116,10 +116,11 @@ func (c channel) participantReader(ctx context.Context) keyReader {
 	}
 }
 
-// validateAcross checks an attempt that commits nothing, so that its result or error is based on one consistent state of the
-// data.
+// validateAcross checks an attempt that commits nothing, so that its result or error is based on one consistent state
+// of the data.
 func (c channel) validateAcross(ctx context.Context, tx *AcrossTx) *Error {
-	// The idempotency marker counts as another read, because a duplicate call may have committed since the attempt checked it.
+	// The idempotency marker counts as another read, because a duplicate call may have committed since the attempt checked
+	// it.
 	if count := tx.workspace.readCount(); count > 1 || (count == 1 && c.marker != nil) {
 		if _, err := c.unscoped().execute(withoutReplication(ctx), tx.transaction(false)); err != nil {
 			return err.withOutcome(NotApplied)

@@ -17,7 +17,8 @@ pub(crate) struct HistoryArgs {
     /// Also check that the fencing tokens written to this key never decrease
     #[arg(long, value_name = "KEY")]
     fenced: Option<String>,
-    /// Check that no acknowledged write in the file ACKS was lost. FILE must then list the stored keys instead of a history
+    /// Check that no acknowledged write in the file ACKS was lost. FILE must then list the stored keys instead of a
+    /// history
     #[arg(long, conflicts_with = "fenced")]
     acks: Option<String>,
 }

@@ -274,7 +274,8 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     match outcome {
         _ if is_usage => EXIT_USAGE.into(),
         _ if is_partial => EXIT_PARTLY_UNDONE.into(),
-        // Exit with a failure status if a condition was false, so that a script does not mistake the `else` branch for success.
+        // Exit with a failure status if a condition was false, so that a script does not mistake the `else` branch for
+        // success.
         _ if succeeded == Some(false) => ExitCode::FAILURE,
         Outcome::NotApplied => ExitCode::FAILURE,
         Outcome::Unknown => EXIT_UNKNOWN.into(),

@@ -14,8 +14,8 @@ use crate::usage::UsageError;
 
 const HEADING: &str = "Connection";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
-/// How long a call that reaches only a replica cluster waits for a primary cluster. The time is long enough for a switchover, but short
-/// enough that addressing a replica cluster by mistake fails quickly.
+/// How long a call that reaches only a replica cluster waits for a primary cluster. The time is long enough for a
+/// switchover, but short enough that addressing a replica cluster by mistake fails quickly.
 const PRIMARY_WAIT: Duration = Duration::from_secs(3);
 
 // The fields are unparsed strings, so that an empty environment variable can be treated as unset.

@@ -21,8 +21,8 @@ use crate::output::{base64, hex, kv_json};
 use signals::CaughtSignals;
 use supervisor::supervise;
 
-/// How long the process delays its exit after it gives up waiting for a lock, so that the lock's lease can be revoked in the
-/// background.
+/// How long the process delays its exit after it gives up waiting for a lock, so that the lock's lease can be revoked
+/// in the background.
 const LEAVE_QUEUE: Duration = Duration::from_millis(300);
 
 const HELP: &str = "\
@@ -142,7 +142,8 @@ impl HoldArgs {
             Some((program, args)) => {
                 let mut command = Command::new(program);
                 command.args(args).envs(invocation.connection.variables());
-                // Pass the effective endpoints to the child command, because the client libraries have no default endpoint.
+                // Pass the effective endpoints to the child command, because the client libraries have no default
+                // endpoint.
                 if !endpoints.is_empty() {
                     command.env("ETCDCTL_ENDPOINTS", endpoints.join(","));
                 }

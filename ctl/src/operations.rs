@@ -17,8 +17,8 @@ If a key or value could be mistaken for an operator, pass three arguments: KEY =
 Operations:
   get KEY, put KEY=VALUE, del KEY";
 
-/// Comparison operators from other languages. An argument that contains such an operator is refused instead of being read as an unusual
-/// key or value.
+/// Comparison operators from other languages. An argument that contains such an operator is refused instead of being
+/// read as an unusual key or value.
 const OTHER_COMPARISONS: [&str; 6] = ["==", ">=", "<=", " =", " !=", "~="];
 const OTHER_ASSIGNMENTS: [&str; 6] = ["+=", "-=", "*=", ":=", " =", "!="];
 
@@ -28,8 +28,8 @@ enum Operator {
     NotEqual,
 }
 
-/// Consumes `KEY=VALUE` or `KEY!=VALUE`. The operands are either one word, or three words (key, operator and value) that are taken
-/// literally.
+/// Consumes `KEY=VALUE` or `KEY!=VALUE`. The operands are either one word, or three words (key, operator and value)
+/// that are taken literally.
 fn operands<'a>(verb: &str, words: &mut &'a [String]) -> Result<(&'a str, Operator, &'a str)> {
     if let [key, operator, value, rest @ ..] = *words
         && ["=", "!="].contains(&operator.as_str())

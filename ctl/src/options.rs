@@ -13,8 +13,8 @@ use quorate_client::{Client, Consistency, Keys, OnTimeout, Replication, SessionT
 
 use crate::usage::UsageError;
 
-/// The limit for a value read from standard input. It is far above any member's request limit, and stops an endless input from
-/// exhausting memory.
+/// The limit for a value read from standard input. It is far above any member's request limit, and stops an endless
+/// input from exhausting memory.
 const STDIN_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Args, Debug)]
@@ -65,7 +65,8 @@ impl ReadGuarantees {
 
 #[derive(Args, Clone, Debug)]
 pub struct FenceArg {
-    /// Write only while the lock with this fence is held. `lock` and `elect` set the environment variable for the command that they run
+    /// Write only while the lock with this fence is held. `lock` and `elect` set the environment variable for the
+    /// command that they run
     #[arg(long, env = "QUORATE_FENCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     fence: Option<String>,
 }

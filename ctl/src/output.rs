@@ -57,8 +57,8 @@ impl OutputFormat {
     }
 }
 
-/// Parses `--write-out`. The flag shares its environment variable with etcdctl. If the variable names a format that only etcdctl
-/// supports, the parser uses `simple` instead.
+/// Parses `--write-out`. The flag shares its environment variable with etcdctl. If the variable names a format that
+/// only etcdctl supports, the parser uses `simple` instead.
 #[derive(Clone, Debug)]
 pub(crate) struct FormatParser;
 
@@ -103,7 +103,8 @@ pub(crate) fn base64(bytes: impl AsRef<[u8]>) -> String {
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
 
-/// Formats an ID in hexadecimal. IDs are also printed as strings in JSON, because many JSON parsers round 64-bit numbers.
+/// Formats an ID in hexadecimal. IDs are also printed as strings in JSON, because many JSON parsers round 64-bit
+/// numbers.
 pub(crate) fn hex(id: impl LowerHex) -> String {
     format!("{id:x}")
 }

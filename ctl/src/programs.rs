@@ -1,4 +1,5 @@
-//! The entry points of the three programs. They are not generic or async, so that every command is compiled only once, in this crate.
+//! The entry points of the three programs. They are not generic or async, so that every command is compiled only once,
+//! in this crate.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -55,8 +56,8 @@ pub async fn tx_main() -> ExitCode {
 }
 
 impl Quoratectl {
-    /// Parses a command line, or prints the error or the help and exits. `is_set` reports which of etcdctl's environment variables
-    /// apply.
+    /// Parses a command line, or prints the error or the help and exits. `is_set` reports which of etcdctl's
+    /// environment variables apply.
     pub fn parse_or_exit(args: Vec<OsString>, is_set: fn(&str) -> bool) -> Quoratectl {
         let parsed = etcdctl::parse(args, is_set).unwrap_or_else(|error| error.exit());
         parsed.warning.as_deref().into_iter().for_each(quorate_process::note);

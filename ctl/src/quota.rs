@@ -47,12 +47,12 @@ pub(crate) enum QuotaCommand {
 pub(crate) struct SetArgs {
     #[arg(value_parser = quota_name)]
     name: String,
-    /// A user to whom the rate and count limits apply. Repeat this flag to make several users share the limits. Replaces the quota's
-    /// current users
+    /// A user to whom the rate and count limits apply. Repeat this flag to make several users share the limits.
+    /// Replaces the quota's current users
     #[arg(long = "for-user", value_name = "USER")]
     users: Vec<String>,
-    /// A key prefix to which the size limits apply. If the quota has no user, the rate limits also apply to this prefix. May be
-    /// repeated. Replaces the quota's current prefixes
+    /// A key prefix to which the size limits apply. If the quota has no user, the rate limits also apply to this
+    /// prefix. May be repeated. Replaces the quota's current prefixes
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<OsString>,
     /// Size of the current keys and values

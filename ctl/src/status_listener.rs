@@ -7,8 +7,8 @@ use tokio::net::TcpListener;
 
 /// Serves `routes` in the background. The error is a message for the user.
 ///
-/// As on a member's listeners, the address 0.0.0.0 also covers IPv6. The IPv6 socket is bound first and usually accepts both address
-/// families, so a failure of the IPv4 bind is then ignored.
+/// As on a member's listeners, the address 0.0.0.0 also covers IPv6. The IPv6 socket is bound first and usually accepts
+/// both address families, so a failure of the IPv4 bind is then ignored.
 pub(crate) async fn serve_status(address: SocketAddr, routes: Router) -> Result<(), String> {
     let mut listeners = Vec::new();
     if address.ip() == Ipv4Addr::UNSPECIFIED {

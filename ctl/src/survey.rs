@@ -116,8 +116,8 @@ impl<T> EndpointSurvey<T> {
         ))
     }
 
-    /// Returns the answer of the best-informed member in the cluster of the first endpoint that responded, with the ID of
-    /// that member.
+    /// Returns the answer of the best-informed member in the cluster of the first endpoint that responded, with the ID
+    /// of that member.
     pub fn best(self) -> Result<(u64, T), Error> {
         let cluster = self.clusters().next().map(|(_, id)| id);
         let (mut reached, mut failures) = (Vec::new(), Vec::new());

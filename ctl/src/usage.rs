@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-/// The command was invoked wrongly and sent no request. `quoratectl` exits with 2, so that a script can distinguish this from a
-/// false condition or a refused request.
+/// The command was invoked wrongly and sent no request. `quoratectl` exits with 2, so that a script can distinguish
+/// this from a false condition or a refused request.
 #[derive(thiserror::Error, Debug)]
 #[error("{0}")]
 pub struct UsageError(String);

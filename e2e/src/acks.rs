@@ -1,5 +1,5 @@
-//! The file in which a writer records its acknowledged writes. Each entry is flushed to the file before the writer starts its next
-//! write.
+//! The file in which a writer records its acknowledged writes. Each entry is flushed to the file before the writer
+//! starts its next write.
 //!
 //! `quorate-checker` defines the line format and checks the file.
 
@@ -16,8 +16,8 @@ pub struct AckFile {
 }
 
 impl AckFile {
-    /// Creates the file, which must not exist yet. An existing file could end with a line truncated by a crash, and appending to that
-    /// line would corrupt the next entry.
+    /// Creates the file, which must not exist yet. An existing file could end with a line truncated by a crash, and
+    /// appending to that line would corrupt the next entry.
     pub fn create(path: &Path) -> Result<AckFile> {
         let file = OpenOptions::new().create_new(true).append(true).open(path);
         Ok(AckFile {

@@ -1,4 +1,5 @@
-//! An application that is configured only by a mounted Secret. It writes under a lock, watches its writes, and counts every error.
+//! An application that is configured only by a mounted Secret. It writes under a lock, watches its writes, and counts
+//! every error.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -41,7 +42,8 @@ pub async fn run(args: ApplicationArgs) -> Result<()> {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
-        // Report which version of the Secret is mounted. The kubelet points the `..data` link at a new directory for each version.
+        // Report which version of the Secret is mounted. The kubelet points the `..data` link at a new directory for
+        // each version.
         let mounted = std::fs::read_link(args.secret_dir.join("..data")).ok();
         println!("{}", json!({"progress": progress, "errors": errors, "firstError": first_error, "mounted": mounted}));
         tokio::time::sleep(Duration::from_millis(30)).await;

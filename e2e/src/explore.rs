@@ -1,4 +1,5 @@
-//! Runs the seeds of an explorer that uses real processes. A seed fixes the explorer's choices, but not the timing of the processes.
+//! Runs the seeds of an explorer that uses real processes. A seed fixes the explorer's choices, but not the timing of
+//! the processes.
 
 use std::ops::Range;
 

@@ -5,7 +5,8 @@ use std::process::Command;
 
 use quorate_testbed::{TempCa, TestIdentity};
 
-/// Builds the kube-apiserver command. `identity` provides the serving certificate, and its key also signs service account tokens.
+/// Builds the kube-apiserver command. `identity` provides the serving certificate, and its key also signs service
+/// account tokens.
 pub fn command(program: &Path, etcd_servers: &str, port: u16, identity: &TestIdentity) -> Command {
     let mut command = Command::new(program);
     command.args([format!("--etcd-servers={etcd_servers}"), format!("--secure-port={port}")]);
@@ -17,8 +18,8 @@ pub fn command(program: &Path, etcd_servers: &str, port: u16, identity: &TestIde
     command
 }
 
-/// Makes the server present `client` to its store, and accept that certificate from its own clients. API Priority and Fairness is
-/// turned off, because it would limit the concurrency of this single user.
+/// Makes the server present `client` to its store, and accept that certificate from its own clients. API Priority and
+/// Fairness is turned off, because it would limit the concurrency of this single user.
 pub fn use_mutual_tls(command: &mut Command, ca: &TempCa, client: &TestIdentity) {
     command.arg("--etcd-certfile").arg(&client.cert).arg("--etcd-keyfile").arg(&client.key);
     command.arg("--etcd-cafile").arg(ca.ca()).arg("--client-ca-file").arg(ca.ca());

@@ -1,4 +1,5 @@
-//! End-to-end test of local mode: starts three members, kills the leader, scales to five and back, and checks that no write is lost.
+//! End-to-end test of local mode: starts three members, kills the leader, scales to five and back, and checks that no
+//! write is lost.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -120,8 +121,8 @@ async fn etcdctl_tour(local: &LocalCluster) -> Result<String> {
     Ok(format!("{} members", endpoints.len()))
 }
 
-/// Tests a lease from grant to revocation, and then tests a lock and an election. The elected candidate resigns, so that the test can
-/// be repeated on the next member.
+/// Tests a lease from grant to revocation, and then tests a lock and an election. The elected candidate resigns, so
+/// that the test can be repeated on the next member.
 async fn etcdctl_leases(local: &LocalCluster, endpoint: &str) -> Result<()> {
     let says = async |args: &[&str], what: &str| -> Result<String> {
         let text = local.etcdctl(endpoint, args, None).await?;
@@ -324,7 +325,8 @@ impl LocalCluster {
         self.status()?["leader"]["term"].as_u64().context("the status names no leader")
     }
 
-    /// Waits until the Ready condition is True and the cluster has `replicas` voters, all of them ready. Returns the leader's name.
+    /// Waits until the Ready condition is True and the cluster has `replicas` voters, all of them ready. Returns the
+    /// leader's name.
     pub(crate) async fn ready(&self, replicas: u64) -> Result<String> {
         poll::until(&format!("{replicas} ready members"), READY_LIMIT, POLL, async || {
             let status = self.status()?;
@@ -338,7 +340,8 @@ impl LocalCluster {
                 ready && counts == (Some(replicas), Some(replicas)),
                 "Ready={ready}, voters and ready members: {counts:?}"
             );
-            // Take the leader from the status that was just checked, because a later read of the status may have no leader.
+            // Take the leader from the status that was just checked, because a later read of the status may have no
+            // leader.
             let leader = status["leader"]["name"].as_str().context("the status names no leader")?;
             Ok(format!("leader {leader}"))
         })

@@ -1,7 +1,7 @@
 //! End-to-end test suites that use real processes, real clients and a real Kubernetes cluster.
 //!
-//! The suites do not build or provision anything. The local suite takes the paths of the programs, and the Kubernetes suite takes a
-//! KUBECONFIG. A writer runs during every scenario and verifies each acknowledged write.
+//! The suites do not build or provision anything. The local suite takes the paths of the programs, and the Kubernetes
+//! suite takes a KUBECONFIG. A writer runs during every scenario and verifies each acknowledged write.
 
 mod acks;
 mod application;
@@ -41,7 +41,8 @@ struct Cli {
 enum Command {
     /// Tests the lifecycle of a cluster in local mode: writes, leader failure, scaling, stop and restart
     Local(local::LocalSuiteArgs),
-    /// Scrapes a cluster in local mode with a real Prometheus, and checks that every dashboard query and alert rule finds its series
+    /// Scrapes a cluster in local mode with a real Prometheus, and checks that every dashboard query and alert rule
+    /// finds its series
     Monitoring(monitoring::MonitoringArgs),
     /// Runs the operator scenarios on the Kubernetes cluster that KUBECONFIG names; the chart must be installed
     Kubernetes(kubernetes::KubernetesArgs),
@@ -55,29 +56,33 @@ enum Command {
     StopWriter { stop_file: std::path::PathBuf },
     /// Moves money between clusters in transactions until it is stopped, and checks that the total does not change
     Transfers(transfers::TransfersArgs),
-    /// Writes to and watches a primary cluster and its replica until it is stopped, then checks that no write or event was lost or
-    /// repeated
+    /// Writes to and watches a primary cluster and its replica until it is stopped, then checks that no write or event
+    /// was lost or repeated
     SwitchoverLoad(switchover_load::SwitchoverLoadArgs),
     /// Migrates between a real etcd and Quorate with `quoratectl migrate`, under load and while processes are killed
     Migration(migration::MigrationArgs),
-    /// Explores the life of a member: lost, outdated and misplaced data directories, new addresses, restarts, pauses and partitions
+    /// Explores the life of a member: lost, outdated and misplaced data directories, new addresses, restarts, pauses
+    /// and partitions
     Lives(lives::LivesArgs),
     /// Injects faults, and checks that `quoratectl status` names them and that its remedies repair them
     Diagnosis(diagnosis::DiagnosisArgs),
     /// Explores members under cgroup memory limits and on small ext4 volumes; needs root
     Limits(limits::LimitsArgs),
-    /// Runs members, the operator, an archiver and a follower with a constant amount of data, and checks that none of them grows
+    /// Runs members, the operator, an archiver and a follower with a constant amount of data, and checks that none of
+    /// them grows
     Soak(soak::SoakArgs),
-    /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share one pod
+    /// Runs a hundred clusters under one operator, on the Kubernetes cluster that KUBECONFIG names; their members share
+    /// one pod
     Hosted(hosted::HostedArgs),
     /// Runs members as processes, controlled by JSON lines on standard input (used by `hosted`)
     Host(hosted::host::HostArgs),
     /// Upgrades and rolls back members between the previous release and the current build, under load
     Upgrade(upgrade::rolling::RollingArgs),
-    /// Checks that the current build opens the data, backups and repositories of an earlier release, or records those files as a
-    /// fixture
+    /// Checks that the current build opens the data, backups and repositories of an earlier release, or records those
+    /// files as a fixture
     Fixture(upgrade::fixtures::FixtureArgs),
-    /// Checks that the public names of a release (such as flags, metrics and API fields) still exist, or records the list of names
+    /// Checks that the public names of a release (such as flags, metrics and API fields) still exist, or records the
+    /// list of names
     PublicNames(upgrade::names::PublicNamesArgs),
     /// Installs from release files and upgrades the previous chart, on the Kubernetes cluster that KUBECONFIG names
     Install(upgrade::kubernetes::InstallArgs),

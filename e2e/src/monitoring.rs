@@ -1,7 +1,7 @@
 //! Tests the chart's alert rules and dashboards against a real Prometheus that scrapes a cluster in local mode.
 //!
-//! Runs the rules' unit tests, then a scenario that populates every metric. Each dashboard query must then return a series, and each metric
-//! in an alert rule must exist. An empty result would make a dashboard misleading.
+//! Runs the rules' unit tests, then a scenario that populates every metric. Each dashboard query must then return a
+//! series, and each metric in an alert rule must exist. An empty result would make a dashboard misleading.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -97,7 +97,8 @@ async fn rules_tested(args: &MonitoringArgs) -> Result<String> {
     Ok(String::new())
 }
 
-/// Populates the metrics by causing a failover, a hung member, a scale-out, a scale-in, and a change that is blocked by `spec.paused`.
+/// Populates the metrics by causing a failover, a hung member, a scale-out, a scale-in, and a change that is blocked by
+/// `spec.paused`.
 async fn story(local: &LocalCluster, prometheus: &Prometheus) -> Result<String> {
     let endpoints = local.endpoints()?.join(",");
     for n in 0..20 {
@@ -129,8 +130,8 @@ async fn story(local: &LocalCluster, prometheus: &Prometheus) -> Result<String> 
     Ok(format!("{} leads", local.leader()?))
 }
 
-/// Makes the operator wait for a member until Prometheus has recorded the wait. Every other wait in the story can end between two
-/// scrapes.
+/// Makes the operator wait for a member until Prometheus has recorded the wait. Every other wait in the story can end
+/// between two scrapes.
 async fn hang_until_scraped(member: Pid, prometheus: &Prometheus) -> Result<()> {
     kill_process(member, Signal::STOP)?;
     let scraped = poll::until("a scrape that shows the wait for a hung member", LIMIT, POLL, async || {
@@ -203,8 +204,8 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
     let written = std::fs::read_to_string(args.chart.join("rules/quorate.yaml"))?.matches(" expr:").count();
     ensure!(loaded == written, "{written} rules are defined, but {loaded} were loaded");
     for name in names.iter().filter(|name| !NOT_LOCAL.iter().any(|prefix| name.starts_with(prefix))) {
-        // Search the last 30 minutes, because some series exist only while their condition holds. Poll, because a new series may not
-        // have been scraped yet.
+        // Search the last 30 minutes, because some series exist only while their condition holds. Poll, because a new
+        // series may not have been scraped yet.
         poll::until(&format!("the metric {name}, used by an alert rule"), LIMIT, POLL, async || {
             let seen = prometheus.query(&format!("last_over_time({name}[30m])")).await?;
             ensure!(!seen.is_empty(), "no target exports it");
@@ -215,7 +216,8 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
     Ok(format!("{loaded} rules, {} metrics", names.len()))
 }
 
-/// Extracts Quorate's metric names from an expression. Skips `quorate_dev_*`, which are labels that Prometheus derives from pod labels.
+/// Extracts Quorate's metric names from an expression. Skips `quorate_dev_*`, which are labels that Prometheus derives
+/// from pod labels.
 fn metric_names(expression: &str) -> Vec<String> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let words = expression.split(|c: char| !is_word(c));

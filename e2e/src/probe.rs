@@ -1,10 +1,11 @@
 //! Measures how long writes are unavailable when the leader fails or changes.
 //!
-//! The load is open-loop: a write starts every 2 ms, regardless of earlier writes. An event is a leader failure or a leadership
-//! transfer. Its gap is the longest time between two acknowledged writes around the event. The longest gap in an equally long period
-//! before the event shows the machine's background noise. Three Quorate members and three etcd members run side by side on loopback.
-//! Events alternate between the two clusters, so that both run under the same conditions. A write that was never sent is retried on the
-//! next member, as client libraries do. A write with an unknown outcome counts as failed.
+//! The load is open-loop: a write starts every 2 ms, regardless of earlier writes. An event is a leader failure or a
+//! leadership transfer. Its gap is the longest time between two acknowledged writes around the event. The longest gap
+//! in an equally long period before the event shows the machine's background noise. Three Quorate members and three
+//! etcd members run side by side on loopback. Events alternate between the two clusters, so that both run under the
+//! same conditions. A write that was never sent is retried on the next member, as client libraries do. A write with an
+//! unknown outcome counts as failed.
 
 use std::error::Error as _;
 use std::num::NonZeroUsize;
@@ -82,8 +83,8 @@ impl Incident {
         }
     }
 
-    /// How long writes continue after the event. After a SIGKILL, this period is longer than two elections. After a leadership
-    /// transfer, it is longer than the transfer's deadline.
+    /// How long writes continue after the event. After a SIGKILL, this period is longer than two elections. After a
+    /// leadership transfer, it is longer than the transfer's deadline.
     fn watched(self) -> Duration {
         Duration::from_millis(match self {
             Incident::Kill => 1_500,
@@ -170,8 +171,8 @@ async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<()> {
     Ok(())
 }
 
-/// Measures an event, and repeats the measurement if the leader changed before the event. Elections caused by an overloaded machine
-/// must not be counted.
+/// Measures an event, and repeats the measurement if the leader changed before the event. Elections caused by an
+/// overloaded machine must not be counted.
 async fn undisturbed(side: &mut Side, kind: Incident, before: Duration) -> Result<Sample> {
     for _ in 0..DISTURBED_MAX {
         match event(side.name, &mut side.members, kind, before).await? {
@@ -260,7 +261,8 @@ impl Prober {
     }
 }
 
-/// Computes the longest write gap that ends after `event`, and the longest write gap in the period `watched` before `event`.
+/// Computes the longest write gap that ends after `event`, and the longest write gap in the period `watched` before
+/// `event`.
 fn sample(name: &str, shared: &ProberState, event: Instant, watched: Duration) -> Result<Sample> {
     let mut answered = shared.answered.lock().expect("the lock is not poisoned").clone();
     answered.sort_unstable();
@@ -344,8 +346,8 @@ async fn write(shared: &ProberState, first: usize, key: String) -> Result<(), St
     }
 }
 
-/// Returns the first member, starting at index `at`, that is not currently skipped as unreachable. Returns `at` if all members are
-/// skipped.
+/// Returns the first member, starting at index `at`, that is not currently skipped as unreachable. Returns `at` if all
+/// members are skipped.
 fn next_member(shared: &ProberState, at: usize) -> usize {
     let now = u64::try_from(shared.started.elapsed().as_millis()).unwrap_or(0);
     let count = shared.channels.len();
@@ -365,7 +367,8 @@ fn was_not_sent(status: &Status) -> bool {
         {
             return true;
         }
-        // This is hyper's message for an unsent request. Match the text, because hyper's error type is not available here.
+        // This is hyper's message for an unsent request. Match the text, because hyper's error type is not available
+        // here.
         if error.to_string() == "operation was canceled" {
             return true;
         }

@@ -17,8 +17,9 @@ pub fn that_mention(path: &Path) -> Vec<(Pid, Vec<String>)> {
     processes.collect()
 }
 
-/// Kills every process that has `path` in an argument. Migration tests need this because a guard process outlives its command and
-/// retries until it has recovered the clusters. It would later connect to the servers of other runs that reuse their ports.
+/// Kills every process that has `path` in an argument. Migration tests need this because a guard process outlives its
+/// command and retries until it has recovered the clusters. It would later connect to the servers of other runs that
+/// reuse their ports.
 pub fn kill_all_that_mention(path: &Path) {
     for (pid, _) in that_mention(path) {
         // The process may have exited meanwhile.

@@ -40,8 +40,8 @@ impl ScenarioOutcome {
 }
 
 impl ScenarioReport {
-    /// Runs one scenario, whose `Ok` text becomes the remark in the table. Scenarios depend on the state that earlier ones leave, so after
-    /// a failure the caller must recover or stop.
+    /// Runs one scenario, whose `Ok` text becomes the remark in the table. Scenarios depend on the state that earlier
+    /// ones leave, so after a failure the caller must recover or stop.
     pub async fn scenario(&mut self, name: &str, body: impl Future<Output = Result<String>>) -> Result<()> {
         let started = Instant::now();
         eprintln!("--- {name}");

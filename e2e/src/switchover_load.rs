@@ -1,8 +1,8 @@
-//! A client that uses a primary cluster and its replica cluster. It writes to whichever cluster accepts writes, and moves one watch
-//! back and forth between the two clusters.
+//! A client that uses a primary cluster and its replica cluster. It writes to whichever cluster accepts writes, and
+//! moves one watch back and forth between the two clusters.
 //!
-//! Every key is written once. At the end, both clusters must have every acknowledged write at its revision, and the watch must have
-//! delivered exactly the keys that exist, in order.
+//! Every key is written once. At the end, both clusters must have every acknowledged write at its revision, and the
+//! watch must have delivered exactly the keys that exist, in order.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -100,8 +100,8 @@ impl SwitchoverLoad {
         Ok(revision)
     }
 
-    /// Each write goes to the worker's assigned cluster first, and to the other cluster only if that fails. The test can therefore
-    /// detect both clusters accepting writes at once.
+    /// Each write goes to the worker's assigned cluster first, and to the other cluster only if that fails. The test
+    /// can therefore detect both clusters accepting writes at once.
     fn start_workers(self: &Arc<Self>) -> WriteLoop {
         let workers = (0..WORKERS).map(|worker| {
             let load = self.clone();
@@ -193,8 +193,8 @@ impl SwitchoverLoad {
     }
 }
 
-/// Returns the gap between acknowledged writes at each change of the primary. Fails if an acknowledged write is not in `stored`, which
-/// must be sorted by revision.
+/// Returns the gap between acknowledged writes at each change of the primary. Fails if an acknowledged write is not in
+/// `stored`, which must be sorted by revision.
 fn pauses(mut acknowledged: Vec<AcknowledgedPut>, stored: &[Version]) -> Result<Vec<u64>> {
     for AcknowledgedPut { version, site, .. } in &acknowledged {
         let found = stored.binary_search_by_key(&version.1, |(_, revision)| *revision).ok().map(|index| &stored[index]);

@@ -1,8 +1,8 @@
 //! A bank workload: clients move money between clusters, and the total must never change.
 //!
-//! Each client reads accounts in two or more clusters and updates them in one transaction, which aborts if they have changed meanwhile. If
-//! the outcome is unknown, the client retries with the same ID. Another client keeps reading all accounts in a single transaction to check
-//! the total.
+//! Each client reads accounts in two or more clusters and updates them in one transaction, which aborts if they have
+//! changed meanwhile. If the outcome is unknown, the client retries with the same ID. Another client keeps reading all
+//! accounts in a single transaction to check the total.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,7 +30,8 @@ pub const START: i64 = 100;
 const SUM_MAX: i64 = 10;
 /// Accounts per cluster in the Kubernetes tests.
 const ACCOUNTS: usize = 5;
-/// Prefix of the key that each transfer writes in every participating cluster. The test uses these keys to check atomicity.
+/// Prefix of the key that each transfer writes in every participating cluster. The test uses these keys to check
+/// atomicity.
 pub const NOTES: &str = "noted/";
 /// The timeout of a call. It covers a transaction's 10 s vote timeout plus the request timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -170,7 +171,8 @@ impl Bank {
         Ok(())
     }
 
-    /// Starts the transfer clients and the client that checks the total. They run until `end`. A task fails if it detects a violation.
+    /// Starts the transfer clients and the client that checks the total. They run until `end`. A task fails if it
+    /// detects a violation.
     pub fn start(self: &Arc<Self>, workers: usize) -> JoinSet<Result<()>> {
         let mut tasks = JoinSet::new();
         (0..workers).for_each(|number| drop(tasks.spawn(BankClient::new(self, number).transfer())));
@@ -222,7 +224,8 @@ impl BankClient {
         self.client.as_mut().context("just connected")
     }
 
-    /// Retries until the outcome is known. Returns the balances read from each participant, or `None` if the transaction aborted.
+    /// Retries until the outcome is known. Returns the balances read from each participant, or `None` if the
+    /// transaction aborted.
     async fn execute(
         &mut self,
         id: Uuid,
@@ -253,8 +256,8 @@ impl BankClient {
         }
     }
 
-    /// Repeatedly moves money to an account in another cluster. With more than two clusters, half of the transfers instead pay one account
-    /// in every other cluster, using three-phase commit.
+    /// Repeatedly moves money to an account in another cluster. With more than two clusters, half of the transfers
+    /// instead pay one account in every other cluster, using three-phase commit.
     async fn transfer(mut self) -> Result<()> {
         let bank = self.bank.clone();
         let clusters = bank.participants.len();

@@ -122,7 +122,8 @@ fn locked(log: &Mutex<WriteLog>) -> MutexGuard<'_, WriteLog> {
 }
 
 impl WriteLoop {
-    /// Starts the clients. Each waits for `pause` after an acknowledged write, and for `retry_pause` after a failed attempt.
+    /// Starts the clients. Each waits for `pause` after an acknowledged write, and for `retry_pause` after a failed
+    /// attempt.
     pub fn start(clients: impl IntoIterator<Item: WritingClient>, pause: Duration, retry_pause: Duration) -> WriteLoop {
         let mut running = WriteLoop::default();
         for (index, mut client) in clients.into_iter().enumerate() {
@@ -176,7 +177,8 @@ impl WriteLoop {
         u64::try_from(locked(&self.log).total.take_gap().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the sorted latencies of the writes that completed since this method was last called. They include retries.
+    /// Returns the sorted latencies of the writes that completed since this method was last called. They include
+    /// retries.
     pub fn take_latencies(&self) -> Vec<Duration> {
         let mut latencies = std::mem::take(&mut locked(&self.log).latencies);
         latencies.sort_unstable();

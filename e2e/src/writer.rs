@@ -1,8 +1,9 @@
 //! A writer that verifies that no acknowledged write is lost.
 //!
-//! Each worker puts new keys sequentially, and moves to the next endpoint if the current endpoint does not respond. The worker records
-//! each acknowledged put and fsyncs the record before it starts the next put. A put that is not acknowledged has an unknown outcome,
-//! and its key is not reused. At the end, a linearizable range read must return every acknowledged write unchanged.
+//! Each worker puts new keys sequentially, and moves to the next endpoint if the current endpoint does not respond. The
+//! worker records each acknowledged put and fsyncs the record before it starts the next put. A put that is not
+//! acknowledged has an unknown outcome, and its key is not reused. At the end, a linearizable range read must return
+//! every acknowledged write unchanged.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -318,9 +319,9 @@ pub async fn check(endpoints: &[String], dir: &Path, prefix: &str, tls: &ClientT
     Ok(problems.map(|problem| problem.to_string()).collect())
 }
 
-/// Reads all keys under `prefix` page by page, at a single revision. Returns that revision and the keys. The read is linearizable by
-/// default. If `local_revision` is set, this reads the member's local state at that revision instead, where 0 means its latest
-/// revision.
+/// Reads all keys under `prefix` page by page, at a single revision. Returns that revision and the keys. The read is
+/// linearizable by default. If `local_revision` is set, this reads the member's local state at that revision instead,
+/// where 0 means its latest revision.
 pub async fn read_all(endpoint: &str, prefix: &str, local_revision: Option<i64>) -> Result<(i64, Vec<Kv>)> {
     pages(connect(endpoint).await?, prefix, local_revision).await
 }

@@ -1,7 +1,8 @@
 //! Checks that the state machine, the planner and the crates of the command line have no import cycle.
 //!
-//! The check covers the top-level modules and the modules within each folder. An import through the crate root counts as an
-//! import of the module that defines the item. Test modules, and imports between a module and its own children, are exempt.
+//! The check covers the top-level modules and the modules within each folder. An import through the crate root counts
+//! as an import of the module that defines the item. Test modules, and imports between a module and its own children,
+//! are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -62,8 +63,8 @@ fn tokens(source: &str) -> Vec<&str> {
     tokens
 }
 
-/// Consumes one `use` path and expands its groups: `a::{b, c}` yields `a::b` and `a::c`. Returns each resulting path together with the
-/// name that it brings into scope.
+/// Consumes one `use` path and expands its groups: `a::{b, c}` yields `a::b` and `a::c`. Returns each resulting path
+/// together with the name that it brings into scope.
 fn expand(tokens: &mut &[&str], mut path: Vec<String>) -> Vec<(Vec<String>, String)> {
     loop {
         match *tokens {
@@ -97,7 +98,8 @@ fn expand(tokens: &mut &[&str], mut path: Vec<String>) -> Vec<(Vec<String>, Stri
     }
 }
 
-/// Maps each name that the crate root re-exports, directly or through an inline module, to the path at which the item is defined.
+/// Maps each name that the crate root re-exports, directly or through an inline module, to the path at which the item
+/// is defined.
 fn root_exports(root: &str) -> BTreeMap<Vec<String>, Vec<String>> {
     let tokens = tokens(root);
     let (mut rest, mut scope, mut exports) = (&tokens[..], Vec::new(), BTreeMap::new());
@@ -117,7 +119,8 @@ fn root_exports(root: &str) -> BTreeMap<Vec<String>, Vec<String>> {
     }
 }
 
-/// Returns every path in the module's source that begins with `crate` or `super`. Each path is made relative to the crate root.
+/// Returns every path in the module's source that begins with `crate` or `super`. Each path is made relative to the
+/// crate root.
 fn imported_paths(module: &[String], source: &str) -> Vec<Vec<String>> {
     let tokens = tokens(source);
     let (mut rest, mut paths) = (&tokens[..], Vec::new());

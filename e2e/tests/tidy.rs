@@ -24,8 +24,8 @@ const PURE: [(&str, &str); 12] = [
     ("quorate-spec", "e2e/spec"),
 ];
 
-/// Third-party crates that provide an async runtime, sockets, a server or operating system randomness. Pure crates must not depend on
-/// them.
+/// Third-party crates that provide an async runtime, sockets, a server or operating system randomness. Pure crates must
+/// not depend on them.
 const ACTING: [&str; 12] = [
     "tokio",
     "mio",
@@ -41,8 +41,8 @@ const ACTING: [&str; 12] = [
     "futures-util",
 ];
 
-/// The only files in the pure crates that may access the file system: the real disk implementation, the `main` files of programs, and a
-/// test that reads the sources.
+/// The only files in the pure crates that may access the file system: the real disk implementation, the `main` files of
+/// programs, and a test that reads the sources.
 const MAY_TOUCH_FILES: [&str; 5] =
     ["node/log/src/real.rs", "/main.rs", "/bin/", "/build.rs", "e2e/sim/src/promises.rs"];
 
@@ -101,12 +101,13 @@ fn only_the_calls_that_configure_the_c_library_are_unsafe() {
     assert_eq!(files, [root().join("common/process/src/c_library.rs")]);
 }
 
-/// The top-level directories as layers, lowest first. A crate may depend on crates in its own directory and in the directories of
-/// earlier rows.
+/// The top-level directories as layers, lowest first. A crate may depend on crates in its own directory and in the
+/// directories of earlier rows.
 const DIRECTORY_ORDER: [&[&str]; 5] =
     [&["common"], &["node", "clients"], &["ctl"], &["adapters", "operator"], &["e2e", "xtask"]];
 
-/// Maps the directory of every workspace crate to the directories of its normal and build dependencies within the workspace.
+/// Maps the directory of every workspace crate to the directories of its normal and build dependencies within the
+/// workspace.
 fn crate_dependencies() -> BTreeMap<PathBuf, Vec<PathBuf>> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version=1"])
@@ -160,7 +161,8 @@ fn the_member_binary_links_every_crate_in_the_node_directory() {
     assert!(strays.is_empty(), "quorate-node does not link {strays:?}: move them out of node/");
 }
 
-/// The modules of `node/src` as layers, lowest first. Each module is listed with the names that the crate root re-exports from it.
+/// The modules of `node/src` as layers, lowest first. Each module is listed with the names that the crate root
+/// re-exports from it.
 const NODE_LAYERS: &[&[&str]] = &[
     &["system", "hash", "random"],
     &["tls"],
@@ -190,8 +192,8 @@ fn node_modules_import_only_from_lower_layers() {
         let own = layer(module[0]).unwrap_or_else(|| panic!("add {} to NODE_LAYERS", module[0]));
         let text = std::fs::read_to_string(&file).expect("source files are text");
         let absolute = names_after("crate::", &text);
-        // These `super::` paths normally lead to the crate root. Inside an inline module they stop short of the root, so keep only the
-        // names that are listed in `NODE_LAYERS`.
+        // These `super::` paths normally lead to the crate root. Inside an inline module they stop short of the root,
+        // so keep only the names that are listed in `NODE_LAYERS`.
         let mut relative = names_after(&"super::".repeat(module.len()), &text);
         relative.retain(|name| layer(name).is_some());
         for name in absolute.into_iter().chain(relative) {
@@ -318,12 +320,36 @@ fn comments_use_no_deprecated_terminology() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// Identifiers that may contain one of the `RETIRED_WORDS`: standard terms, third-party names and public names. They are
-/// written in lower case and without underscores.
+/// rustfmt does not wrap comments. Tables and code blocks are exempt, because they cannot be wrapped.
+#[test]
+fn comments_are_no_wider_than_code() {
+    let settings = std::fs::read_to_string(root().join("rustfmt.toml")).unwrap();
+    let width: usize = settings.lines().find_map(|line| line.strip_prefix("max_width = ")).unwrap().parse().unwrap();
+    let mut found = Vec::new();
+    for file in crate_dependencies().keys().flat_map(|dir| rust_files(&root().join(dir))).collect::<BTreeSet<_>>() {
+        if file.starts_with(root().join("common/proto/src/generated")) {
+            continue;
+        }
+        let mut is_code_block = false;
+        for (number, line) in std::fs::read_to_string(&file).unwrap().lines().enumerate() {
+            let Some(comment) = line.trim_start().strip_prefix("//") else { continue };
+            let text = comment.trim_start_matches(['/', '!', ' ']);
+            is_code_block ^= text.starts_with("```");
+            if line.chars().count() > width && !is_code_block && !text.starts_with('|') {
+                found.push(format!("{}:{}", file.display(), number + 1));
+            }
+        }
+    }
+    assert!(found.is_empty(), "wrap these comments at {width} columns:\n{}", found.join("\n"));
+}
+
+/// Identifiers that may contain one of the `RETIRED_WORDS`: standard terms, third-party names and public names. They
+/// are written in lower case and without underscores.
 const ALLOWED_IN_IDENTIFIERS: [&str; 7] =
     ["controlplane", "lookup", "lookedup", "authoritykeyidentifier", "authorityheader", "tlsplane", "nottold"];
 
-/// The files that may use the word "authority", because they handle the HTTP/2 `:authority` header or the authority of a URI.
+/// The files that may use the word "authority", because they handle the HTTP/2 `:authority` header or the authority of
+/// a URI.
 const FILES_THAT_PARSE_URIS: [&str; 3] = ["api/middleware/", "transactions/links.rs", "fuzzing/clients.rs"];
 
 /// If the identifier contains a forbidden word, returns the term to use instead.
@@ -341,8 +367,8 @@ fn retired_in(identifier: &str) -> Option<&'static str> {
     found.map(|(_, term)| term)
 }
 
-/// Returns the names that a line declares, which are the identifiers that follow a declaration keyword. Fields and parameters are not
-/// included.
+/// Returns the names that a line declares, which are the identifiers that follow a declaration keyword. Fields and
+/// parameters are not included.
 fn declared_names(line: &str) -> impl Iterator<Item = &str> {
     const KEYWORDS: [&str; 10] = ["fn", "struct", "enum", "trait", "type", "const", "static", "mod", "let", "mut"];
     let code = line.split(['"', '/']).next().unwrap_or_default();

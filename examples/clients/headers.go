@@ -78,7 +78,8 @@ func main() {
 	check(err)
 	fmt.Println("made once:", first.Header.Revision == again.Header.Revision)
 
-	// A write that needs the lock. The fence is the lock's key, the cluster's incarnation, and the revision that made the key.
+	// A write that needs the lock. The fence is the lock's key, the cluster's incarnation, and the revision that made the
+	// key.
 	session, err := concurrency.NewSession(client, concurrency.WithTTL(30))
 	check(err)
 	lock := concurrency.NewMutex(session, "inventory/lock")

@@ -53,9 +53,11 @@ def main():
     revisions = {client.put("orders/2", "paid").header.revision for _ in range(2)}
     print("made once:", len(revisions) == 1)
 
-    # A write that needs the lock. The fence is the lock's key, the cluster's incarnation, and the revision that made the key.
+    # A write that needs the lock. The fence is the lock's key, the cluster's incarnation, and the revision that made
+    # the key.
     client.metadata = None
-    # This package makes one key for each lock. All keys in one directory count as one line for one lock, so each lock has its own.
+    # This package makes one key for each lock. All keys in one directory count as one line for one lock, so each lock
+    # has its own.
     lock = client.lock("inventory/stock/lock", ttl=30)
     lock.acquire()
     holder, key = client.get(lock.key)

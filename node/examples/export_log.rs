@@ -1,7 +1,8 @@
 //! Prints the log of a stopped member for etcd's robustness validator: `export_log DATA-DIR`.
 //!
-//! Each output line has the `index`, `term` and `request` of one log entry. The request is etcd's `InternalRaftRequest` in JSON. It is
-//! empty if the entry does not affect keys or leases. The program fails if an entry has no equivalent in etcd.
+//! Each output line has the `index`, `term` and `request` of one log entry. The request is etcd's `InternalRaftRequest`
+//! in JSON. It is empty if the entry does not affect keys or leases. The program fails if an entry has no equivalent in
+//! etcd.
 
 use std::io::Write;
 use std::path::PathBuf;

@@ -1,17 +1,18 @@
-//! Demonstrates fencing: several processes sell items from a shared inventory under a lock, and some are paused while they hold the
-//! lock.
+//! Demonstrates fencing: several processes sell items from a shared inventory under a lock, and some are paused while
+//! they hold the lock.
 //!
 //! ```text
 //! cargo run -p quorate-node --example fencing -- --endpoint http://127.0.0.1:2379
 //! cargo run -p quorate-node --example fencing -- --endpoint http://127.0.0.1:2379 --without-fence
 //! ```
 //!
-//! Each seller acquires the lock, reads the stock, decrements it and writes a receipt. Occasionally a seller is frozen with `SIGSTOP`
-//! between the read and the write. It stays frozen until its lease has expired and other sellers have sold more items. When the seller
-//! resumes, it still assumes that it holds the lock. Its write carries the outdated fencing token of that lock, so the cluster rejects
-//! the write. Without the token, items would be sold twice.
+//! Each seller acquires the lock, reads the stock, decrements it and writes a receipt. Occasionally a seller is frozen
+//! with `SIGSTOP` between the read and the write. It stays frozen until its lease has expired and other sellers have
+//! sold more items. When the seller resumes, it still assumes that it holds the lock. Its write carries the outdated
+//! fencing token of that lock, so the cluster rejects the write. Without the token, items would be sold twice.
 //!
-//! An elected auditor counts the sales. Two processes campaign for the role, and the second takes over if the first resigns or dies.
+//! An elected auditor counts the sales. Two processes campaign for the role, and the second takes over if the first
+//! resigns or dies.
 
 use std::process::{Child, Command};
 use std::time::Duration;
@@ -105,7 +106,8 @@ async fn supervise(client: &Client, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Counts the sales for as long as this process is the elected auditor. Makes a final count after all sellers have exited.
+/// Counts the sales for as long as this process is the elected auditor. Makes a final count after all sellers have
+/// exited.
 async fn audit(client: &Client, number: u64) -> Result<()> {
     loop {
         let elected = client.campaign(AUDITOR, number.to_string(), AUDITOR_TTL).await?;

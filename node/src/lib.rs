@@ -3,8 +3,8 @@
 //!
 //! `engine::driver` is the only loop that drives the Raft core. Its module documentation describes the threads.
 //!
-//! Each module imports only from the modules before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`, `config`,
-//! `auth`, `mailbox`, `transport`, `engine`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
+//! Each module imports only from the modules before it in this list, which `e2e/tests/tidy.rs` enforces: `system`,
+//! `tls`, `config`, `auth`, `mailbox`, `transport`, `engine`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
 
 pub mod api;
 pub mod auth;
@@ -26,7 +26,8 @@ pub use config::args::Args;
 pub use system::ids::hash;
 use system::ids::random;
 
-/// Services use half of the cores up to this limit. On two cores, two service threads used a sixth more CPU time per put than one.
+/// Services use half of the cores up to this limit. On two cores, two service threads used a sixth more CPU time per
+/// put than one.
 const SERVICE_THREADS_MAX: usize = 8;
 
 /// Runs a member until it is asked to stop or a fatal error occurs.

@@ -1,6 +1,6 @@
-//! Runs `examples/fencing.rs` on real processes. In that example, sellers take a lock to sell items from a shared stock, and lock
-//! holders are paused until their leases have expired. With fencing, each item is sold once. Without fencing, some items are sold more
-//! than once.
+//! Runs `examples/fencing.rs` on real processes. In that example, sellers take a lock to sell items from a shared
+//! stock, and lock holders are paused until their leases have expired. With fencing, each item is sold once. Without
+//! fencing, some items are sold more than once.
 
 #[allow(dead_code, reason = "each file of tests uses some of what they share")]
 #[path = "integration/common/mod.rs"]
@@ -14,8 +14,8 @@ use common::Cluster;
 use libtest_mimic::{Arguments, Trial};
 
 const NAME: &str = "frozen_holders_oversell_only_without_the_fence";
-/// The name of an environment variable and its default value. The variable sets the minimum number of times that a lock holder is
-/// paused. Increase it for a longer run.
+/// The name of an environment variable and its default value. The variable sets the minimum number of times that a lock
+/// holder is paused. Increase it for a longer run.
 const FREEZES: (&str, u64) = ("TEST_FREEZES", 10);
 const SELLERS: u64 = 4;
 const FROZEN_EVERY: u64 = 4;

@@ -70,8 +70,8 @@ pub struct RunArgs {
     /// Lifetime in seconds of the certificates that the operator issues. They are renewed after two thirds of this time
     #[arg(long, env = "QUORATE_CERTIFICATE_LIFETIME", default_value_t = 90 * 86_400, value_parser = clap::value_parser!(u32).range(60..))]
     pub certificate_lifetime: u32,
-    /// Lifetime in seconds of each cluster's certificate authority (CA). Must be at least the certificate lifetime. The CA is replaced
-    /// after two thirds of this time
+    /// Lifetime in seconds of each cluster's certificate authority (CA). Must be at least the certificate lifetime. The
+    /// CA is replaced after two thirds of this time
     #[arg(long = "authority-lifetime", value_name = "AUTHORITY_LIFETIME")]
     #[arg(env = "QUORATE_AUTHORITY_LIFETIME", default_value_t = 5 * 365 * 86_400, value_parser = clap::value_parser!(u32).range(180..))]
     pub ca_lifetime: u32,
@@ -86,8 +86,9 @@ impl RunArgs {
     /// # Errors
     /// Fails if two flags contradict each other.
     pub fn check(&self) -> Result<()> {
-        // The next CA is distributed during the last third of the current CA's lifetime, which takes at most a fifth of a leaf
-        // certificate's lifetime. There is therefore enough time if the CA lives at least as long as a leaf certificate.
+        // The next CA is distributed during the last third of the current CA's lifetime, which takes at most a fifth of
+        // a leaf certificate's lifetime. There is therefore enough time if the CA lives at least as long as a leaf
+        // certificate.
         ensure!(
             self.ca_lifetime >= self.certificate_lifetime,
             "--authority-lifetime is {} s, shorter than the {} s of --certificate-lifetime: a CA must last at least as long as \

@@ -34,8 +34,8 @@ impl AuthAdministrator {
         Ok(AuthenticationReport { enabled: status.enabled, revision: status.auth_revision })
     }
 
-    /// Enables or disables authentication. etcd requires a root user, so a missing root user is created without a password. An existing
-    /// root user keeps its password.
+    /// Enables or disables authentication. etcd requires a root user, so a missing root user is created without a
+    /// password. An existing root user keeps its password.
     pub async fn set_enabled(mut self, enabled: bool) -> Result<(), Status> {
         if !enabled {
             return call(self.0.auth_disable(pb::AuthDisableRequest {})).await.map(drop);
@@ -84,7 +84,8 @@ impl AuthAdministrator {
         let mut client = self.0.clone();
         match change {
             CatalogChange::AddRole(name) => match call(client.role_add(pb::AuthRoleAddRequest { name })).await {
-                // The role may exist already, because all users in a namespace share the role that marks their namespace.
+                // The role may exist already, because all users in a namespace share the role that marks their
+                // namespace.
                 Err(status) if status.message() == "etcdserver: role name already exists" => Ok(()),
                 result => result.map(drop),
             },

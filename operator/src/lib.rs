@@ -1,8 +1,8 @@
-//! The I/O layer of the operator. It observes a cluster, runs the planner, executes its step, and reports the status from the same
-//! observation.
+//! The I/O layer of the operator. It observes a cluster, runs the planner, executes its step, and reports the status
+//! from the same observation.
 //!
-//! The same loop serves two platforms: `kubernetes` (API objects) and `local` (processes and directories). `quorate_plan` makes all
-//! decisions about members.
+//! The same loop serves two platforms: `kubernetes` (API objects) and `local` (processes and directories).
+//! `quorate_plan` makes all decisions about members.
 
 pub mod args;
 mod auth;

@@ -1,6 +1,7 @@
 //! The operator's metrics, `quorate_operator_*`, on both platforms.
 //!
-//! Per-cluster values are stored and rendered at scrape time, so that ages are current and a deleted cluster leaves no series.
+//! Per-cluster values are stored and rendered at scrape time, so that ages are current and a deleted cluster leaves no
+//! series.
 
 #[cfg(feature = "kubernetes")]
 mod backups;
@@ -76,8 +77,8 @@ struct ClusterMetrics {
     promised: MonotonicValues,
 }
 
-/// Values from earlier passes that must either never decrease or never change, depending on the field. They are used to detect
-/// invariant violations.
+/// Values from earlier passes that must either never decrease or never change, depending on the field. They are used to
+/// detect invariant violations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MonotonicValues {
     pub cluster_id: Option<u64>,
@@ -205,7 +206,8 @@ impl Metrics {
             backups: backups::BackupMetrics::new(&registry),
             registry,
         };
-        // Initialize these counters to zero, because Prometheus's `increase()` would miss the first increment of a new series.
+        // Initialize these counters to zero, because Prometheus's `increase()` would miss the first increment of a new
+        // series.
         made.errors.with_label_values(&["StatusNotWritten"]).inc_by(0);
         for invariant in ImpossibleReading::ALL {
             made.violations.with_label_values(&[invariant.as_str()]).inc_by(0);
@@ -412,8 +414,8 @@ impl ImpossibleReading {
     }
 }
 
-/// Compares a pass with earlier passes and returns the violated invariants. The check that values never decrease uses only the report
-/// of a confirmed leader.
+/// Compares a pass with earlier passes and returns the violated invariants. The check that values never decrease uses
+/// only the report of a confirmed leader.
 fn violations(before: &MonotonicValues, pass: &PassResult) -> Vec<ImpossibleReading> {
     let reports = &pass.seen.observation.reports;
     let leads = |term: u64| reports.iter().filter(move |w| w.role == Role::Leader && w.term == term).count();

@@ -1,7 +1,8 @@
-//! The interface between the reconcile loop and a platform: an `Observer` reads the state, and an `Executor` makes one change.
+//! The interface between the reconcile loop and a platform: an `Observer` reads the state, and an `Executor` makes one
+//! change.
 //!
-//! Implementations make no decisions. An executor sends each step's preconditions with the change. If a precondition fails, the
-//! reconcile loop observes the cluster again.
+//! Implementations make no decisions. An executor sends each step's preconditions with the change. If a precondition
+//! fails, the reconcile loop observes the cluster again.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -24,8 +25,8 @@ pub struct ObservedCluster {
     pub tls: BTreeMap<String, Vec<TlsPlane>>,
     /// Terminating pods that still receive client traffic.
     pub ending: Vec<TerminatingPod>,
-    /// Volumes that have the label by which GitOps tools select objects to prune. Such tools would mistake these volumes for their own
-    /// and delete them.
+    /// Volumes that have the label by which GitOps tools select objects to prune. Such tools would mistake these
+    /// volumes for their own and delete them.
     pub prunable: Vec<PrunableVolume>,
     /// Pods that match their template, but that Kubernetes considers out of date.
     pub renamed: Vec<RenamedRevision>,
@@ -41,7 +42,8 @@ pub struct TerminatingPod {
     pub uid: String,
 }
 
-/// A pod whose revision label is outdated although it matches its template, with the name of its StatefulSet's newest revision.
+/// A pod whose revision label is outdated although it matches its template, with the name of its StatefulSet's newest
+/// revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenamedRevision {
     pub pod: String,
@@ -81,8 +83,8 @@ pub struct AdminTls {
 }
 
 impl ObservedCluster {
-    /// Returns the admin URL at which this member responded in this pass. If it did not respond, returns the URL from its member
-    /// record.
+    /// Returns the admin URL at which this member responded in this pass. If it did not respond, returns the URL from
+    /// its member record.
     pub fn admin_url_of(&self, id: MemberId) -> Option<&str> {
         let report = self.observation.reports.iter().find(|w| w.member_id == id).map(|w| w.record.as_str());
         let record = || self.observation.records.iter().find(|r| r.member_id == Some(id)).map(|r| r.name.as_str());
@@ -106,19 +108,20 @@ pub enum ActError {
     /// The step failed or its outcome is unknown. The loop reports this in the status and observes again after a delay.
     #[error("{0}")]
     Failed(String),
-    /// Like `Failed`, for a volume whose storage class does not allow expansion. The planner may replace the volume instead.
+    /// Like `Failed`, for a volume whose storage class does not allow expansion. The planner may replace the volume
+    /// instead.
     #[error("{0}")]
     NotExpandable(String),
 }
 
-/// Reads a platform's objects. The reconcile loop then adds the members' reports. Reading never fails as a whole, and the observation
-/// lists any parts that could not be read. An observer modifies no objects, except for the certificates and NetworkPolicies that are
-/// needed to query members and follower pods.
+/// Reads a platform's objects. The reconcile loop then adds the members' reports. Reading never fails as a whole, and
+/// the observation lists any parts that could not be read. An observer modifies no objects, except for the certificates
+/// and NetworkPolicies that are needed to query members and follower pods.
 pub trait Observer {
     fn observe(&self, intent: &Intent) -> impl Future<Output = ObservedCluster> + Send;
 
-    /// Returns an observation from the platform's cache, if it has one, including the credentials for querying members. The observation
-    /// is cheap but may be stale, so no step may be based on it.
+    /// Returns an observation from the platform's cache, if it has one, including the credentials for querying members.
+    /// The observation is cheap but may be stale, so no step may be based on it.
     fn observe_cached(&self, _intent: &Intent) -> impl Future<Output = Option<ObservedCluster>> + Send {
         std::future::ready(None)
     }
@@ -129,12 +132,14 @@ pub trait Observer {
     }
 }
 
-/// Changes the objects, volumes and processes of a platform. Raft membership changes are instead sent directly to the members.
+/// Changes the objects, volumes and processes of a platform. Raft membership changes are instead sent directly to the
+/// members.
 pub trait Executor {
     /// Carries out one step.
     ///
     /// # Errors
-    /// Fails as described by `ActError`. After any error, the caller must not assume that the step did or did not take effect.
+    /// Fails as described by `ActError`. After any error, the caller must not assume that the step did or did not take
+    /// effect.
     fn act(
         &self,
         intent: &Intent,

@@ -1,7 +1,7 @@
 //! One reconciliation pass on any platform: observe, validate, plan, act and report.
 //!
-//! A pass behaves the same regardless of what triggered it. It takes at most one step, and builds the status from the same observation
-//! that the plan was based on. `check_cache` runs a pass that takes no step.
+//! A pass behaves the same regardless of what triggered it. It takes at most one step, and builds the status from the
+//! same observation that the plan was based on. `check_cache` runs a pass that takes no step.
 
 use quorate_api::{ConsistentClusterStatus, names};
 use quorate_plan::events::EventInput;
@@ -72,7 +72,8 @@ async fn in_span<W: Observer + Executor + Sync>(
     let mut seen = platform.observe(intent).await;
     let intent = &intent.with_defaults(&seen.observation);
     platform.add_credentials(intent, &mut seen).await;
-    // Query the members after reading the objects, so that no member's report is older than the objects that describe that member.
+    // Query the members after reading the objects, so that no member's report is older than the objects that describe
+    // that member.
     members.ask(&mut seen).await;
     let intent = &intent.judged(&seen.observation);
     let plan = planned(intent, &seen);
@@ -86,8 +87,8 @@ async fn in_span<W: Observer + Executor + Sync>(
     with_status(intent, PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted }, previous)
 }
 
-/// Runs one pass on cached objects. Returns `None` if the cache is not ready. Also returns `None` if a step is due, because a step must
-/// be based on a direct read.
+/// Runs one pass on cached objects. Returns `None` if the cache is not ready. Also returns `None` if a step is due,
+/// because a step must be based on a direct read.
 pub async fn check_cache<W: Observer + Sync>(
     platform: &W,
     members: &MemberClients,

@@ -1,5 +1,5 @@
-//! Serves the operator's metrics and health endpoints. Health does not depend on the API server, so that an API server outage does not
-//! restart every operator.
+//! Serves the operator's metrics and health endpoints. Health does not depend on the API server, so that an API server
+//! outage does not restart every operator.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ impl Health {
     }
 }
 
-/// Binds the listener for `serve`. As with the members' listeners, `0.0.0.0` also covers IPv6 where it is available. This is needed
-/// because the kubelet probes the pod's first address, which may be IPv4 or IPv6.
+/// Binds the listener for `serve`. As with the members' listeners, `0.0.0.0` also covers IPv6 where it is available.
+/// This is needed because the kubelet probes the pod's first address, which may be IPv4 or IPv6.
 pub async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     if address.ip().is_unspecified()
         && let Ok(socket) = TcpSocket::new_v6()

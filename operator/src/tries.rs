@@ -1,5 +1,5 @@
-//! Exponential backoff for steps that keep failing, or that must be repeated because another actor keeps undoing them. The current time is
-//! passed in, so the module is pure.
+//! Exponential backoff for steps that keep failing, or that must be repeated because another actor keeps undoing them.
+//! The current time is passed in, so the module is pure.
 //!
 //! The delay doubles with each attempt. The planner skips postponed steps and continues with the others.
 
@@ -14,8 +14,8 @@ const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A step's backoff resets after this long without an attempt.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(150);
-/// How many times a successful step may be repeated before the operator assumes that another controller keeps undoing it. A few
-/// repetitions are normal, because users also delete objects.
+/// How many times a successful step may be repeated before the operator assumes that another controller keeps undoing
+/// it. A few repetitions are normal, because users also delete objects.
 const DONE_MAX: u32 = 8;
 /// Maximum number of steps tracked per cluster. The newest are kept.
 const TRIES_MAX: usize = 32;

@@ -23,8 +23,8 @@ pub const RELEASE_0_5: Baseline = Baseline { commit: "f5cca2f3e5363a1e9d3621438b
 pub const RELEASE_0_4: Baseline = Baseline { commit: "30add8ed08c17c25e7fc72a4b3694f890cba7a61", version: "0.4" };
 pub const RELEASE_0_3: Baseline = Baseline { commit: "e9a9ecd58d24b0e90d2006cb46ef43a835d0ed9a", version: "0.3" };
 pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6340b290d706548", version: "0.1" };
-/// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster as members of a
-/// released version.
+/// A development build from before 0.1. Its data must remain readable, but its members cannot run in the same cluster
+/// as members of a released version.
 pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
 pub const BASELINES: [Baseline; 5] = [PRERELEASE, RELEASE_0_1, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5];
 
@@ -33,8 +33,8 @@ pub fn release_named(name: &str) -> Option<&'static Baseline> {
     BASELINES[1..].iter().find(|release| [release.version, release.name()].contains(&name))
 }
 
-/// Returns the path of an optimized member binary for the release that `name` identifies by version or short commit hash. Returns
-/// `None` if there is no such release.
+/// Returns the path of an optimized member binary for the release that `name` identifies by version or short commit
+/// hash. Returns `None` if there is no such release.
 pub fn optimized_member(name: &str) -> Result<Option<PathBuf>> {
     release_named(name).map(|release| Ok(release.cached(BuildProfile::Release, &["quorate-node"])?.node())).transpose()
 }
@@ -64,8 +64,8 @@ impl Baseline {
         Ok(source)
     }
 
-    /// Returns the named programs, building them on first use. If `QUORATE_PROGRAMS_<short commit>` is set, the programs in that
-    /// directory are used instead.
+    /// Returns the named programs, building them on first use. If `QUORATE_PROGRAMS_<short commit>` is set, the
+    /// programs in that directory are used instead.
     pub fn programs(&self, names: &[&str]) -> Result<Programs> {
         if let Some(programs) = Programs::prebuilt(&format!("QUORATE_PROGRAMS_{}", self.name()))? {
             return Ok(programs);
@@ -84,8 +84,8 @@ impl Baseline {
         Ok(Programs { dir, is_static })
     }
 
-    /// Builds the programs of this earlier version. The build reuses the compiled dependencies of the current checkout, but stores its
-    /// programs in a separate directory.
+    /// Builds the programs of this earlier version. The build reuses the compiled dependencies of the current checkout,
+    /// but stores its programs in a separate directory.
     fn build(&self, profile: BuildProfile, names: &[&str], bin: &Path) -> Result<()> {
         let work = self.dir().join("build");
         self.extract(&cmd::root(), &work)?;
@@ -126,8 +126,8 @@ impl Baseline {
     }
 }
 
-/// Replaces the `[profile]` tables of a workspace manifest with the `[profile]` tables of `other`. This relies on those tables coming
-/// last in the manifest, which is true in every commit.
+/// Replaces the `[profile]` tables of a workspace manifest with the `[profile]` tables of `other`. This relies on those
+/// tables coming last in the manifest, which is true in every commit.
 fn with_profiles_of(manifest: &str, other: &str) -> String {
     let profiles = |text: &str| text.find("\n[profile.").unwrap_or(text.len());
     [&manifest[..profiles(manifest)], &other[profiles(other)..]].concat()

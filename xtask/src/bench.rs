@@ -102,7 +102,8 @@ fn command(args: &[String]) -> Result<Command> {
     Ok(command)
 }
 
-/// Builds or finds the tools that the benchmark needs besides the current programs. Returns their paths as flags of `quorate-e2e`.
+/// Builds or finds the tools that the benchmark needs besides the current programs. Returns their paths as flags of
+/// `quorate-e2e`.
 fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'static str, PathBuf)>> {
     let is_about_costs = words.iter().any(|word| ["--policies", "--levels", "--redraw"].contains(&word.as_str()));
     Ok(match subject {

@@ -11,12 +11,14 @@
 //! - The release build serves `--release`, `plugin`, `release` and the published benchmarks. It is
 //!   fully optimized and statically linked.
 //!
-//! The first three select the whole workspace and then name their targets. Cargo therefore resolves the same features each time, and
-//! compiles each dependency only once for `cargo xtask up`, the tests and the builds of earlier releases.
+//! The first three select the whole workspace and then name their targets. Cargo therefore resolves the same features
+//! each time, and compiles each dependency only once for `cargo xtask up`, the tests and the builds of earlier
+//! releases.
 //!
-//! The simulated disk, the fuzz targets and other test code in the member's crates need the Cargo feature `test-support`. The simulator
-//! and the fuzzer enable it, so every build of the whole workspace has it. The release build of a released program selects only the
-//! released packages, as the Dockerfile does, and does not compile that code.
+//! The simulated disk, the fuzz targets and other test code in the member's crates need the Cargo feature
+//! `test-support`. The simulator and the fuzzer enable it, so every build of the whole workspace has it. The release
+//! build of a released program selects only the released packages, as the Dockerfile does, and does not compile that
+//! code.
 //!
 //! The packaged Rust client is built separately, so that it cannot rely on a feature that it does
 //! not declare.
@@ -30,19 +32,20 @@ use anyhow::{Context, Result, bail};
 use crate::release::{LINUX_PACKAGES, LINUX_PROGRAMS};
 use crate::{cmd, tools};
 
-/// The C compiler flags for jemalloc in test builds. jemalloc's makefile ignores Cargo's profile and uses `-O3 -g3`, which takes twice
-/// as long to compile.
+/// The C compiler flags for jemalloc in test builds. jemalloc's makefile ignores Cargo's profile and uses `-O3 -g3`,
+/// which takes twice as long to compile.
 pub const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
 pub const STATIC_FLAGS: &str = "-C target-feature=+crt-static";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BuildProfile {
-    /// The profile with the fastest first build. It is unoptimized, uses the system allocator, and omits JWT support and the operator's
-    /// Kubernetes client.
+    /// The profile with the fastest first build. It is unoptimized, uses the system allocator, and omits JWT support
+    /// and the operator's Kubernetes client.
     Quick,
     /// The profile of the tests. Only the crates that the simulator exercises are optimized.
     Test,
-    /// Like `Release`, but compiled incrementally, which makes a rebuild several times faster and the programs slightly slower.
+    /// Like `Release`, but compiled incrementally, which makes a rebuild several times faster and the programs slightly
+    /// slower.
     Optimized,
     /// Optimized and statically linked.
     Release,
@@ -61,8 +64,8 @@ impl BuildProfile {
             BuildProfile::Quick => command
                 .args(["--no-default-features", "--jobs", &quick_jobs().to_string()])
                 .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")]),
-            // Compile through Clippy, so that linting happens during the build. A separate `cargo clippy` would analyze every crate and
-            // dependency again.
+            // Compile through Clippy, so that linting happens during the build. A separate `cargo clippy` would analyze
+            // every crate and dependency again.
             BuildProfile::Test => command
                 .arg("--profile=test")
                 .envs(clippy_driver().into_iter().flat_map(|driver| {
@@ -74,8 +77,8 @@ impl BuildProfile {
                 .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS)
                 // CI builds once, so it gains nothing from the incremental cache, which makes a first build 15% slower.
                 .envs(std::env::var_os("CI").map(|_| ("CARGO_INCREMENTAL", "0"))),
-            // Pass `--target` explicitly. Otherwise the flag for static linking would also apply to procedural macros, which must be
-            // linked dynamically.
+            // Pass `--target` explicitly. Otherwise the flag for static linking would also apply to procedural macros,
+            // which must be linked dynamically.
             BuildProfile::Optimized | BuildProfile::Release => command
                 .args(["--profile", self.directory_name(), "--target", &host_triple()?])
                 .env("RUSTFLAGS", STATIC_FLAGS),
@@ -101,7 +104,8 @@ impl BuildProfile {
         matches!(self, BuildProfile::Optimized | BuildProfile::Release)
     }
 
-    /// Builds the named programs and examples. If `QUORATE_PROGRAMS` is set, the programs in that directory are used instead.
+    /// Builds the named programs and examples. If `QUORATE_PROGRAMS` is set, the programs in that directory are used
+    /// instead.
     pub fn build(self, programs: &[&str], examples: &[&str]) -> Result<Programs> {
         if let Some(programs) = Programs::prebuilt("QUORATE_PROGRAMS")? {
             return Ok(programs);
@@ -130,9 +134,9 @@ fn released_packages() -> Vec<String> {
     named("--package", &LINUX_PACKAGES)
 }
 
-/// Returns the number of Cargo jobs for a quick build, which may exceed the number of cores. With one job per core, Cargo builds the
-/// member crate last, and that crate then compiles on a single core for a minute. With more jobs, its dependencies finish earlier, so
-/// it compiles in parallel with the operator.
+/// Returns the number of Cargo jobs for a quick build, which may exceed the number of cores. With one job per core,
+/// Cargo builds the member crate last, and that crate then compiles on a single core for a minute. With more jobs, its
+/// dependencies finish earlier, so it compiles in parallel with the operator.
 fn quick_jobs() -> usize {
     cmd::processors().max(6)
 }
@@ -291,7 +295,8 @@ mod tests {
 
     #[test]
     fn every_build_resolves_the_same_features() {
-        // Compare without procedural macros and build scripts too. Their copy of a crate could hide a difference in the other copy.
+        // Compare without procedural macros and build scripts too. Their copy of a crate could hide a difference in the
+        // other copy.
         let selections = [&["--package=xtask"][..], &["--workspace", "--no-default-features"]];
         let edges = [
             ("--edges=normal,build,dev", "--edges=no-dev"),

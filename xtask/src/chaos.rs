@@ -1,7 +1,8 @@
 //! `cargo xtask chaos`: fault injection on real processes.
 //!
-//! Everything runs in new PID, network and mount namespaces. Ports therefore cannot collide with other programs, and anything that a
-//! failed run leaves behind (members, mounts, network namespaces, firewall rules) disappears when the run's last process exits.
+//! Everything runs in new PID, network and mount namespaces. Ports therefore cannot collide with other programs, and
+//! anything that a failed run leaves behind (members, mounts, network namespaces, firewall rules) disappears when the
+//! run's last process exits.
 
 use std::path::Path;
 use std::process::Command;
@@ -26,8 +27,8 @@ pub const SYSTEM_TOOLS: [(&str, &str); 8] = [
 
 #[derive(Args, Debug)]
 pub struct ChaosCommandArgs {
-    /// kill, stop, net, power, fsync, full, flip, transactions (all if none), and flags of `quorate-e2e chaos`: --rounds N, --class TEXT,
-    /// --seed N, --keep, --node PATH (instead of building one)
+    /// kill, stop, net, power, fsync, full, flip, transactions (all if none), and flags of `quorate-e2e chaos`:
+    /// --rounds N, --class TEXT, --seed N, --keep, --node PATH (instead of building one)
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
 }
@@ -50,8 +51,9 @@ pub fn isolated(program: &Path) -> Result<Command> {
     }
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c"]);
-    // Keep the shell as PID 1, rather than the test driver, because PID 1 ignores Ctrl-C and the driver must receive that signal. Also
-    // mount a new tmpfs on /run/netns, where network namespace names are stored, to hide the names from earlier runs.
+    // Keep the shell as PID 1, rather than the test driver, because PID 1 ignores Ctrl-C and the driver must receive
+    // that signal. Also mount a new tmpfs on /run/netns, where network namespace names are stored, to hide the names
+    // from earlier runs.
     let prepare = "mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && ip link set lo up";
     command.arg(format!("{prepare} && \"$0\" \"$@\"; exit $?")).arg(program);
     Ok(command)

@@ -16,8 +16,8 @@ pub fn check_format() -> Result<()> {
     cmd::run(cmd::cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Fails on any warning for these targets of the test build, which is compiled through Clippy. Cargo replays the cached warnings of crates that are up
-/// to date.
+/// Fails on any warning for these targets of the test build, which is compiled through Clippy. Cargo replays the cached
+/// warnings of crates that are up to date.
 pub fn lints(subcommand: &str, targets: &[&str]) -> Result<()> {
     let mut build = BuildProfile::Test.cargo(subcommand)?;
     build.args(targets).arg("--message-format=json").stderr(Stdio::inherit());
@@ -38,7 +38,8 @@ fn diagnostics(messages: &str) -> std::collections::BTreeSet<String> {
     messages.lines().filter_map(rendered).collect()
 }
 
-/// Checks the licenses, versions and sources of the dependencies. The test workflow also checks advisories, which needs the network.
+/// Checks the licenses, versions and sources of the dependencies. The test workflow also checks advisories, which needs
+/// the network.
 pub fn check_dependencies() -> Result<()> {
     let program = tools::found("cargo-deny").map_or_else(|| tools::cargo_tool("cargo-deny", CARGO_DENY_VERSION), Ok)?;
     let mut deny = Command::new(program);
@@ -64,12 +65,14 @@ pub fn fix() -> Result<()> {
     console::format()
 }
 
-/// Runs the tests that check that generated files are up to date, with `UPDATE=1` so that the tests rewrite those files.
+/// Runs the tests that check that generated files are up to date, with `UPDATE=1` so that the tests rewrite those
+/// files.
 pub fn generate() -> Result<()> {
     let update = |targets: &[&str], filters: &[&str]| {
         cmd::run(BuildProfile::Test.cargo("test")?.args(targets).arg("--").args(filters).env("UPDATE", "1"))
     };
-    // Generate the protobuf code first and separately, because the other crates compile only if that code is up to date.
+    // Generate the protobuf code first and separately, because the other crates compile only if that code is up to
+    // date.
     update(&["--test", "generated"], &[])?;
     // A test program with a harness of its own accepts only one filter.
     ["crd::", "chart::", "objects::", "network::", "reference"]

@@ -25,7 +25,8 @@ const PYTHON_GROUPS: [&str; 3] = [
     "tests --ignore=tests/test_keys.py --ignore=tests/test_isolation.py --ignore=tests/test_scenarios.py \
      --ignore=tests/test_asyncio.py",
 ];
-/// The tests that run with the oldest supported dependencies. These tests depend most on the behavior of grpcio and protobuf.
+/// The tests that run with the oldest supported dependencies. These tests depend most on the behavior of grpcio and
+/// protobuf.
 const OLDEST_PYTHON_TESTS: &str = "tests/test_scenarios.py tests/test_processes.py::test_close_waits_for_all_threads \
      tests/test_asyncio.py::test_cancellation_at_every_await_leaks_nothing[use_a_lock]";
 
@@ -146,13 +147,14 @@ impl ClientSuite {
     fn install_go_module(&self) -> Result<()> {
         let dir = self.app("go");
         cmd::run(self.command(self.apps.path(), "tar -xzf").arg(packages::go(self.apps.path())?))?;
-        // Base the application's go.mod on the client's go.mod, so that Go does not have to resolve versions over the network.
+        // Base the application's go.mod on the client's go.mod, so that Go does not have to resolve versions over the
+        // network.
         let manifest = fs::read_to_string(source("go/go.mod"))?.replace(GO_MODULE, "inventory");
         tools::write(&dir.join("go.mod"), format!("{manifest}\nrequire {GO_MODULE} v{VERSION}\n"))?;
         fs::copy(source("go/go.sum"), dir.join("go.sum"))?;
         fs::copy(source("go/examples/inventory/main.go"), dir.join("main.go"))?;
-        // Give this build its own module cache, because Go caches a module version forever and would reuse an outdated copy of the
-        // client. Dependencies are still read from the user's cache, which serves as a proxy.
+        // Give this build its own module cache, because Go caches a module version forever and would reuse an outdated
+        // copy of the client. Dependencies are still read from the user's cache, which serves as a proxy.
         let settings = cmd::output(&mut self.command(&source("go"), "go env GOMODCACHE GOPROXY"))?;
         let (cache, upstream) = settings.trim().split_once('\n').context("go env printed too few lines")?;
         let proxies =
@@ -176,8 +178,8 @@ impl ClientSuite {
         Ok(())
     }
 
-    /// Writes the manifest of a Cargo package outside the workspace, and returns a cargo command for it. `tables` has the package's
-    /// dependencies and targets.
+    /// Writes the manifest of a Cargo package outside the workspace, and returns a cargo command for it. `tables` has
+    /// the package's dependencies and targets.
     fn cargo_package(&self, name: &str, tables: &str) -> Result<Command> {
         let dir = self.app("rust");
         let manifest = format!(

@@ -13,8 +13,8 @@ pub fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the workspace").to_path_buf()
 }
 
-/// The directory for files that are kept independently of any checkout: third-party tools, builds of earlier releases and the state of
-/// kind.
+/// The directory for files that are kept independently of any checkout: third-party tools, builds of earlier releases
+/// and the state of kind.
 pub fn cache_dir() -> PathBuf {
     std::env::var_os("QUORATE_CACHE").map(PathBuf::from).unwrap_or_else(|| {
         let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_else(|| PathBuf::from("/root"));
@@ -33,8 +33,8 @@ pub fn report_path(name: &str) -> Result<PathBuf> {
     Ok(dir.join(name))
 }
 
-/// Returns a command that runs xtask again. It uses `/proc/self/exe` instead of the executable's path, because the test build replaces
-/// the file at that path. The user's consent to change the machine is passed on.
+/// Returns a command that runs xtask again. It uses `/proc/self/exe` instead of the executable's path, because the test
+/// build replaces the file at that path. The user's consent to change the machine is passed on.
 pub fn xtask() -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.args(crate::tools::host::has_consent().then_some("--install"));
@@ -47,8 +47,8 @@ pub fn cargo() -> Command {
     command.current_dir(root()).env("CARGO_TARGET_DIR", target_dir());
     // Configure rustc's allocator to use huge pages. They avoid most page faults, which are slow in a virtual machine.
     command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
-    // Remove the variables that `cargo run` sets for xtask. ring's build script tracks them, so inheriting them would rebuild every
-    // crate that uses TLS.
+    // Remove the variables that `cargo run` sets for xtask. ring's build script tracks them, so inheriting them would
+    // rebuild every crate that uses TLS.
     let inherited = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for name in inherited.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
         command.env_remove(name);

@@ -127,8 +127,8 @@ fn stored_data(current: &Programs, baseline: &Baseline, subject: &Programs) -> R
     Ok(command)
 }
 
-/// Builds the command that runs a suite of the current test driver against the programs in `subject`. The suite writes its logs to the
-/// report directory `SUITE-LABEL`.
+/// Builds the command that runs a suite of the current test driver against the programs in `subject`. The suite writes
+/// its logs to the report directory `SUITE-LABEL`.
 fn driver(current: &Programs, suite: &str, label: &str, subject: &Programs) -> Result<Command> {
     let work = cmd::report_path(&format!("{suite}-{label}"))?;
     fresh_dir(&work)?;

@@ -1,6 +1,7 @@
 //! Checks the web console's scripts, tests the console and the manual in a browser, and takes the README's screenshot.
 //!
-//! The Node.js tools are installed in the cache and run on a copy of the sources there, so the checkout gets no `node_modules`.
+//! The Node.js tools are installed in the cache and run on a copy of the sources there, so the checkout gets no
+//! `node_modules`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -174,8 +174,8 @@ fn run(program: &Path, dir: &Path, target: &str, args: &FuzzArgs) -> Result<Fuzz
     })
 }
 
-/// Merges the new inputs with the stored corpus into a minimal corpus that has the same coverage. Stores the smallest inputs of the
-/// result, up to the limits on the corpus size.
+/// Merges the new inputs with the stored corpus into a minimal corpus that has the same coverage. Stores the smallest
+/// inputs of the result, up to the limits on the corpus size.
 fn minimise(program: &Path, dir: &Path, target: &str) -> Result<()> {
     let kept = unpack(program, dir, target)?;
     let merged = empty_work_dir(dir, &format!("{target}.merged"))?;

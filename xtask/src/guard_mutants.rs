@@ -17,8 +17,8 @@ use anyhow::{Context, Result, ensure};
 use crate::{cmd, tools};
 
 const VERSION: &str = "27.1.0";
-/// The exit codes of cargo-mutants after a complete run: 0 if all mutants were caught, 2 if some survived, and 3 if some made a test
-/// hang.
+/// The exit codes of cargo-mutants after a complete run: 0 if all mutants were caught, 2 if some survived, and 3 if
+/// some made a test hang.
 const COMPLETE: [i32; 3] = [0, 2, 3];
 
 /// Mutants of one package, and the tests that must detect them.
@@ -88,9 +88,9 @@ fn survivors_in(program: &Path, group: &MutantGroup) -> Result<String> {
             None => command.env_remove(name),
         };
     }
-    // The target directory is shared with other builds, so the mutated artifacts must be kept separate. Cargo caches workspace crates
-    // separately for each compiler wrapper, so set a harmless wrapper that no other build uses. Parallel jobs are disabled, because
-    // they would overwrite each other's artifacts.
+    // The target directory is shared with other builds, so the mutated artifacts must be kept separate. Cargo caches
+    // workspace crates separately for each compiler wrapper, so set a harmless wrapper that no other build uses.
+    // Parallel jobs are disabled, because they would overwrite each other's artifacts.
     command.env("RUSTC_WORKSPACE_WRAPPER", "nice").env_remove("CARGO_MUTANTS_JOBS").current_dir(cmd::root());
     command.args(["mutants", "--package", package, "--re", mutants, "--output"]).arg(&report);
     command.args(programs.iter().map(|program| format!("--cargo-arg={program}")));

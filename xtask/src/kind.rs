@@ -1,9 +1,9 @@
 //! Runs a local Kubernetes cluster with kind: one control plane node and two workers, with Quorate's images loaded.
 //!
-//! Only the Go toolchain and Debian's packages are required; an existing Docker engine or registry is used if available.
-//! The tests and `cargo xtask up --kubernetes` each have a cluster of their own.
-//! `up` returns a cluster that has passed a smoke test, and `down` removes everything except the cache.
-//! This module is independent of the tests that run on the cluster.
+//! Only the Go toolchain and Debian's packages are required; an existing Docker engine or registry is used if
+//! available. The tests and `cargo xtask up --kubernetes` each have a cluster of their own. `up` returns a cluster that
+//! has passed a smoke test, and `down` removes everything except the cache. This module is independent of the tests
+//! that run on the cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,8 +36,8 @@ const IMPORT_STORE: &str =
 const CLUSTER_LOCK: &str = "kind-cluster";
 /// Selects the IP family of pods and Services: `ipv4` (the default), `ipv6` or `dual`.
 const IP_FAMILY_VARIABLE: &str = "QUORATE_IP_FAMILY";
-/// The time limit for creating the cluster. Creation takes a minute on an idle machine with two cores, and several minutes on a busy
-/// machine.
+/// The time limit for creating the cluster. Creation takes a minute on an idle machine with two cores, and several
+/// minutes on a busy machine.
 const CREATE_LIMIT_SECONDS: u64 = 8 * 60;
 const DELETE_LIMIT_SECONDS: u64 = 120;
 const READY_LIMIT: Duration = Duration::from_secs(180);
@@ -147,7 +147,8 @@ pub struct KindCluster {
     kind: PathBuf,
 }
 
-/// Starts the kind cluster with a member from `programs` as its store. A running cluster is reused, and keeps the store that it has.
+/// Starts the kind cluster with a member from `programs` as its store. A running cluster is reused, and keeps the store
+/// that it has.
 pub fn up(slot: KindSlot, programs: &Programs) -> Result<KindCluster> {
     up_with(slot, InitialStore::Quorate(programs))
 }
@@ -188,7 +189,8 @@ pub fn change_needed() -> Option<&'static str> {
     }
 }
 
-/// Removes a cluster. If xtask started the Docker engine and the other cluster does not exist, also stops the engine. The cache is kept.
+/// Removes a cluster. If xtask started the Docker engine and the other cluster does not exist, also stops the engine.
+/// The cache is kept.
 pub fn down(slot: KindSlot) -> Result<()> {
     let _lock = tools::lock(CLUSTER_LOCK)?;
     // Without a configuration, no cluster was created, so there is no need to contact an engine.
@@ -220,8 +222,8 @@ pub fn down_or_warn(slot: KindSlot) {
     }
 }
 
-/// Removes the cluster of the tests if it still contains this namespace. The namespace shows that a suite was interrupted, and that
-/// suite may have left other objects behind too.
+/// Removes the cluster of the tests if it still contains this namespace. The namespace shows that a suite was
+/// interrupted, and that suite may have left other objects behind too.
 pub fn down_if_left(namespace: &str) -> Result<()> {
     let slot = KindSlot::Test;
     if !slot.is_up() {
@@ -252,7 +254,8 @@ fn ip_family() -> Result<String> {
     Ok(family)
 }
 
-/// Returns kind's configuration for this machine and image, and a string that identifies clusters created from that configuration.
+/// Returns kind's configuration for this machine and image, and a string that identifies clusters created from that
+/// configuration.
 fn configuration(slot: KindSlot, image: &NodeImage, store: InitialStore<'_>) -> Result<(String, String)> {
     let policy = rig_file("audit-policy.yaml")?;
     // The nodes mount this file, so it must be outside the checkout, which may be deleted while the cluster runs.
@@ -312,7 +315,8 @@ impl KindCluster {
         self.engine.docker(purpose)
     }
 
-    /// Returns the `DOCKER_HOST` of the engine that runs the nodes, or `None` if that is the environment's default engine.
+    /// Returns the `DOCKER_HOST` of the engine that runs the nodes, or `None` if that is the environment's default
+    /// engine.
     pub fn docker_host(&self) -> Option<&str> {
         self.engine.host()
     }
@@ -328,8 +332,8 @@ impl KindCluster {
         store.write_image(&self.engine, &self.slot.store_dir().join("image/store.tar"))?;
         write(&self.slot.store_dir().join("unit/store.conf"), IMPORT_STORE)?;
         let policy = self.slot.state_dir().join("audit-policy.yaml");
-        // If `down` ran while the engine was stopped, the engine later restarts the old nodes and creates their missing mounts as
-        // directories.
+        // If `down` ran while the engine was stopped, the engine later restarts the old nodes and creates their missing
+        // mounts as directories.
         if policy.is_dir() {
             fs::remove_dir(&policy).with_context(|| format!("cannot remove {}", policy.display()))?;
         }
@@ -354,7 +358,8 @@ impl KindCluster {
                 self.kubectl("configuring CoreDNS").args(["apply", "--server-side", "--force-conflicts", "-f", "-"]);
             apply.input(rig_file("coredns.yaml")?).run()?;
             self.keep_dns()?;
-            // Delete the pods instead of restarting them one by one, because the existing pods are about to exit anyway.
+            // Delete the pods instead of restarting them one by one, because the existing pods are about to exit
+            // anyway.
             let remove = ["-n", "kube-system", "delete", "pods", "-l", "k8s-app=kube-dns", "--force"];
             self.kubectl("restarting CoreDNS").args(remove).run()?;
         } else {
@@ -513,8 +518,8 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
     })
 }
 
-/// Returns the Dockerfile without its stages `compiled` and `kubeadm`. Docker's legacy builder runs every stage, even an unused one, and the
-/// `compiled` stage needs a base image.
+/// Returns the Dockerfile without its stages `compiled` and `kubeadm`. Docker's legacy builder runs every stage, even
+/// an unused one, and the `compiled` stage needs a base image.
 fn without_compiling(dockerfile: &str) -> Result<String> {
     let mut kept = String::new();
     let mut dropping = false;
@@ -534,7 +539,8 @@ fn without_compiling(dockerfile: &str) -> Result<String> {
     Ok(kept)
 }
 
-/// Builds the image of the end-to-end test driver, which runs inside the cluster, together with the tools that it calls.
+/// Builds the image of the end-to-end test driver, which runs inside the cluster, together with the tools that it
+/// calls.
 pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Result<()> {
     let engine = Engine::ensure()?;
     step("kind", &format!("building {image}"), || {
@@ -552,8 +558,8 @@ pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Resu
     })
 }
 
-/// Copies a program without its symbols, which make up half of an unoptimized program. This matters because every image is copied to
-/// three nodes.
+/// Copies a program without its symbols, which make up half of an unoptimized program. This matters because every image
+/// is copied to three nodes.
 fn copy_stripped(program: &Path, to: &Path) -> Result<()> {
     Run::new("strip", format!("stripping {}", program.display())).arg("-o").arg(to).arg(program).run()
 }

@@ -12,7 +12,8 @@ pub fn check_model() -> Result<()> {
     tools::go_unit_tests(MODULE)
 }
 
-/// Runs the linearizability check. The members' logs and any operation history that fails the check are kept in the reports directory.
+/// Runs the linearizability check. The members' logs and any operation history that fails the check are kept in the
+/// reports directory.
 pub fn suite(programs: &Programs) -> Result<()> {
     let reports = cmd::report_path("linearizability")?;
     std::fs::create_dir_all(&reports)?;

@@ -1,7 +1,7 @@
 //! The entry point for developers and CI: `cargo xtask …`.
 //!
-//! xtask only decides what to run and reports the results. Cargo, the workspace's programs and third-party tools do the work. xtask
-//! must stay quick to compile, so it uses no async runtime and no Kubernetes client.
+//! xtask only decides what to run and reports the results. Cargo, the workspace's programs and third-party tools do the
+//! work. xtask must stay quick to compile, so it uses no async runtime and no Kubernetes client.
 
 mod baseline;
 mod bench;
@@ -36,7 +36,8 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
     long_about = "Build, run, test and measure Quorate.\n\nThe two to know:\n  cargo xtask up     a live three-member cluster on this machine\n  cargo xtask test   the tests that need only Rust, a C compiler and make"
 )]
 struct Cli {
-    /// Allow changes that need root, without asking: installing Debian packages, and running a private Docker engine for kind
+    /// Allow changes that need root, without asking: installing Debian packages, and running a private Docker engine
+    /// for kind
     #[arg(long, global = true)]
     install: bool,
     #[command(subcommand)]
@@ -51,18 +52,20 @@ enum Command {
     Down,
     /// Builds `kubectl-quorate`, the kubectl plugin, and prints where it is
     Plugin(chores::PluginArgs),
-    /// Checks formatting and lints, and runs the unit tests, the simulator and real clusters. `--system` runs the tests that need other
-    /// software
+    /// Checks formatting and lints, and runs the unit tests, the simulator and real clusters. `--system` runs the tests
+    /// that need other software
     Test(test::TestArgs),
     /// Runs only the end-to-end suites
     E2e(suite::E2eArgs),
-    /// Runs the whole-cluster simulation with a range of seeds; further flags are passed to quorate-sim (`cargo xtask sim -- --help`)
+    /// Runs the whole-cluster simulation with a range of seeds; further flags are passed to quorate-sim
+    /// (`cargo xtask sim -- --help`)
     Sim(PassArgs),
     /// Applies each known bug in e2e/mutants.txt to a copy of the source and checks that a test detects it
     Mutants(mutants::MutantsArgs),
     /// Runs coverage-guided fuzzing on the code that decodes data from peers and disks
     Fuzz(fuzz::FuzzArgs),
-    /// Injects process, network, power and disk faults into real members, and checks the history of client operations; needs root
+    /// Injects process, network, power and disk faults into real members, and checks the history of client operations;
+    /// needs root
     Chaos(chaos::ChaosCommandArgs),
     /// Benchmarks three members against etcd, or against another build of quorate-node (--against), and prints ratios
     Bench(bench::BenchArgs),
@@ -102,7 +105,8 @@ struct PassArgs {
 }
 
 fn main() -> anyhow::Result<()> {
-    // Move the flag to the front, because some commands pass everything after their first argument on to another program.
+    // Move the flag to the front, because some commands pass everything after their first argument on to another
+    // program.
     let mut words: Vec<_> = std::env::args_os().collect();
     if words.extract_if(1.., |word| word == "--install").count() > 0 {
         words.insert(1, "--install".into());

@@ -27,8 +27,8 @@ const SEEDS_MAX: u64 = 1_000;
 
 #[derive(Args, Debug)]
 pub struct MutantsArgs {
-    /// Mutants to run, selected by name, by the rule that they break, or by a directory that they edit, such as node/raft [default:
-    /// all]
+    /// Mutants to run, selected by name, by the rule that they break, or by a directory that they edit, such as
+    /// node/raft [default: all]
     #[arg(value_name = "NAME")]
     names: Vec<String>,
 }

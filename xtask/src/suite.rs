@@ -45,7 +45,8 @@ pub struct E2eArgs {
     /// Leave kind running afterwards
     #[arg(long)]
     keep: bool,
-    /// Run every Kubernetes scenario instead of only the required ones; without --only, write target/reports/scenarios.md
+    /// Run every Kubernetes scenario instead of only the required ones; without --only, write
+    /// target/reports/scenarios.md
     #[arg(long)]
     all: bool,
     /// On Kubernetes, run only the scenarios whose names contain one of these comma-separated words
@@ -66,8 +67,8 @@ enum Which {
     Both,
     /// A real Prometheus scrapes a cluster in local mode, to check the rules and dashboards against the metrics
     Monitoring,
-    /// One operator manages a hundred clusters whose members share a pod. Checks the operator's memory use, and that a hung cluster
-    /// does not affect the others
+    /// One operator manages a hundred clusters whose members share a pod. Checks the operator's memory use, and that a
+    /// hung cluster does not affect the others
     Hosted,
     /// The Go and Python clients, and the inventory drill with all three clients installed from packages
     Clients,
@@ -80,8 +81,8 @@ enum Which {
 }
 
 impl E2eArgs {
-    /// Returns the options that `cargo xtask test` uses. They leave the kind cluster running, because `cargo xtask test` removes that
-    /// cluster itself after its last test part.
+    /// Returns the options that `cargo xtask test` uses. They leave the kind cluster running, because
+    /// `cargo xtask test` removes that cluster itself after its last test part.
     /// Without a `shard` of all scenarios, they select the required scenarios.
     pub fn on_kind(shard: Option<&str>) -> E2eArgs {
         let (all, shard) = (shard.is_some(), shard.map(str::to_owned));
@@ -144,8 +145,8 @@ pub fn monitoring_suite(programs: &Programs) -> Result<()> {
     cmd::run(&mut command)
 }
 
-/// Runs the suite that migrates data between a real etcd and Quorate. The suite expects `quoratectl` and `quorate-node` in the same
-/// directory as its own executable.
+/// Runs the suite that migrates data between a real etcd and Quorate. The suite expects `quoratectl` and `quorate-node`
+/// in the same directory as its own executable.
 pub fn migration_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.arg("migration").arg("--etcd").arg(tools::etcd()?).arg("--etcdctl").arg(tools::etcdctl()?);
@@ -229,7 +230,8 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts the test cluster and loads the images. `tools` are added to the end-to-end driver's image, if the driver was built.
+    /// Starts the test cluster and loads the images. `tools` are added to the end-to-end driver's image, if the driver
+    /// was built.
     pub fn bring_up(
         slot: KindSlot,
         programs: &Programs,
@@ -253,7 +255,8 @@ impl TestCluster {
         }
         let kubeconfig = cluster.kubeconfig.clone();
         let target = TestCluster { kubeconfig, kubectl, helm, kind: Some(cluster) };
-        // Delete any operator pod from an earlier run. It has the same image tag, so it would otherwise keep running the old program.
+        // Delete any operator pod from an earlier run. It has the same image tag, so it would otherwise keep running
+        // the old program.
         target.kubectl(&["delete", "pods", "--all", "--namespace", NAMESPACE])?;
         Ok(target)
     }

@@ -1,8 +1,9 @@
-//! Third-party programs that the tests run: etcd and its tools, kubectl, Helm, kind, MinIO and the Kubernetes control plane.
+//! Third-party programs that the tests run: etcd and its tools, kubectl, Helm, kind, MinIO and the Kubernetes control
+//! plane.
 //!
-//! A program is installed prebuilt from conda-forge if a recent version is published there and a conda client is available. Otherwise
-//! it is built from its Go module, which `e2e/rig/go/` pins. Each program is installed only once: a stamp file in the cache records its
-//! origin.
+//! A program is installed prebuilt from conda-forge if a recent version is published there and a conda client is
+//! available. Otherwise it is built from its Go module, which `e2e/rig/go/` pins. Each program is installed only once:
+//! a stamp file in the cache records its origin.
 //!
 //! On x86-64, if micromamba, mamba or conda is in `PATH`, Kubernetes 1.34, Helm, MinIO and
 //! actionlint are installed prebuilt from conda-forge. Otherwise, or with
@@ -30,12 +31,12 @@ pub use host::{apt, as_root, is_root};
 pub use prebuilt::{MDBOOK_MISSING, is_mdbook_available, mdbook};
 use run::{Run, step};
 
-/// The time limit of a Go build. It allows for a cold build of all of Kubernetes on a small, busy machine. A longer build is assumed to
-/// hang.
+/// The time limit of a Go build. It allows for a cold build of all of Kubernetes on a small, busy machine. A longer
+/// build is assumed to hang.
 const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
 
-/// The Go flags that turn off optimization, inlining and debug data. All quick builds use these flags, because builds share compiled
-/// packages only if their flags are the same.
+/// The Go flags that turn off optimization, inlining and debug data. All quick builds use these flags, because builds
+/// share compiled packages only if their flags are the same.
 pub const QUICK_GO_FLAGS: &str = "-gcflags=all=-N -l -dwarf=false";
 
 /// A Go program: its name, the directory of its go.mod under `e2e/rig/go/`, its package and its module.
@@ -64,8 +65,8 @@ const ETCDUTL: GoProgram = program("etcdutl", "etcd", "go.etcd.io/etcd/etcdutl/v
 const BENCHMARK: GoProgram =
     program("etcd-benchmark", "benchmark", "go.etcd.io/etcd/v3/tools/benchmark", "go.etcd.io/etcd/v3");
 const HELM: GoProgram = program("helm", "helm", "helm.sh/helm/v4/cmd/helm", "helm.sh/helm/v4");
-/// Prometheus, built without cloud service discovery, which reduces the build to a quarter of its size. The tests do not need that
-/// feature, because they list their targets in a file.
+/// Prometheus, built without cloud service discovery, which reduces the build to a quarter of its size. The tests do
+/// not need that feature, because they list their targets in a file.
 const PROMETHEUS: GoProgram =
     program("prometheus", "prometheus", "github.com/prometheus/prometheus/cmd/prometheus", PROMETHEUS_MODULE);
 const PROMTOOL: GoProgram =
@@ -256,8 +257,8 @@ impl GoProgram {
         root().join("e2e/rig/go").join(self.folder)
     }
 
-    /// Returns a stamp that identifies all build inputs of the program. The Go toolchain is excluded, because any toolchain that can
-    /// build the program is acceptable.
+    /// Returns a stamp that identifies all build inputs of the program. The Go toolchain is excluded, because any
+    /// toolchain that can build the program is acceptable.
     fn stamp(&self) -> Result<String> {
         let read = |file: &str| {
             let path = self.go_dir().join(file);
@@ -287,8 +288,8 @@ impl GoProgram {
         if self.module == PROMETHEUS_MODULE { &["-tags", "remove_all_sd"] } else { &[] }
     }
 
-    /// Returns the Go compiler flags. etcd is built with the same flags as upstream, because benchmarks and conformance suites compare
-    /// against it. Other programs use flags that make the build fast.
+    /// Returns the Go compiler flags. etcd is built with the same flags as upstream, because benchmarks and conformance
+    /// suites compare against it. Other programs use flags that make the build fast.
     fn compiler_flags(&self) -> &'static [&'static str] {
         if [ETCD.name, BENCHMARK.name].contains(&self.name) { &[] } else { &[QUICK_GO_FLAGS] }
     }

@@ -41,7 +41,8 @@ pub struct UpArgs {
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum Example {
-    /// Transfers money between accounts in two clusters while their leaders are killed, and shows that the total never changes
+    /// Transfers money between accounts in two clusters while their leaders are killed, and shows that the total never
+    /// changes
     Transfer,
 }
 

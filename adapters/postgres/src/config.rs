@@ -89,7 +89,8 @@ impl IsolationLevel {
     }
 }
 
-/// The connection settings of one cluster. The adapter's recovery task asks this cluster for the outcomes of prepared transactions.
+/// The connection settings of one cluster. The adapter's recovery task asks this cluster for the outcomes of prepared
+/// transactions.
 #[derive(Deserialize, Debug)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClusterAccess {
@@ -189,8 +190,8 @@ impl AdapterConfig {
 }
 
 impl DatabaseConfig {
-    /// Returns the TLS mode for database connections. If `database.tls` is set, TLS is mandatory. Otherwise the defaults are the same
-    /// as in libpq.
+    /// Returns the TLS mode for database connections. If `database.tls` is set, TLS is mandatory. Otherwise the
+    /// defaults are the same as in libpq.
     pub fn tls_mode(&self) -> TlsMode {
         match (self.url.sslmode, &self.tls) {
             (None | Some(TlsMode::Allow | TlsMode::Prefer), Some(_)) => TlsMode::VerifyFull,

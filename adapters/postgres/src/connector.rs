@@ -52,7 +52,8 @@ impl Drop for ServerConnection {
 
 pub struct Connector {
     config: Arc<AdapterConfig>,
-    /// The address of the last successful connection. It is tried first, so that an unresponsive host delays only the first connection.
+    /// The address of the last successful connection. It is tried first, so that an unresponsive host delays only the
+    /// first connection.
     last_used: Mutex<Option<ServerAddress>>,
     generation: AtomicU64,
 }
@@ -62,7 +63,8 @@ impl Connector {
         Arc::new(Connector { config: config.clone(), last_used: Mutex::default(), generation: AtomicU64::new(0) })
     }
 
-    /// Returns a counter that `retire_connections` increments. A connection that was opened at an earlier value must not be reused.
+    /// Returns a counter that `retire_connections` increments. A connection that was opened at an earlier value must
+    /// not be reused.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
@@ -133,8 +135,8 @@ async fn resolve(server: &ServerAddress) -> Result<Vec<ServerAddress>> {
     Ok(found.map(|address| ServerAddress { ip: Some(address.ip()), ..server.clone() }).collect())
 }
 
-/// Returns a copy of `all` that has `address` as its only host. The parameters are copied because a `Config` has no way to remove
-/// hosts.
+/// Returns a copy of `all` that has `address` as its only host. The parameters are copied because a `Config` has no way
+/// to remove hosts.
 fn for_address(all: &Config, address: &ServerAddress) -> Config {
     let mut one = Config::new();
     match &address.host {
@@ -159,7 +161,8 @@ fn for_address(all: &Config, address: &ServerAddress) -> Config {
     one
 }
 
-/// Connects to one server. If the attempt fails, the TLS mode `allow` retries with TLS, and the mode `prefer` retries without TLS.
+/// Connects to one server. If the attempt fails, the TLS mode `allow` retries with TLS, and the mode `prefer` retries
+/// without TLS.
 async fn handshake(mut parameters: Config, mode: TlsMode, tls: &MakeRustlsConnect) -> Result<ServerConnection> {
     let attempts: &[SslMode] = match mode {
         TlsMode::Disable => &[SslMode::Disable],

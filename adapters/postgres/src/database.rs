@@ -10,8 +10,9 @@ use tokio_postgres::{Client, Statement};
 use crate::connector::ServerConnection;
 use crate::error::AdapterError;
 
-/// Session settings that override the role's defaults. The statement timeout is disabled, because on a timeout `COMMIT PREPARED` would
-/// stop waiting for synchronous standbys and report success. The idle timeout makes the server release the locks of a frozen adapter.
+/// Session settings that override the role's defaults. The statement timeout is disabled, because on a timeout
+/// `COMMIT PREPARED` would stop waiting for synchronous standbys and report success. The idle timeout makes the server
+/// release the locks of a frozen adapter.
 const SESSION_SETTINGS: &str = "
     SET statement_timeout = 0;
     SET lock_timeout = '1s';
@@ -51,8 +52,8 @@ impl DatabaseSession {
         &self.connection.client
     }
 
-    /// Discards the settings and advisory locks that earlier statements left in the session, so that they do not affect the next
-    /// caller.
+    /// Discards the settings and advisory locks that earlier statements left in the session, so that they do not affect
+    /// the next caller.
     pub async fn reset(&self) -> Result<(), tokio_postgres::Error> {
         let reset = format!("{RESET_ROLE}; RESET ALL; SELECT pg_advisory_unlock_all(); {SESSION_SETTINGS}");
         self.client().batch_execute(&reset).await

@@ -18,7 +18,8 @@ impl AdapterError {
         AdapterError::Rejected(AbortReason::new(kind, message))
     }
 
-    /// If this error is a rejection, adds the name of the failed statement and the key under which the transaction called it.
+    /// If this error is a rejection, adds the name of the failed statement and the key under which the transaction
+    /// called it.
     pub fn in_statement(mut self, name: &str, key: &[u8]) -> AdapterError {
         if let AdapterError::Rejected(why) = &mut self {
             why.message = format!("statement {name:?}: {why}");
@@ -29,8 +30,8 @@ impl AdapterError {
     }
 }
 
-/// Maps an SQLSTATE to an abort cause. Returns `None` if the SQLSTATE means that the connection is lost or that the server is a
-/// standby.
+/// Maps an SQLSTATE to an abort cause. Returns `None` if the SQLSTATE means that the connection is lost or that the
+/// server is a standby.
 fn abort_kind(code: &SqlState) -> Option<AbortKind> {
     let is_in_class = |class| code.code().starts_with(class);
     if is_in_class("08") || is_in_class("57P") {

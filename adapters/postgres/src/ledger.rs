@@ -1,9 +1,10 @@
 //! The participant's side of two-phase commit.
 //!
-//! The primary key of `quorate.outcomes` serializes all operations on one transaction. Prepare inserts a "committed" row *inside* the
-//! prepared transaction, so the row becomes visible exactly when the transaction commits. An abort inserts an "aborted" row. That
-//! insert waits for any running Prepare, even if its adapter has died, and makes all later Prepare calls fail. A Prepare also holds an
-//! advisory lock, which lets an abort find and terminate the Prepare's backend if it does not finish soon.
+//! The primary key of `quorate.outcomes` serializes all operations on one transaction. Prepare inserts a "committed"
+//! row *inside* the prepared transaction, so the row becomes visible exactly when the transaction commits. An abort
+//! inserts an "aborted" row. That insert waits for any running Prepare, even if its adapter has died, and makes all
+//! later Prepare calls fail. A Prepare also holds an advisory lock, which lets an abort find and terminate the
+//! Prepare's backend if it does not finish soon.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -28,8 +29,8 @@ const DEFAULT_CONNECTIONS: u16 = 16;
 const CONTROL_CONNECTIONS: u16 = 3;
 /// How often an abort checks whether the Prepare that it waits for has ended.
 const ABORT_POLL: Duration = Duration::from_millis(5);
-/// How long an abort waits for a running Prepare before terminating it. Most Prepares end within this time, and waiting is cheaper than
-/// replacing their connection.
+/// How long an abort waits for a running Prepare before terminating it. Most Prepares end within this time, and waiting
+/// is cheaper than replacing their connection.
 const ABORT_GRACE: Duration = Duration::from_millis(50);
 /// After this time an abort fails, and the coordinator repeats it.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,7 +65,8 @@ pub fn outcome_name(commit: bool) -> &'static str {
 pub struct Ledger {
     config: Arc<AdapterConfig>,
     work: SessionPool,
-    /// A separate pool for commits and aborts, so that statements waiting for a lock cannot starve the decision that releases the lock.
+    /// A separate pool for commits and aborts, so that statements waiting for a lock cannot starve the decision that
+    /// releases the lock.
     control: SessionPool,
     /// A pool for read-only queries, which keep working while all other sessions wait for a synchronous standby.
     reader: Arc<SessionPool>,
@@ -151,8 +153,8 @@ impl Ledger {
             return Err(AdapterError::rejected(AbortKind::Unavailable, why));
         }
         let reads = pb::Reads { kvs: statements::execute(session, calls).await?, ..Default::default() };
-        // Fire the deferred triggers first, because they must run under the role that a statement has set. Then reset the role, because
-        // the current role becomes the owner of the prepared transaction.
+        // Fire the deferred triggers first, because they must run under the role that a statement has set. Then reset
+        // the role, because the current role becomes the owner of the prepared transaction.
         let prepare = format!("SET CONSTRAINTS ALL IMMEDIATE; {RESET_ROLE}; PREPARE TRANSACTION '{gid}'");
         session.client().batch_execute(&prepare).await?;
         let store = "INSERT INTO quorate.votes VALUES ($1, $2) ON CONFLICT (gid) DO UPDATE SET reads = $2";
@@ -176,8 +178,9 @@ impl Ledger {
             }
             let stored = stored_outcome(session, id).await?;
             if stored == StoredOutcome::None {
-                // The transaction is neither prepared nor recorded, so the database has lost it. Insert a row with a NULL outcome,
-                // which is never pruned. Without this row, the transaction would be treated as committed once old outcomes are pruned.
+                // The transaction is neither prepared nor recorded, so the database has lost it. Insert a row with a
+                // NULL outcome, which is never pruned. Without this row, the transaction would be treated as committed
+                // once old outcomes are pruned.
                 let lost = "INSERT INTO quorate.outcomes VALUES ($1, $2, NULL) ON CONFLICT DO NOTHING";
                 query_by_id(session, lost, id).await?;
             }
@@ -188,8 +191,8 @@ impl Ledger {
 
     pub async fn inspect(&self, id: TransactionId) -> Result<pb::InspectResponse> {
         let read = async |session: &mut DatabaseSession| {
-            // Check for a prepared transaction before reading the stored outcome, so that at least one of the two queries sees a
-            // concurrent commit.
+            // Check for a prepared transaction before reading the stored outcome, so that at least one of the two
+            // queries sees a concurrent commit.
             let (share, commit) = match (is_prepared(session, id).await?, stored_outcome(session, id).await?) {
                 (_, StoredOutcome::Decided { commit }) => (ShareState::Ended, Some(commit)),
                 (true, _) => (ShareState::Prepared, None),
@@ -224,8 +227,8 @@ impl Ledger {
 
 /// Commits or rolls back a prepared transaction. Returns false if it is not prepared.
 async fn finish_prepared(session: &DatabaseSession, id: TransactionId, verb: &str) -> SqlResult<bool> {
-    // Only the owning role can finish a prepared transaction. The owner differs from the current role if the adapter's login has
-    // changed, or if release 0.3 prepared the transaction.
+    // Only the owning role can finish a prepared transaction. The owner differs from the current role if the adapter's
+    // login has changed, or if release 0.3 prepared the transaction.
     let find = "SELECT CASE WHEN owner <> current_user THEN format('SET ROLE %I', owner) END
         FROM pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
     let (client, gid) = (session.client(), gid(session, id));
@@ -249,8 +252,8 @@ async fn finish_prepared(session: &DatabaseSession, id: TransactionId, verb: &st
 async fn abort(session: &DatabaseSession, id: TransactionId) -> SqlResult<()> {
     let began = Instant::now();
     let mut terminate_at = began + ABORT_GRACE;
-    // A Prepare keeps the lock on its outcome row after the transaction is prepared, so the insert must not wait for that lock
-    // indefinitely.
+    // A Prepare keeps the lock on its outcome row after the transaction is prepared, so the insert must not wait for
+    // that lock indefinitely.
     let busy = [SqlState::LOCK_NOT_AVAILABLE, SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE];
     loop {
         match try_abort(session, id).await {
@@ -282,9 +285,9 @@ async fn try_abort(session: &DatabaseSession, id: TransactionId) -> SqlResult<()
 
 /// Terminates the backends that are running the transaction's Prepare.
 ///
-/// The signal can reach a backend that has already started the Prepare of another transaction. This is safe, because termination only
-/// makes that Prepare fail. A query cancellation would be unsafe: the backend would stop waiting for synchronous standbys and report
-/// success.
+/// The signal can reach a backend that has already started the Prepare of another transaction. This is safe, because
+/// termination only makes that Prepare fail. A query cancellation would be unsafe: the backend would stop waiting for
+/// synchronous standbys and report success.
 async fn terminate_prepare(session: &DatabaseSession, id: TransactionId) -> SqlResult<()> {
     let terminate = format!(
         "SET LOCAL ROLE NONE;
@@ -309,8 +312,8 @@ fn confirm(id: TransactionId, stored: StoredOutcome, commit: bool) -> Result<()>
         StoredOutcome::Decided { commit: applied } if applied == commit => return Ok(()),
         StoredOutcome::Decided { commit: applied } => outcome_name(applied),
         StoredOutcome::None => "not prepared (it was rolled back manually, or lost in a restore or failover)",
-        // The outcome was pruned, so report success. A coordinator repeats a commit only to participants that voted yes, and such a
-        // participant always applies the coordinator's decision.
+        // The outcome was pruned, so report success. A coordinator repeats a commit only to participants that voted
+        // yes, and such a participant always applies the coordinator's decision.
         StoredOutcome::Pruned => return Ok(()),
     };
     let why = format!(
@@ -329,14 +332,14 @@ fn check_addressee(session: &DatabaseSession, to: pb::ClusterHistory) -> Result<
     Err(AdapterError::rejected(AbortKind::Unavailable, why))
 }
 
-/// Returns the identifier for `PREPARE TRANSACTION`. Identifiers are global to a server, so they include the participant ID. They
-/// contain no characters that need quoting.
+/// Returns the identifier for `PREPARE TRANSACTION`. Identifiers are global to a server, so they include the
+/// participant ID. They contain no characters that need quoting.
 fn gid(session: &DatabaseSession, id: impl std::fmt::Display) -> String {
     format!("quorate:{:x}:{id}", session.identity.cluster_id)
 }
 
-/// Makes an error retryable. Queries on the adapter's own tables can fail because another session is working on the same transaction.
-/// Such a failure must not abort the transaction.
+/// Makes an error retryable. Queries on the adapter's own tables can fail because another session is working on the
+/// same transaction. Such a failure must not abort the transaction.
 fn retry(error: tokio_postgres::Error) -> AdapterError {
     Unavailable(AdapterError::from(error).to_string())
 }
@@ -362,8 +365,8 @@ async fn stored_outcome(session: &DatabaseSession, id: TransactionId) -> Result<
     })
 }
 
-/// Returns the stored vote of a transaction that is already prepared, or a no vote if none is stored. The transaction stays prepared in
-/// both cases, because the coordinator may already have counted a yes vote.
+/// Returns the stored vote of a transaction that is already prepared, or a no vote if none is stored. The transaction
+/// stays prepared in both cases, because the coordinator may already have counted a yes vote.
 async fn stored_vote(session: &DatabaseSession, id: TransactionId) -> Result<pb::Reads> {
     let sql = "SELECT reads FROM quorate.votes WHERE gid = $1";
     let row = session.client().query_typed_opt(sql, &[(&gid(session, id), Type::TEXT)]).await?;

@@ -109,8 +109,9 @@ async fn run(cli: Cli) -> Result<()> {
 
 async fn serve(config: Arc<AdapterConfig>, ledger: Arc<Ledger>) -> Result<()> {
     if let Err(error) = ledger.check_statements().await {
-        // If any transaction is prepared, start even though a configured statement is invalid. The prepared transaction may be blocking
-        // the schema migration that the statement needs, so the adapter must accept its commit or abort.
+        // If any transaction is prepared, start even though a configured statement is invalid. The prepared transaction
+        // may be blocking the schema migration that the statement needs, so the adapter must accept its commit or
+        // abort.
         if !ledger.prepared().await.is_ok_and(|prepared| !prepared.is_empty()) {
             return Err(error.into());
         }

@@ -1,7 +1,8 @@
 //! A pool of database sessions that limits the number of backends on the server.
 //!
-//! Closing a socket does not always end its backend: a backend that waits for a synchronous standby keeps running until the standby
-//! returns. If a session is dropped in the middle of its work, its pool slot therefore stays occupied until its backend has exited.
+//! Closing a socket does not always end its backend: a backend that waits for a synchronous standby keeps running until
+//! the standby returns. If a session is dropped in the middle of its work, its pool slot therefore stays occupied until
+//! its backend has exited.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,8 @@ pub struct SessionPool {
     permits: Arc<Semaphore>,
     /// The idle sessions, each with the connector generation in which it was opened.
     idle: Mutex<Vec<(DatabaseSession, u64)>>,
-    /// The pool that is used to check whether abandoned backends have exited. A read-only pool needs no such monitor, because reads
-    /// never wait for a standby.
+    /// The pool that is used to check whether abandoned backends have exited. A read-only pool needs no such monitor,
+    /// because reads never wait for a standby.
     monitor: Option<Arc<SessionPool>>,
 }
 
@@ -56,8 +57,8 @@ impl SessionPool {
         SessionPool { connector: connector.clone(), permits, idle: Mutex::default(), monitor: monitor.cloned() }
     }
 
-    /// Runs `work` on a pooled session, with a deadline. The session is not reused if `work` was cancelled or if the effect of `work`
-    /// is unknown.
+    /// Runs `work` on a pooled session, with a deadline. The session is not reused if `work` was cancelled or if the
+    /// effect of `work` is unknown.
     pub async fn run<T>(
         &self,
         work: impl AsyncFnOnce(&mut DatabaseSession) -> Result<T, AdapterError>,

@@ -1,8 +1,8 @@
 //! Finishes prepared transactions whose decision does not arrive.
 //!
-//! A coordinator keeps its record of a transaction until the adapter acknowledges the decision. If a transaction is prepared here and
-//! the coordinator has no record of it, then the coordinator or the database was restored from a backup. The transaction may have
-//! committed, so recovery never presumes an abort.
+//! A coordinator keeps its record of a transaction until the adapter acknowledges the decision. If a transaction is
+//! prepared here and the coordinator has no record of it, then the coordinator or the database was restored from a
+//! backup. The transaction may have committed, so recovery never presumes an abort.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::ledger::{Ledger, outcome_name};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The adapter logs a warning if a transaction stays prepared for this long. The value exceeds the coordinator's vote timeout.
+/// The adapter logs a warning if a transaction stays prepared for this long. The value exceeds the coordinator's vote
+/// timeout.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 type ClusterConnection = Result<Connection, quorate_client::Error>;
@@ -89,7 +90,8 @@ impl OutcomeReports {
         }
         let inspected = timeout(CALL_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await??;
         self.decisions.extend(inspected.get_ref().commit);
-        // A cluster that was restored from the coordinator's backup has a new ID. Its response counts as the coordinator's response.
+        // A cluster that was restored from the coordinator's backup has a new ID. Its response counts as the
+        // coordinator's response.
         let coordinator =
             pb::ClusterHistory { cluster_id: id.coordinator.cluster, incarnation: id.coordinator.incarnation };
         if inspected.get_ref().predecessors.contains(&coordinator) {
@@ -99,8 +101,8 @@ impl OutcomeReports {
     }
 }
 
-/// Checks the connections to the configured clusters. The recovery task connects only when a decision is overdue, which is too late to
-/// discover a wrong endpoint or certificate.
+/// Checks the connections to the configured clusters. The recovery task connects only when a decision is overdue, which
+/// is too late to discover a wrong endpoint or certificate.
 pub async fn check_clusters(config: &AdapterConfig) -> Result<()> {
     for (index, cluster) in config.clusters.iter().enumerate() {
         Connection::open(cluster.client_config()).await.with_context(|| format!("clusters[{index}]"))?;
@@ -152,7 +154,8 @@ async fn finish_overdue(config: &AdapterConfig, ledger: &Ledger) -> Result<()> {
     Ok(())
 }
 
-/// Applies an administrator's commit or abort decision, unless a cluster has made the opposite decision or may still make it.
+/// Applies an administrator's commit or abort decision, unless a cluster has made the opposite decision or may still
+/// make it.
 pub async fn resolve(
     config: &AdapterConfig,
     ledger: &Ledger,

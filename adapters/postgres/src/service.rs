@@ -59,9 +59,10 @@ impl Participant for PostgresParticipant {
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Reply<pb::PrepareResponse> {
         let request = request.into_inner();
         let (id, to) = (transaction_id(&request.id)?, addressee(request.to)?);
-        // Defer the SQL statements if the transaction may wait for locked keys, because holding row locks during that wait can cause a
-        // deadlock that the coordinator cannot detect. Also defer them after a recent abort. Under contention, a participating cluster
-        // aborts most transactions, and deferral keeps those transactions from locking any rows.
+        // Defer the SQL statements if the transaction may wait for locked keys, because holding row locks during that
+        // wait can cause a deadlock that the coordinator cannot detect. Also defer them after a recent abort. Under
+        // contention, a participating cluster aborts most transactions, and deferral keeps those transactions from
+        // locking any rows.
         if request.may_defer && (request.waits || self.0.has_recent_abort()) {
             return Ok(Response::new(pb::PrepareResponse { deferred: true, ..Default::default() }));
         }

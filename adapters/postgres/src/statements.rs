@@ -60,11 +60,13 @@ pub fn calls(
     share.operations.iter().map(call).collect()
 }
 
-/// Parses one query or data-modifying statement. If it returns rows, the parsed statement returns each row as JSON text.
+/// Parses one query or data-modifying statement. If it returns rows, the parsed statement returns each row as JSON
+/// text.
 pub async fn parse(client: &Client, sql: &str) -> Result<Statement, AdapterError> {
     let sql = sql.trim_end().trim_end_matches(';');
     let plain = client.prepare(sql).await?;
-    // Check that PREPARE accepts the statement. Its grammar excludes COMMIT and the other commands that could escape the transaction.
+    // Check that PREPARE accepts the statement. Its grammar excludes COMMIT and the other commands that could escape
+    // the transaction.
     client.prepare(&format!("PREPARE probe AS {sql}")).await.map_err(|error| match error.into() {
         AdapterError::Rejected(why) if !why.kind().is_retryable() => {
             invalid("use one SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES command")

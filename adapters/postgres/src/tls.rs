@@ -55,12 +55,12 @@ pub fn connector(database: &DatabaseConfig) -> Result<MakeRustlsConnect> {
     Ok(MakeRustlsConnect::new(config))
 }
 
-/// Checks that a verified certificate belongs to a coordinator. This is necessary because the same CA usually also issues application
-/// certificates.
+/// Checks that a verified certificate belongs to a coordinator. This is necessary because the same CA usually also
+/// issues application certificates.
 pub fn authorize(tls: &ListenerTls, certificate: &CertificateDer<'_>) -> Result<()> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)?;
-    // Ignore a common name that has the form of a URI. Users can choose their common names, so such a name must not match an allowed
-    // URI.
+    // Ignore a common name that has the form of a URI. Users can choose their common names, so such a name must not
+    // match an allowed URI.
     let common = quorate_trust::common_name(certificate);
     let mut names = Vec::from_iter(common.as_deref().filter(|name| !name.contains("://")));
     if let Some(alternatives) = parsed.subject_alternative_name()? {
@@ -85,8 +85,8 @@ fn identity(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>> {
     let der = PrivateKeyDer::from_pem_slice(&normalize_pem(&read_bytes(key)?)).with_context(unusable)?;
     let signer = quorate_trust::provider().key_provider.load_private_key(der).with_context(unusable)?;
     let identity = CertifiedKey::new(certificates(cert)?, signer);
-    // Report only a key mismatch. Other errors are ignored, because rustls cannot parse X.509 v1 certificates, which the peer may
-    // accept.
+    // Report only a key mismatch. Other errors are ignored, because rustls cannot parse X.509 v1 certificates, which
+    // the peer may accept.
     let is_mismatch = identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into());
     ensure!(!is_mismatch, "{} is not the private key for the certificate {}", key.display(), cert.display());
     Ok(Arc::new(identity.into()))

@@ -111,7 +111,8 @@ func (m *Member) Stop() {
 	}
 }
 
-// Restart stops the member if it is running, and starts it with the same ports and data. flags apply only to this start.
+// Restart stops the member if it is running, and starts it with the same ports and data. flags apply only to this
+// start.
 func (m *Member) Restart(flags ...string) {
 	m.t.Helper()
 	m.Stop()

@@ -1,5 +1,5 @@
-//! Example: `inventory SECRET_DIR SELLER` sells items from a shared stock. Even if a seller is paused until its lock expires, it cannot
-//! sell more items than are in stock.
+//! Example: `inventory SECRET_DIR SELLER` sells items from a shared stock. Even if a seller is paused until its lock
+//! expires, it cannot sell more items than are in stock.
 
 use quorate_client::{Client, ClientConfig, Lock, Txn};
 use std::{env, error::Error, time::Duration};

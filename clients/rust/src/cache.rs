@@ -19,8 +19,8 @@ use crate::{Client, Error, Event, KeyValue, Keys, Result, bytes};
 /// How often [`PrefixCache::sync`] asks the member how far the watch has advanced.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A local copy of the keys under a prefix. It reloads them after a compaction or a restore, and keeps its last contents while the
-/// cluster is unreachable.
+/// A local copy of the keys under a prefix. It reloads them after a compaction or a restore, and keeps its last
+/// contents while the cluster is unreachable.
 ///
 /// Clones share the copy. Dropping the last clone ends the watch.
 #[derive(Clone, Debug)]
@@ -97,11 +97,12 @@ impl PrefixCache {
         self.state.borrow().error.clone()
     }
 
-    /// Waits until the contents have changed since this method last returned. A slow caller skips to the newest contents.
+    /// Waits until the contents have changed since this method last returned. A slow caller skips to the newest
+    /// contents.
     pub async fn changed(&mut self) -> CacheSnapshot {
         let seen = self.seen_changes;
-        // An error means that the background task has ended because its runtime shut down. The contents never change after that, so
-        // wait forever.
+        // An error means that the background task has ended because its runtime shut down. The contents never change
+        // after that, so wait forever.
         if self.state.wait_for(|state| state.changes != seen).await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -110,8 +111,8 @@ impl PrefixCache {
         state.snapshot.clone()
     }
 
-    /// Returns a snapshot that includes every write acknowledged before this call. Fails if the cache does not catch up within the
-    /// client's timeout.
+    /// Returns a snapshot that includes every write acknowledged before this call. Fails if the cache does not catch up
+    /// within the client's timeout.
     pub async fn sync(&self) -> Result<CacheSnapshot> {
         let (deadline, mut state) = (self.source.client.deadline(), self.state.clone());
         let CacheSnapshot { position, load_number, .. } = self.snapshot();
@@ -189,8 +190,8 @@ impl CacheSource {
         Ok(CacheSnapshot { position, load_number, kvs: Arc::new(response.kvs.into_iter().map(entry).collect()) })
     }
 
-    /// Returns the cluster's current incarnation and revision. The read covers the whole prefix, so it waits for any cross-cluster
-    /// transaction that has locked a key under the prefix.
+    /// Returns the cluster's current incarnation and revision. The read covers the whole prefix, so it waits for any
+    /// cross-cluster transaction that has locked a key under the prefix.
     async fn position(&self) -> Result<ReadPosition> {
         Ok(self.client.range_with_position(RangeRequest { count_only: true, ..self.keys.clone().into() }).await?.1)
     }
@@ -218,8 +219,8 @@ impl CacheSource {
         }
     }
 
-    /// Watches the prefix and applies each change to the published snapshot. Returns an error when the watch cannot continue from the
-    /// snapshot's revision.
+    /// Watches the prefix and applies each change to the published snapshot. Returns an error when the watch cannot
+    /// continue from the snapshot's revision.
     async fn follow(
         &self,
         publisher: &watch::Sender<CacheState>,
@@ -231,8 +232,8 @@ impl CacheSource {
         let mut update = WatchUpdate::Opened;
         loop {
             match update {
-                // Check that the cluster is not behind the cache. A cluster that lost its data can keep its ID and have a lower
-                // revision, and the watch would then deliver no events and no error.
+                // Check that the cluster is not behind the cache. A cluster that lost its data can keep its ID and have
+                // a lower revision, and the watch would then deliver no events and no error.
                 WatchUpdate::Opened => {
                     let cached = publisher.borrow().snapshot.position;
                     self.position().await?.check_includes(cached)?;

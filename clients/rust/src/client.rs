@@ -89,8 +89,9 @@ impl Client {
         Connection::open(config).await.map(Client::from)
     }
 
-    /// Connects with the settings of [`ClientConfig::from_env`]. If `quoratectl lock` started this process, connects to that command's
-    /// cluster unless the process configures its own. If `QUORATE_FENCE` is set, all writes use it as their lock fence.
+    /// Connects with the settings of [`ClientConfig::from_env`]. If `quoratectl lock` started this process, connects to
+    /// that command's cluster unless the process configures its own. If `QUORATE_FENCE` is set, all writes use it as
+    /// their lock fence.
     pub async fn from_env() -> Result<Client> {
         let client = Client::connect(ClientConfig::inherited(crate::config::variable)).await?;
         Ok(Client { fence: crate::config::variable("QUORATE_FENCE").map(|fence| fence.trim().to_owned()), ..client })
@@ -101,8 +102,8 @@ impl Client {
         self.connection.clone()
     }
 
-    /// Sets the time limit for each call, including its retries. The default is 30 seconds. The limit does not apply to waiting for a
-    /// lock or an event.
+    /// Sets the time limit for each call, including its retries. The default is 30 seconds. The limit does not apply to
+    /// waiting for a lock or an event.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Client {
         Client { timeout: timeout.min(MAX_TIMEOUT), ..self.clone() }
@@ -130,8 +131,9 @@ impl Client {
         Client { fence: None, ..self.clone() }
     }
 
-    /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Any later write with
-    /// the same idempotency key fails with [`Reason::AlreadyApplied`] until the [retention](IdempotencyKey::retention) has passed.
+    /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Any
+    /// later write with the same idempotency key fails with [`Reason::AlreadyApplied`] until the
+    /// [retention](IdempotencyKey::retention) has passed.
     ///
     /// If a call writes nothing, for example because a condition is false, the idempotency key can be used again.
     #[must_use]
@@ -145,28 +147,29 @@ impl Client {
         self.with_connection(self.connection.layer(InterceptorLayer::new(interceptor)))
     }
 
-    /// Sends calls through `connection`, which must lead to the same cluster. It can be the result of [`Connection::layer`], for
-    /// example.
+    /// Sends calls through `connection`, which must lead to the same cluster. It can be the result of
+    /// [`Connection::layer`], for example.
     #[must_use]
     pub fn with_connection(&self, connection: Connection) -> Client {
         Client { connection, ..self.clone() }
     }
 
-    /// Returns a client for the library's internal calls. Its reads are linearizable, and its writes use none of the caller's options.
+    /// Returns a client for the library's internal calls. Its reads are linearizable, and its writes use none of the
+    /// caller's options.
     pub(crate) fn plain(&self) -> Client {
         let replication = Replication::default();
         Client { consistency: None, replication, fence: None, request_id: None, idempotency_key: None, ..self.clone() }
     }
 
-    /// Uses `id` instead of an automatic request ID, so that another process can retry the same write. `id` has the form
-    /// `LEASE.NUMBER`.
+    /// Uses `id` instead of an automatic request ID, so that another process can retry the same write. `id` has the
+    /// form `LEASE.NUMBER`.
     #[must_use]
     pub fn with_request_id(&self, id: impl Into<String>) -> Client {
         Client { request_id: Some(id.into()), ..self.clone() }
     }
 
-    /// Returns a token that covers everything that this client has read or written. After [`Client::advance_session`] with a token
-    /// of another cluster, it returns that token until the next read or write has succeeded.
+    /// Returns a token that covers everything that this client has read or written. After [`Client::advance_session`]
+    /// with a token of another cluster, it returns that token until the next read or write has succeeded.
     pub fn session_token(&self) -> Option<SessionToken> {
         locked(&self.session).first()
     }
@@ -176,8 +179,8 @@ impl Client {
         locked(&self.session).adopt(token);
     }
 
-    /// Revokes the idle leases that the client uses for request IDs. Without this call, the leases expire a minute after the process
-    /// exits.
+    /// Revokes the idle leases that the client uses for request IDs. Without this call, the leases expire a minute
+    /// after the process exits.
     pub async fn close(self) {
         self.request_ids.close().await;
     }
@@ -190,8 +193,8 @@ impl Client {
         self.call_stub(CallKind::Read, call).await
     }
 
-    /// Runs a write call of a generated stub. Unlike [`Client::call_read`], this retries an attempt only if it was certainly not
-    /// applied. No lock fence is sent.
+    /// Runs a write call of a generated stub. Unlike [`Client::call_read`], this retries an attempt only if it was
+    /// certainly not applied. No lock fence is sent.
     pub async fn call_write<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -281,8 +284,8 @@ impl Client {
     }
 }
 
-/// Formats the `grpc-timeout` header. Long timeouts are rounded up to seconds, so that successive requests have the same value and
-/// HPACK can compress it.
+/// Formats the `grpc-timeout` header. Long timeouts are rounded up to seconds, so that successive requests have the
+/// same value and HPACK can compress it.
 fn grpc_timeout(left: Duration) -> HeaderValue {
     let millis = left.as_millis() + 1;
     let text = if millis > 20_000 { format!("{}S", millis.div_ceil(1_000)) } else { format!("{millis}m") };

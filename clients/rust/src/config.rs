@@ -102,9 +102,9 @@ impl ClientConfig {
         ClientConfig { secret_dir, ..ClientConfig::new(variable("QUORATE_ENDPOINTS")) }
     }
 
-    /// Like [`ClientConfig::from_env`], but also reads the variables that `quoratectl lock` sets for its child process. Those variables
-    /// are ignored if `QUORATE_ENDPOINTS` is set, or if `QUORATE_SECRET_DIR` is set without `QUORATE_FENCE`, because they may be meant
-    /// for etcdctl.
+    /// Like [`ClientConfig::from_env`], but also reads the variables that `quoratectl lock` sets for its child process.
+    /// Those variables are ignored if `QUORATE_ENDPOINTS` is set, or if `QUORATE_SECRET_DIR` is set without
+    /// `QUORATE_FENCE`, because they may be meant for etcdctl.
     pub(crate) fn inherited(variable: impl Fn(&str) -> Option<String>) -> ClientConfig {
         let own = ClientConfig::from_variables(&variable);
         if !own.endpoints.is_empty() || (own.secret_dir.is_some() && variable("QUORATE_FENCE").is_none()) {
@@ -139,8 +139,8 @@ impl ClientConfig {
     pub(crate) fn load(&self) -> Result<LoadedConfig> {
         let Some(directory) = &self.secret_dir else { return self.load_files() };
         std::fs::read_dir(directory).map_err(|error| unreadable("Secret directory", directory, &error))?;
-        // The kubelet replaces all files at once by switching the symbolic link `..data`. Read the files again if the link changes
-        // meanwhile, so that they all come from one version of the Secret.
+        // The kubelet replaces all files at once by switching the symbolic link `..data`. Read the files again if the
+        // link changes meanwhile, so that they all come from one version of the Secret.
         let version = || std::fs::read_link(directory.join("..data")).ok();
         loop {
             let (before, loaded) = (version(), self.load_files());
@@ -232,8 +232,8 @@ fn normalize_pem(text: &str) -> String {
     String::from_utf8_lossy(&quorate_trust::normalize_pem(text.as_bytes())).into_owned()
 }
 
-/// The host name suffix that marks a Unix socket. A `Uri` cannot hold a socket path, so the path is hex-encoded as a host name with
-/// this suffix. The suffix is reserved and never resolves.
+/// The host name suffix that marks a Unix socket. A `Uri` cannot hold a socket path, so the path is hex-encoded as a
+/// host name with this suffix. The suffix is reserved and never resolves.
 const UNIX_HOST_SUFFIX: &str = ".unix.invalid";
 
 /// The path of the socket, if the endpoint is a Unix socket.

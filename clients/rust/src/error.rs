@@ -97,15 +97,16 @@ wire_enum! {
         TransactionUnknown = "TRANSACTION_UNKNOWN",
         /// The cluster is a replica, which refuses writes and linearizable reads.
         Replica = "REPLICA",
-        /// The request exceeds a quota, or a per-user limit on a table that all users share. The message names the quota and its limit.
+        /// The request exceeds a quota, or a per-user limit on a table that all users share. The message names the
+        /// quota and its limit.
         QuotaExceeded = "QUOTA_EXCEEDED",
         /// The write exceeds a rate limit. The member has already delayed it, so the client does not retry it.
         RateLimited = "RATE_LIMITED",
     }
 }
 
-/// Maps the gRPC code and message text to a reason, for errors that have no reason trailer, such as those of release 0.1. The first
-/// matching row is used.
+/// Maps the gRPC code and message text to a reason, for errors that have no reason trailer, such as those of release
+/// 0.1. The first matching row is used.
 const FALLBACK: &[(Code, &str, Reason)] = &[
     (Code::Unavailable, "etcdserver: no leader", Reason::NoLeader),
     (Code::Unavailable, "waiting for index", Reason::NotServing),
@@ -182,7 +183,8 @@ impl Error {
         Error { outcome, ..self }
     }
 
-    /// Adjusts the outcome for a call whose ID the caller chose: an earlier call with the same ID may have been applied.
+    /// Adjusts the outcome for a call whose ID the caller chose: an earlier call with the same ID may have been
+    /// applied.
     pub(crate) fn under_caller_id(self) -> Error {
         let is_inconclusive = self.is_transient()
             || self.is_access_denied()
@@ -207,19 +209,20 @@ impl Error {
         Error { abort_cause: cause.map(Box::new), ..self }
     }
 
-    /// For [`Reason::Aborted`], returns the participant that caused the abort, the kind of cause, and the SQLSTATE if there is one.
-    /// Returns `None` if the cluster version is below 0.4.
+    /// For [`Reason::Aborted`], returns the participant that caused the abort, the kind of cause, and the SQLSTATE if
+    /// there is one. Returns `None` if the cluster version is below 0.4.
     pub fn abort_cause(&self) -> Option<&AbortCause> {
         self.abort_cause.as_deref()
     }
 
-    /// For [`Reason::LockBusy`], returns the oldest key in the lock's queue. Returns `None` if the key is too long to fit in a gRPC
-    /// trailer.
+    /// For [`Reason::LockBusy`], returns the oldest key in the lock's queue. Returns `None` if the key is too long to
+    /// fit in a gRPC trailer.
     pub fn blocking_key(&self) -> Option<Bytes> {
         Some(percent_encoding::percent_decode_str(trailer(&self.status, "quorate-blocking-key")?).collect())
     }
 
-    /// For an error from [`Client::execute`](crate::Client::execute), returns the ID under which the transaction can safely be retried.
+    /// For an error from [`Client::execute`](crate::Client::execute), returns the ID under which the transaction can
+    /// safely be retried.
     pub fn client_id(&self) -> Option<&str> {
         trailer(&self.status, CLIENT_ID)
     }
@@ -241,14 +244,15 @@ impl Error {
         &self.status
     }
 
-    /// Returns the revision of the write, if it is known. Applies to [`Reason::NotReplicated`], [`Reason::ResponseLost`] and
-    /// [`Reason::AlreadyApplied`].
+    /// Returns the revision of the write, if it is known. Applies to [`Reason::NotReplicated`],
+    /// [`Reason::ResponseLost`] and [`Reason::AlreadyApplied`].
     pub fn revision(&self) -> Option<i64> {
         trailer(&self.status, REVISION)?.parse().ok()
     }
 
-    /// Returns whether the conditions of the `Txn` were true, if that is known. Applies to [`Reason::NotReplicated`] and
-    /// [`Reason::ResponseLost`]. If a condition was false, [`Outcome::Applied`] refers to the writes of the `failure` branch.
+    /// Returns whether the conditions of the `Txn` were true, if that is known. Applies to [`Reason::NotReplicated`]
+    /// and [`Reason::ResponseLost`]. If a condition was false, [`Outcome::Applied`] refers to the writes of the
+    /// `failure` branch.
     pub fn succeeded(&self) -> Option<bool> {
         trailer(&self.status, "quorate-succeeded")?.parse().ok()
     }

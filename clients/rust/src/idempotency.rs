@@ -1,8 +1,8 @@
 //! Idempotency keys that the caller chooses.
 //!
-//! A write with an idempotency key runs only if a marker key is absent, and it creates that marker in the same transaction. The marker
-//! is an ordinary key, so it stays consistent with the write across a backup and restore. The marker is attached to a lease, which
-//! deletes it after the retention period.
+//! A write with an idempotency key runs only if a marker key is absent, and it creates that marker in the same
+//! transaction. The marker is an ordinary key, so it stays consistent with the write across a backup and restore. The
+//! marker is attached to a lease, which deletes it after the retention period.
 //!
 //! A table in the member would instead need its own expiry, permissions and backup format.
 //!
@@ -31,13 +31,13 @@ use crate::{Client, Error, KeyValue, Outcome, Reason, Result, Txn, Written, byte
 const DEFAULT_PREFIX: &str = "_idempotency/";
 const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
-/// The longest retention period. Even with the margin that [`Client::marker_lease`] adds, the lease TTL stays below the maximum that
-/// members accept.
+/// The longest retention period. Even with the margin that [`Client::marker_lease`] adds, the lease TTL stays below the
+/// maximum that members accept.
 const RETENTION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 /// Extra lease TTL that covers the delay between choosing a lease and writing the marker key.
 const TTL_MARGIN: Duration = Duration::from_secs(60);
-/// The maximum number of markers per lease. It is limited because an expiring lease deletes all of its keys in one revision, and the
-/// permission check of a put visits all keys of its lease.
+/// The maximum number of markers per lease. It is limited because an expiring lease deletes all of its keys in one
+/// revision, and the permission check of a put visits all keys of its lease.
 const MARKERS_PER_LEASE: u32 = 1_000;
 /// The time limit for attaching a lease to the idempotency marker after a transaction has committed.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,13 +63,14 @@ impl IdempotencyKey {
         IdempotencyKey { retention, ..self }
     }
 
-    /// Sets the prefix of the marker key, which records that the idempotency key was used. The user needs read and write permission on
-    /// the prefix. The default is `_idempotency/`.
+    /// Sets the prefix of the marker key, which records that the idempotency key was used. The user needs read and
+    /// write permission on the prefix. The default is `_idempotency/`.
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> IdempotencyKey {
         IdempotencyKey { prefix: bytes(prefix), ..self }
     }
 
-    /// Returns the name of the marker key. Fails if the idempotency key is empty or the retention period is out of range.
+    /// Returns the name of the marker key. Fails if the idempotency key is empty or the retention period is out of
+    /// range.
     fn marker(&self) -> Result<Bytes> {
         if self.key.is_empty() {
             return Err(Error::new(Reason::InvalidArgument, "the idempotency key must not be empty"));
@@ -88,14 +89,16 @@ impl<K: AsRef<[u8]>> From<K> for IdempotencyKey {
     }
 }
 
-/// Maps each retention period to the lease that new marker keys are attached to. These leases are never renewed or revoked.
+/// Maps each retention period to the lease that new marker keys are attached to. These leases are never renewed or
+/// revoked.
 #[derive(Debug, Default)]
 pub(crate) struct MarkerLeases(Mutex<HashMap<Duration, MarkerLease>>);
 
 #[derive(Debug)]
 struct MarkerLease {
     id: i64,
-    /// The last time at which markers may use this lease. A marker attached later would expire before its retention has passed.
+    /// The last time at which markers may use this lease. A marker attached later would expire before its retention has
+    /// passed.
     usable_until: Instant,
     uses: u32,
 }
@@ -155,7 +158,8 @@ impl Client {
         key: &IdempotencyKey,
         mut request: pb::ExecuteRequest,
     ) -> Result<pb::Transaction> {
-        // Keys with a lease cannot take part in a cross-cluster transaction, so the marker gets its lease after the commit.
+        // Keys with a lease cannot take part in a cross-cluster transaction, so the marker gets its lease after the
+        // commit.
         let claim = claim(&key.marker()?, 0);
         // An empty participant name means the coordinating cluster.
         request.shares.push(pb::Share {
@@ -168,8 +172,9 @@ impl Client {
                 self.attach_lease(key).await;
                 Ok(committed)
             }
-            // After any abort, check whether the idempotency key was already used. The abort may have come from another participant,
-            // for example because the earlier transaction with this idempotency key changed that participant's keys.
+            // After any abort, check whether the idempotency key was already used. The abort may have come from another
+            // participant, for example because the earlier transaction with this idempotency key changed that
+            // participant's keys.
             Err(abort) if abort.reason() == Reason::Aborted => match self.check_unused(key).await {
                 Ok(()) => Err(abort),
                 Err(used) if used.reason() == Reason::AlreadyApplied => Err(used),
@@ -188,7 +193,8 @@ impl Client {
     }
 
     async fn already_applied(&self, key: &IdempotencyKey, marker: &KeyValue) -> Error {
-        // Attach the lease if it is missing. The process that committed the transaction may have stopped before it could do so.
+        // Attach the lease if it is missing. The process that committed the transaction may have stopped before it
+        // could do so.
         if marker.lease == 0 {
             self.attach_lease(key).await;
         }
@@ -198,8 +204,8 @@ impl Client {
         Error::new(Reason::AlreadyApplied, message).with_outcome(Outcome::Applied).with_revision(revision)
     }
 
-    /// Attaches a lease to an existing idempotency marker so that it expires. If this fails, the marker is merely kept longer than
-    /// necessary.
+    /// Attaches a lease to an existing idempotency marker so that it expires. If this fails, the marker is merely kept
+    /// longer than necessary.
     async fn attach_lease(&self, key: &IdempotencyKey) {
         let Ok(marker) = key.marker() else { return };
         let client = self.plain().with_timeout(self.timeout.min(ATTACH_TIMEOUT));
@@ -211,7 +217,8 @@ impl Client {
         }
     }
 
-    /// Runs `write` with a lease for the key's marker, and once more with a new lease if the first lease no longer exists.
+    /// Runs `write` with a lease for the key's marker, and once more with a new lease if the first lease no longer
+    /// exists.
     async fn with_marker_lease<T, F>(&self, key: &IdempotencyKey, write: impl Fn(i64) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,

@@ -165,7 +165,8 @@ impl Client {
     {
         let may_be_stale = self.consistency.map_or(is_serializable, |level| level != Consistency::Linearizable);
         let (deadline, mut remaining) = (self.deadline(), self.seen_tokens());
-        // A request carries one token. With tokens of several clusters, repeat the read until one token includes all the others.
+        // A request carries one token. With tokens of several clusters, repeat the read until one token includes all
+        // the others.
         loop {
             let included = if may_be_stale { remaining.split_first() } else { std::mem::take(&mut remaining) };
             let token = included.first().filter(|_| may_be_stale).map(|token| token.to_string());
@@ -206,7 +207,8 @@ impl Client {
                 result => return result.map(Written::from),
             }
         }
-        // The cluster is out of space and cannot store request IDs. Send the write without an ID, so that deletes can still free space.
+        // The cluster is out of space and cannot store request IDs. Send the write without an ID, so that deletes can
+        // still free space.
         headers.remove(request_ids::HEADER);
         self.call(CallKind::Unrepeatable, path, request, &headers, deadline).await.map(Written::from)
     }
@@ -220,8 +222,8 @@ fn is_full(error: &Error) -> bool {
     error.outcome() == Outcome::NotApplied && matches!(error.reason(), Reason::NoSpace | Reason::TooManySessions)
 }
 
-/// Corrects the outcome of a failed `Txn`. Members older than 0.4 report every executed `Txn` as applied, even if it wrote nothing, and
-/// may not report which branch ran.
+/// Corrects the outcome of a failed `Txn`. Members older than 0.4 report every executed `Txn` as applied, even if it
+/// wrote nothing, and may not report which branch ran.
 fn by_branch(txn: &TxnRequest, error: Error) -> Error {
     let outcome = match error.succeeded().or(txn.compare.is_empty().then_some(true)) {
         _ if error.outcome() != Outcome::Applied => return error,

@@ -24,7 +24,8 @@ const CLOCK_DRIFT: f64 = 0.05;
 #[must_use = "dropping a lease revokes it"]
 pub struct Lease {
     id: i64,
-    /// The earliest time at which the cluster may expire the lease. `None` once the lease has ended or may have expired.
+    /// The earliest time at which the cluster may expire the lease. `None` once the lease has ended or may have
+    /// expired.
     valid_until: watch::Receiver<Option<Instant>>,
     task: JoinHandle<Result<()>>,
     pub(crate) is_from_quorate: bool,
@@ -40,8 +41,8 @@ impl Client {
     pub async fn renew_lease(&self, id: i64) -> Result<Duration> {
         let deadline = self.deadline();
         match renew(&self.connection, id, deadline).await {
-            // Retry once. The connection does not resend a streaming call whose error arrived in the trailers, but it logs in again
-            // before the next call.
+            // Retry once. The connection does not resend a streaming call whose error arrived in the trailers, but it
+            // logs in again before the next call.
             Err(error) if error.reason() == Reason::Unauthenticated => {
                 Ok(renew(&self.connection, id, deadline).await?.1)
             }
@@ -59,7 +60,8 @@ impl Lease {
         let (mut sent, response) = connection.retry(CallKind::Read, deadline, attempt).await?;
         let (id, ttl) = (response.get_ref().id, Duration::from_secs(response.get_ref().ttl.unsigned_abs()));
         if sent.elapsed() > ttl / 2 {
-            // The grant took more than half of the TTL, for example because of an election. The lease may expire soon, so renew it now.
+            // The grant took more than half of the TTL, for example because of an election. The lease may expire soon,
+            // so renew it now.
             sent = renew(connection, id, deadline).await?.0;
         }
         let ttl = ttl.mul_f64(1.0 - CLOCK_DRIFT);

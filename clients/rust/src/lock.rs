@@ -21,11 +21,12 @@ use crate::{Client, Error, KeyValue, Keys, Lease, LockOptions, Outcome, Reason, 
 
 /// The extra time allowed for the member's response after the wait limit of a lock has passed.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-/// The minimum time allowed for the member's response. Even with a short wait limit, creating the lease and the queue key takes time on
-/// a slow link.
+/// The minimum time allowed for the member's response. Even with a short wait limit, creating the lease and the queue
+/// key takes time on a slow link.
 const ANSWER_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
-/// A held lock or semaphore permit. It dereferences to a [`Client`] whose writes are applied only while the lock is held.
+/// A held lock or semaphore permit. It dereferences to a [`Client`] whose writes are applied only while the lock is
+/// held.
 ///
 /// Dropping it releases the lock in the background. Call [`Lock::release`] before the process exits.
 #[derive(Debug)]
@@ -37,8 +38,8 @@ pub struct Lock {
     monitor: KeyMonitor,
 }
 
-/// Detects the deletion of the lock's key. The lease stays alive when the key is deleted, so lease renewals alone would not reveal that
-/// the lock is lost.
+/// Detects the deletion of the lock's key. The lease stays alive when the key is deleted, so lease renewals alone would
+/// not reveal that the lock is lost.
 #[derive(Debug)]
 struct KeyMonitor {
     is_deleted: Arc<AtomicBool>,
@@ -83,8 +84,8 @@ pub struct LeaderObserver {
 }
 
 impl Client {
-    /// Waits for a lock and acquires it. If this process stops, other processes can acquire the lock after `ttl`. Locks are not
-    /// reentrant.
+    /// Waits for a lock and acquires it. If this process stops, other processes can acquire the lock after `ttl`. Locks
+    /// are not reentrant.
     ///
     /// Dropping the future, for example with `tokio::time::timeout`, removes the caller from the lock's wait queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock> {
@@ -98,7 +99,8 @@ impl Client {
 
     /// Like [`Client::lock`], with options to take a shared lock or a semaphore permit, or to limit the wait.
     pub async fn lock_with(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock> {
-        // A lock can be acquired with a campaign request, because the Lock and Election services use the same queue keys.
+        // A lock can be acquired with a campaign request, because the Lock and Election services use the same queue
+        // keys.
         self.contend(CampaignRequest { name: bytes(name), ..CampaignRequest::default() }, options).await
     }
 
@@ -111,7 +113,8 @@ impl Client {
     ) -> Result<T, E> {
         let lock = self.lock(name, ttl).await?;
         let result = work(&lock).await;
-        // Ignore a failed release, so that it does not hide the result of `work`. The lock is then released when its lease expires.
+        // Ignore a failed release, so that it does not hide the result of `work`. The lock is then released when its
+        // lease expires.
         let _ = lock.release().await;
         result
     }
@@ -149,13 +152,15 @@ impl Client {
             loop {
                 match self.acquire(&mut request, options, wait_until).await {
                     Err(error) if error.reason() == Reason::LeaseNotFound => {}
-                    // A failed call leaves no effect: its lease is being revoked, which removes the caller's key from the lock's queue.
+                    // A failed call leaves no effect: its lease is being revoked, which removes the caller's key from
+                    // the lock's queue.
                     result => return result.map_err(|error| error.with_outcome(Outcome::NotApplied)),
                 }
             }
         };
         let Some(wait) = options.wait else { return acquire.await };
-        // The member itself times out the wait for a busy lock, so this client-side limit is reached only if no member answers.
+        // The member itself times out the wait for a busy lock, so this client-side limit is reached only if no member
+        // answers.
         let limit = if wait.is_zero() { self.timeout } else { ANSWER_TIMEOUT_MIN.max(wait + ANSWER_GRACE) };
         timeout(limit, acquire).await.unwrap_or_else(|_| Err(timed_out("a member to grant or refuse the lock")))
     }
@@ -201,8 +206,8 @@ impl Client {
                     Err(error) if error.is_transient() => delay.wait_after(&error).await,
                     result => return result,
                 },
-                // The client has failed over, so repeat the call on the new member. Keep the old call open until the new call has taken
-                // over its queue key, so that the client keeps its position in the lock queue.
+                // The client has failed over, so repeat the call on the new member. Keep the old call open until the
+                // new call has taken over its queue key, so that the client keeps its position in the lock queue.
                 () = self.member_left() => drop(previous.replace(call)),
             }
         }
@@ -230,8 +235,8 @@ impl Client {
         }
     }
 
-    /// Completes when the client fails over to another member. A waiting call must then move too, because a partitioned member would
-    /// never see the lock become free.
+    /// Completes when the client fails over to another member. A waiting call must then move too, because a partitioned
+    /// member would never see the lock become free.
     async fn member_left(&self) {
         let isolated = async { Some(self.connection.isolation().await.ok()?.detected().await) };
         tokio::select! {
@@ -255,13 +260,14 @@ impl Lock {
         &self.holder.key
     }
 
-    /// Returns a fencing token for use with other systems. It increases with each new holder, so concurrent holders of a shared lock
-    /// have different tokens.
+    /// Returns a fencing token for use with other systems. It increases with each new holder, so concurrent holders of
+    /// a shared lock have different tokens.
     pub fn token(&self) -> i64 {
         self.holder.rev
     }
 
-    /// Returns the value that another process passes to [`Client::with_fence`] to make its writes conditional on this lock.
+    /// Returns the value that another process passes to [`Client::with_fence`] to make its writes conditional on this
+    /// lock.
     pub fn fence(&self) -> &str {
         self.client.fence.as_deref().unwrap_or_default()
     }
@@ -270,12 +276,14 @@ impl Lock {
         self.lease.id()
     }
 
-    /// Whether the lock's lease [is lost](Lease::is_lost) or its key is deleted. The key is checked three times per TTL.
+    /// Whether the lock's lease [is lost](Lease::is_lost) or its key is deleted. The key is checked three times per
+    /// TTL.
     pub fn is_lost(&self) -> bool {
         self.lease.is_lost() || self.monitor.is_deleted.load(Ordering::Relaxed)
     }
 
-    /// Completes when the lease is lost or the lock's key is deleted. The caller should then stop all work other than fenced writes.
+    /// Completes when the lease is lost or the lock's key is deleted. The caller should then stop all work other than
+    /// fenced writes.
     pub async fn lost(&self) {
         let deleted = async {
             let mut delay = RetryDelay::default();

@@ -38,10 +38,11 @@ impl LockOptions {
         LockOptions { permits: Some(count), ..self }
     }
 
-    /// Fails with [`Reason::LockBusy`] if the lock is still held after `limit`. With zero, the call does not wait at all.
+    /// Fails with [`Reason::LockBusy`] if the lock is still held after `limit`. With zero, the call does not wait at
+    /// all.
     ///
-    /// If no member answers, the call fails with a different reason. With a positive `limit`, it fails up to three seconds after the
-    /// limit. With a `limit` of zero, it fails at the client's timeout.
+    /// If no member answers, the call fails with a different reason. With a positive `limit`, it fails up to three
+    /// seconds after the limit. With a `limit` of zero, it fails at the client's timeout.
     pub fn wait(self, limit: Duration) -> LockOptions {
         LockOptions { wait: Some(limit.min(MAX_TIMEOUT)), ..self }
     }

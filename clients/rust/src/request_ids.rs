@@ -1,7 +1,7 @@
 //! Issues request IDs from a pool of leases.
 //!
-//! For each lease, a member remembers only the 32 highest request numbers. The client therefore issues a number only if all unfinished
-//! writes stay within that window. When the window is full, further writes use another lease.
+//! For each lease, a member remembers only the 32 highest request numbers. The client therefore issues a number only if
+//! all unfinished writes stay within that window. When the window is full, further writes use another lease.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +17,8 @@ pub(crate) const HEADER: &str = "quorate-request-id";
 const TTL: Duration = Duration::from_secs(60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Tracks which request numbers of one lease belong to unfinished writes. Bit `n` of `unfinished` stands for the number `last - n`.
+/// Tracks which request numbers of one lease belong to unfinished writes. Bit `n` of `unfinished` stands for the number
+/// `last - n`.
 #[derive(Debug, Default)]
 struct NumberWindow {
     last: u64,
@@ -49,8 +50,8 @@ pub(crate) struct IssuedId {
 }
 
 impl IssuedId {
-    /// Returns the value of the request ID header. Returns `None` if the server is etcd, which would ignore the header and apply every
-    /// attempt.
+    /// Returns the value of the request ID header. Returns `None` if the server is etcd, which would ignore the header
+    /// and apply every attempt.
     pub fn header(&self) -> Option<AsciiMetadataValue> {
         let mut value: AsciiMetadataValue = format!("{:x}.{}", self.source.lease.id(), self.number).try_into().ok()?;
         // Marking the value as sensitive keeps it out of the HPACK table, where a value that never repeats is useless.
@@ -82,8 +83,8 @@ impl RequestIds {
 
     fn try_issue(&self) -> Option<IssuedId> {
         let (now, mut leases) = (Instant::now(), locked(&self.leases));
-        // Release the extra leases from an earlier burst of writes, because a cluster tracks request IDs for only a limited number of
-        // leases.
+        // Release the extra leases from an earlier burst of writes, because a cluster tracks request IDs for only a
+        // limited number of leases.
         if leases.len() > 1 {
             leases.pop_if(|(_, used)| now > *used + TTL);
         }

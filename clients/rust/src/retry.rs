@@ -23,7 +23,8 @@ pub(crate) enum CallKind {
 impl CallKind {
     /// Combines the outcome of the latest attempt with `before`, the outcome of the earlier attempts.
     fn outcome(self, before: Outcome, error: &Error) -> Outcome {
-        // The cluster stores these errors under the request ID, so no other attempt of the call can have a different result.
+        // The cluster stores these errors under the request ID, so no other attempt of the call can have a different
+        // result.
         let is_stored = matches!(error.reason(), Reason::LockLost | Reason::LeaseNotFound | Reason::ResponseLost);
         match (self, error.outcome()) {
             (CallKind::Read, _) => Outcome::NotApplied,
@@ -47,8 +48,8 @@ impl RetryDelay {
         sleep(self.0.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
     }
 
-    /// Waits before the next attempt. After a refusal by a replica cluster the delay stays short, because the client may have to try
-    /// every member of the replica before it reaches the primary cluster.
+    /// Waits before the next attempt. After a refusal by a replica cluster the delay stays short, because the client
+    /// may have to try every member of the replica before it reaches the primary cluster.
     pub async fn wait_after(&mut self, error: &Error) {
         if error.reason() == Reason::Replica {
             self.0 = self.0.min(Duration::from_millis(100));
@@ -88,8 +89,8 @@ impl Connection {
                     Ok(Ok(value)) => return Ok(value),
                     Ok(Err(error)) => error,
                     Err(_) => {
-                        // Fail over after a timeout. Otherwise calls with short timeouts would keep going to a frozen or partitioned
-                        // member.
+                        // Fail over after a timeout. Otherwise calls with short timeouts would keep going to a frozen
+                        // or partitioned member.
                         self.fail_over();
                         last.unwrap_or_else(|| timed_out("a response")).with_outcome(Outcome::Unknown)
                     }

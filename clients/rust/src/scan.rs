@@ -36,13 +36,14 @@ impl Scan {
         Scan { page_size, ..self }
     }
 
-    /// Returns the revision at which all pages are read, or `None` before the first page. To follow later changes, watch from the next
-    /// revision.
+    /// Returns the revision at which all pages are read, or `None` before the first page. To follow later changes,
+    /// watch from the next revision.
     pub fn revision(&self) -> Option<i64> {
         self.first_page.map(|position| position.revision)
     }
 
-    /// Returns the next key, or `None` at the end. This method is cancel safe, and can be called again after a transient error.
+    /// Returns the next key, or `None` at the end. This method is cancel safe, and can be called again after a
+    /// transient error.
     ///
     /// It fails with [`Reason::Compacted`] or [`Reason::Restored`] if the scan's revision is no longer available.
     pub async fn next(&mut self) -> Result<Option<KeyValue>> {

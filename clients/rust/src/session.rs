@@ -16,8 +16,8 @@ use tonic::metadata::MetadataMap;
 use crate::client::SESSION;
 use crate::{Error, Reason, Result};
 
-/// The consistency level, which determines the writes that a read must include. At every level, a read also includes the writes that
-/// the client's [`SessionToken`] covers.
+/// The consistency level, which determines the writes that a read must include. At every level, a read also includes
+/// the writes that the client's [`SessionToken`] covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
     /// The read includes every write acknowledged before it began. This is the default.
@@ -61,8 +61,8 @@ impl SessionToken {
     }
 }
 
-/// The newest token of each cluster. Tokens of two clusters, such as a primary and its replica, cannot be ordered, so each is kept
-/// until a response is known to include it.
+/// The newest token of each cluster. Tokens of two clusters, such as a primary and its replica, cannot be ordered, so
+/// each is kept until a response is known to include it.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct SeenTokens(Vec<SessionToken>);
 

@@ -25,8 +25,8 @@ use crate::{Client, ClientConfig};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// The number of attempts to start the member. A start can fail because another process takes a chosen port before the member listens
-/// on it.
+/// The number of attempts to start the member. A start can fail because another process takes a chosen port before the
+/// member listens on it.
 const START_ATTEMPTS: usize = 3;
 const LOG_LINES: usize = 20;
 
@@ -35,7 +35,8 @@ const LOG_LINES: usize = 20;
 pub struct TestMember {
     program: PathBuf,
     flags: Vec<String>,
-    /// The member name. It is unique, so that a probe can distinguish this member from another process on the same port.
+    /// The member name. It is unique, so that a probe can distinguish this member from another process on the same
+    /// port.
     name: String,
     directory: PathBuf,
     /// The client, peer and admin URLs.
@@ -44,7 +45,8 @@ pub struct TestMember {
 }
 
 impl TestMember {
-    /// Starts the program that `QUORATE_NODE` names, or else `quorate-node` from `PATH`, and waits until it serves requests.
+    /// Starts the program that `QUORATE_NODE` names, or else `quorate-node` from `PATH`, and waits until it serves
+    /// requests.
     pub async fn start() -> io::Result<TestMember> {
         let program = std::env::var_os("QUORATE_NODE").filter(|path| !path.is_empty());
         TestMember::start_with(program.unwrap_or_else(|| "quorate-node".into()), &[]).await

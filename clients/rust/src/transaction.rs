@@ -22,7 +22,8 @@ impl Transaction {
         Transaction::default()
     }
 
-    /// Adds a participant and the `Txn` that it runs. If a condition of that `Txn` is false, the whole transaction aborts.
+    /// Adds a participant and the `Txn` that it runs. If a condition of that `Txn` is false, the whole transaction
+    /// aborts.
     pub fn on(mut self, participant: impl Into<String>, txn: Txn) -> Transaction {
         self.0.shares.push(pb::Share {
             participant: participant.into(),
@@ -37,14 +38,15 @@ impl Transaction {
         self
     }
 
-    /// Makes the transaction wait for keys that other transactions have locked, instead of aborting. The wait is limited to less than
-    /// ten seconds.
+    /// Makes the transaction wait for keys that other transactions have locked, instead of aborting. The wait is
+    /// limited to less than ten seconds.
     pub fn lock_wait(mut self, limit: Duration) -> Transaction {
         self.0.lock_wait_ms = limit.as_millis().try_into().unwrap_or(u64::MAX);
         self
     }
 
-    /// Uses `id` instead of an automatic ID, so that another process can retry the transaction. `id` must be a version 7 UUID.
+    /// Uses `id` instead of an automatic ID, so that another process can retry the transaction. `id` must be a version
+    /// 7 UUID.
     pub fn client_id(mut self, id: impl Into<String>) -> Transaction {
         self.0.client_id = id.into();
         self
@@ -71,8 +73,8 @@ pub fn transaction_outcome(transaction: &pb::Transaction) -> Outcome {
     }
 }
 
-/// Whether every participant has applied the commit. Only then is it guaranteed that a later write in a participant gets a higher
-/// revision than the transaction got there.
+/// Whether every participant has applied the commit. Only then is it guaranteed that a later write in a participant
+/// gets a higher revision than the transaction got there.
 pub fn all_applied(transaction: &pb::Transaction) -> bool {
     transaction.state() == pb::TransactionState::Committed && !transaction.participants.iter().any(|one| one.abandoned)
 }
@@ -85,8 +87,9 @@ fn aborted(transaction: &pb::Transaction) -> Error {
 impl Client {
     /// Commits a transaction with this cluster as the coordinator. An abort is an error with [`Reason::Aborted`].
     ///
-    /// The call returns when all participants have applied the commit. If a participant is slow, the call returns earlier: after about
-    /// 15 seconds, or shortly before the client's timeout. See [`all_applied`] and [`Client::wait_applied`].
+    /// The call returns when all participants have applied the commit. If a participant is slow, the call returns
+    /// earlier: after about 15 seconds, or shortly before the client's timeout. See [`all_applied`] and
+    /// [`Client::wait_applied`].
     pub async fn execute(&self, transaction: impl Into<pb::ExecuteRequest>) -> Result<pb::Transaction> {
         match &self.idempotency_key {
             Some(key) => Box::pin(self.execute_once(key, transaction.into())).await,
@@ -115,9 +118,9 @@ impl Client {
         }
     }
 
-    /// Waits until [all participants have applied](all_applied) a transaction that this cluster coordinates. Returns the transaction
-    /// with each participant's revision. If the client's timeout expires first and the transaction is committed, the call fails with
-    /// [`Reason::Committing`].
+    /// Waits until [all participants have applied](all_applied) a transaction that this cluster coordinates. Returns
+    /// the transaction with each participant's revision. If the client's timeout expires first and the transaction is
+    /// committed, the call fails with [`Reason::Committing`].
     pub async fn wait_applied(&self, transaction: &pb::Transaction) -> Result<pb::Transaction> {
         let (path, request) =
             ("/quorate.v1.Transactions/Get", pb::GetTransactionRequest { id: transaction.id.clone() });
@@ -133,8 +136,8 @@ impl Client {
             }
             match self.call(CallKind::Read, path, &request, &MetadataMap::new(), deadline).await {
                 Ok(response) => latest = response.into_inner(),
-                // The coordinator deletes a transaction's record only after every participant has finished it, so this commit is fully
-                // applied.
+                // The coordinator deletes a transaction's record only after every participant has finished it, so this
+                // commit is fully applied.
                 Err(error) if outcome == Outcome::Applied && error.reason() == Reason::TransactionFinished => {
                     latest.set_state(pb::TransactionState::Committed);
                     latest.message.clear();

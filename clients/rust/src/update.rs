@@ -1,7 +1,7 @@
 //! Read-modify-write functions that run again after a conflict.
 //!
-//! Each attempt records the keys that the function reads and buffers its writes. The commit succeeds only if none of those keys has
-//! changed since it was read.
+//! Each attempt records the keys that the function reads and buffers its writes. The commit succeeds only if none of
+//! those keys has changed since it was read.
 //!
 //! `update` also runs again after a compaction. `update_across` reads each key with a read-only
 //! transaction, and also runs again after an abort that is retryable or has no stated cause.
@@ -19,15 +19,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Client, Error, KeyValue, Keys, Outcome, Reason, Result, Transaction, Txn, bytes};
 
-/// How long an update waits for keys that another transaction has locked. Waiting is cheaper than aborting and reading everything
-/// again.
+/// How long an update waits for keys that another transaction has locked. Waiting is cheaper than aborting and reading
+/// everything again.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// The participant name that is used for the keys of a single-cluster update.
 const LOCAL: &str = "";
 
-/// One attempt of [`Client::update`]. All of its reads are made at one revision, and they also see the attempt's own writes.
+/// One attempt of [`Client::update`]. All of its reads are made at one revision, and they also see the attempt's own
+/// writes.
 #[derive(Debug)]
 pub struct Update(Attempt);
 
@@ -41,8 +42,8 @@ struct Attempt {
     scope: Scope,
     participants: BTreeMap<String, Footprint>,
     read_count: usize,
-    /// The error of a failed read, if any. Even if the update function ignores the error, its writes must not be committed, because the
-    /// commit would have no condition on the key that could not be read.
+    /// The error of a failed read, if any. Even if the update function ignores the error, its writes must not be
+    /// committed, because the commit would have no condition on the key that could not be read.
     failed_read: Option<Error>,
 }
 
@@ -66,11 +67,11 @@ struct Footprint {
 }
 
 impl Client {
-    /// Runs `work` and commits its writes atomically, provided that the keys it read are unchanged. If a key has changed, a clone of
-    /// `work` runs again, so `work` must have no side effects. If `work` fails, nothing is written.
+    /// Runs `work` and commits its writes atomically, provided that the keys it read are unchanged. If a key has
+    /// changed, a clone of `work` runs again, so `work` must have no side effects. If `work` fails, nothing is written.
     ///
-    /// If conflicts continue until the client's timeout, the call fails with [`Reason::Conflict`]. A commit with an unknown outcome is
-    /// never repeated.
+    /// If conflicts continue until the client's timeout, the call fails with [`Reason::Conflict`]. A commit with an
+    /// unknown outcome is never repeated.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
@@ -84,8 +85,8 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    // `work` is `AsyncFnOnce + Clone` because, with `AsyncFnMut`, the compiler cannot prove that the future is `Send` if `work` borrows
-    // anything.
+    // `work` is `AsyncFnOnce + Clone` because, with `AsyncFnMut`, the compiler cannot prove that the future is `Send`
+    // if `work` borrows anything.
     pub async fn update<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&mut Update) -> Result<T, E> + Clone,
@@ -103,8 +104,9 @@ impl Client {
 
     /// Like [`Client::update`], but for keys in several participants. This cluster coordinates the transaction.
     ///
-    /// Each read is a separate transaction, so `work` can see an inconsistent combination of values. The result or error of `work` is
-    /// returned only if the values were consistent. An abort that a retry cannot fix is returned as [`Reason::Aborted`].
+    /// Each read is a separate transaction, so `work` can see an inconsistent combination of values. The result or
+    /// error of `work` is returned only if the values were consistent. An abort that a retry cannot fix is returned as
+    /// [`Reason::Aborted`].
     pub async fn update_across<T, E: From<Error>>(
         &self,
         work: impl AsyncFnOnce(&mut UpdateAcross) -> Result<T, E> + Clone,
@@ -183,8 +185,8 @@ impl Attempt {
         Ok(attempt)
     }
 
-    /// Fails if the idempotency key was already used. Without this check, the update function would see the effects of its own earlier
-    /// run. For example, it could report that the item it has just sold is out of stock.
+    /// Fails if the idempotency key was already used. Without this check, the update function would see the effects of
+    /// its own earlier run. For example, it could report that the item it has just sold is out of stock.
     async fn check_idempotency_key(&self) -> Result<()> {
         match &self.client.idempotency_key {
             Some(key) => self.client.check_unused(key).await,
@@ -236,15 +238,15 @@ impl Attempt {
         }
     }
 
-    /// Returns the error for a failed read. The read itself has no effect, but an earlier call with the same idempotency key may have
-    /// been applied.
+    /// Returns the error for a failed read. The read itself has no effect, but an earlier call with the same
+    /// idempotency key may have been applied.
     fn read_failure(&self, error: Error) -> Error {
         let error = error.with_outcome(Outcome::NotApplied);
         if self.client.idempotency_key.is_some() { error.under_caller_id() } else { error }
     }
 
-    /// Commits the attempt's writes, or validates its reads if there is nothing to commit. Returns `Continue` with the conflict if the
-    /// update must run again.
+    /// Commits the attempt's writes, or validates its reads if there is nothing to commit. Returns `Continue` with the
+    /// conflict if the update must run again.
     async fn finish<T, E: From<Error>>(self, result: Result<T, E>) -> ControlFlow<Result<T, E>, Error> {
         let has_writes = self.participants.values().any(|one| !one.writes.is_empty() || !one.calls.is_empty());
         let ending = match self.failed_read.clone() {
@@ -260,8 +262,8 @@ impl Attempt {
         }
     }
 
-    /// Checks that the values read by this attempt were consistent with each other. This is for an attempt that commits nothing. A
-    /// single read needs no check.
+    /// Checks that the values read by this attempt were consistent with each other. This is for an attempt that commits
+    /// nothing. A single read needs no check.
     async fn validate(&self) -> Result<()> {
         if self.read_count > 1 {
             self.send(&self.client.plain(), Footprint::conditions).await.map_err(|error| self.read_failure(error))?;
@@ -293,7 +295,8 @@ fn is_conflict(error: &Error) -> bool {
     let may_pass = match error.reason() {
         Reason::Conflict | Reason::Compacted => true,
         Reason::Aborted => {
-            // Treat an unspecified cause as a conflict, because coordinators and participants older than 0.4 do not report the cause.
+            // Treat an unspecified cause as a conflict, because coordinators and participants older than 0.4 do not
+            // report the cause.
             matches!(abort_kind(error), Kind::CompareFailed | Kind::Unspecified)
                 || error.abort_cause().is_some_and(|cause| cause.retryable)
         }
@@ -332,8 +335,8 @@ impl Backoff {
     }
 }
 
-/// Builds the error for an update that has timed out. If the last attempt aborted because of an outage or for an unknown cause, returns
-/// that error instead of reporting a conflict.
+/// Builds the error for an update that has timed out. If the last attempt aborted because of an outage or for an
+/// unknown cause, returns that error instead of reporting a conflict.
 fn timeout_error(last: Error, attempts: u32) -> Error {
     if last.reason() == Reason::Aborted && matches!(abort_kind(&last), Kind::Unavailable | Kind::Unspecified) {
         return last;

@@ -20,10 +20,11 @@ use crate::{Client, Error, Event, Isolation, Keys, Outcome, Reason, Result};
 #[derive(Debug)]
 pub struct Watcher {
     client: Client,
-    /// The request with which the watch is reopened. Its `start_revision` is the first revision that has not been received.
+    /// The request with which the watch is reopened. Its `start_revision` is the first revision that has not been
+    /// received.
     request: WatchCreateRequest,
-    /// The ID of the cluster in which the watched revisions originated, as reported by the first stream. A stream that reports another
-    /// ID has unrelated revisions and cannot resume this watch.
+    /// The ID of the cluster in which the watched revisions originated, as reported by the first stream. A stream that
+    /// reports another ID has unrelated revisions and cannot resume this watch.
     origin: u64,
     /// The cluster's founding ID, with which a member refuses to resume the watch if the cluster was re-created.
     founding: Option<AsciiMetadataValue>,
@@ -48,7 +49,8 @@ pub(crate) enum WatchUpdate {
 #[derive(Debug)]
 struct EventStream {
     responses: Streaming<WatchResponse>,
-    /// The ID of the cluster in which the watched revisions originated. A replica cluster and its source have the same origin.
+    /// The ID of the cluster in which the watched revisions originated. A replica cluster and its source have the same
+    /// origin.
     origin: u64,
     founding: Option<AsciiMetadataValue>,
     isolation: Isolation,
@@ -78,8 +80,8 @@ impl Client {
         request: WatchCreateRequest,
         progress_requests: ProgressRequests,
     ) -> Result<Watcher> {
-        // Request progress notifications. They advance the revision from which an idle watch resumes, so that this revision is not
-        // compacted.
+        // Request progress notifications. They advance the revision from which an idle watch resumes, so that this
+        // revision is not compacted.
         let mut request = WatchCreateRequest { progress_notify: true, fragment: false, ..request };
         let (stream, created) = self.open_watch(&request, None, &progress_requests).await?;
         let header = created.header.unwrap_or_default();
@@ -217,8 +219,8 @@ impl Watcher {
                 Ok(update) => return Ok(update),
                 Err(error) => error,
             };
-            // A member cancels an open watch when its credentials are rotated. Retry in that case too, because reopening the watch logs
-            // in again.
+            // A member cancels an open watch when its credentials are rotated. Retry in that case too, because
+            // reopening the watch logs in again.
             let was_rotated = self.stream.take().is_some() && error.is_access_denied();
             if !error.is_transient() && !was_rotated {
                 return Err(error);
@@ -245,8 +247,8 @@ impl Watcher {
             return Ok(WatchUpdate::Opened);
         };
         let response = stream.receive().await?;
-        // Prefer the revision of the last event. While a watch is catching up, the revision in the response header is ahead of its
-        // events.
+        // Prefer the revision of the last event. While a watch is catching up, the revision in the response header is
+        // ahead of its events.
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let received = last.map_or(response.header.unwrap_or_default().revision, |kv| kv.mod_revision);
         self.request.start_revision = self.request.start_revision.max(received + 1);

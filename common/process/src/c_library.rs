@@ -1,11 +1,11 @@
 //! Configures glibc.
 
-/// Makes a statically linked program resolve names only through the files in `/etc` and DNS. A dynamically linked program keeps using
-/// the system's configuration. Call this function before the first lookup.
+/// Makes a statically linked program resolve names only through the files in `/etc` and DNS. A dynamically linked
+/// program keeps using the system's configuration. Call this function before the first lookup.
 ///
-/// Even when it is linked statically, glibc loads the modules that `/etc/nsswitch.conf` names. They bring the system's own C library
-/// into the process, which crashes unless the two libraries are the same version. The sources `files` and `dns` are built into glibc
-/// since 2.34, so a program that uses only those loads nothing.
+/// Even when it is linked statically, glibc loads the modules that `/etc/nsswitch.conf` names. They bring the system's
+/// own C library into the process, which crashes unless the two libraries are the same version. The sources `files` and
+/// `dns` are built into glibc since 2.34, so a program that uses only those loads nothing.
 pub fn restrict_name_services() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if cfg!(target_feature = "crt-static") {
@@ -17,8 +17,9 @@ pub fn restrict_name_services() {
     }
 }
 
-/// Limits the heaps of `malloc`. glibc otherwise creates up to eight for each core as threads come and go. Each keeps some freed memory,
-/// so a process grows for hours. Each also maps 64 MiB of address space, which exhausts a `ulimit -v` of 1 GiB in an idle member.
+/// Limits the heaps of `malloc`. glibc otherwise creates up to eight for each core as threads come and go. Each keeps
+/// some freed memory, so a process grows for hours. Each also maps 64 MiB of address space, which exhausts a
+/// `ulimit -v` of 1 GiB in an idle member.
 pub(crate) fn limit_heaps() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     glibc::mallopt(glibc::M_ARENA_MAX, 2);
@@ -39,7 +40,8 @@ mod glibc {
     }
 
     pub(super) fn configure(database: &'static CStr, sources: &'static CStr) {
-        // SAFETY: Both pointers refer to NUL-terminated strings that live as long as the process, and glibc only reads them.
+        // SAFETY: Both pointers refer to NUL-terminated strings that live as long as the process, and glibc only reads
+        // them.
         let result = unsafe { __nss_configure_lookup(database.as_ptr(), sources.as_ptr()) };
         debug_assert_eq!(result, 0, "glibc refused the sources {sources:?} for {database:?}");
     }

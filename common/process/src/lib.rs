@@ -17,8 +17,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 const MACOS_OPEN_MAX: u64 = 10_240;
 
 /// Sets the umask so that new files are private to the user, and raises the soft limits on open files and file size to
-/// the hard limits. Service managers and shells commonly leave the open-file limit at 1024 for compatibility. Also calls
-/// [`restrict_name_services`].
+/// the hard limits. Service managers and shells commonly leave the open-file limit at 1024 for compatibility. Also
+/// calls [`restrict_name_services`].
 pub fn prepare() {
     restrict_name_services();
     c_library::limit_heaps();
@@ -35,8 +35,9 @@ pub fn prepare() {
     }
 }
 
-/// Lowers the CPU priority of this thread, and of the threads and processes that it starts. On a busy core, the thread then gets about
-/// a tenth of the CPU time. Only Linux has per-thread priorities; on other systems this function does nothing.
+/// Lowers the CPU priority of this thread, and of the threads and processes that it starts. On a busy core, the thread
+/// then gets about a tenth of the CPU time. Only Linux has per-thread priorities; on other systems this function does
+/// nothing.
 pub fn lower_thread_priority() {
     if cfg!(target_os = "linux") {
         // Ignore errors, because a sandbox may forbid changing the priority.
@@ -52,8 +53,8 @@ pub fn open_files_max() -> Option<u64> {
 /// Writes a command's result to standard output.
 ///
 /// # Errors
-/// Fails if the write failed, for example on a full disk. If the reader closed the pipe, as `head` does, the process exits with status
-/// 0.
+/// Fails if the write failed, for example on a full disk. If the reader closed the pipe, as `head` does, the process
+/// exits with status 0.
 pub fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {

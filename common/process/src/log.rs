@@ -13,14 +13,15 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The capacity of the queue for the process's diagnostic messages. Lines logged through [`Log::for_records`] have a separate queue.
+/// The capacity of the queue for the process's diagnostic messages. Lines logged through [`Log::for_records`] have a
+/// separate queue.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Every line counts as at least this many bytes, which also limits the number of queued lines.
 const LINE_BYTES_MIN: usize = 512;
 /// Queued lines are joined into writes of about this size.
 const BATCH_BYTES: usize = 64 << 10;
-/// How long the writer thread lets the lines of a [`Log::for_records`] queue accumulate. Waking the thread for each line would cost
-/// more than producing the line.
+/// How long the writer thread lets the lines of a [`Log::for_records`] queue accumulate. Waking the thread for each
+/// line would cost more than producing the line.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 /// How long an exiting process waits for queued lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(1);
@@ -29,7 +30,8 @@ const FULL_PAUSE: Duration = Duration::from_millis(10);
 
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// The number of diagnostic messages dropped since the process started. Lines logged through [`Log::for_records`] are not counted.
+/// The number of diagnostic messages dropped since the process started. Lines logged through [`Log::for_records`] are
+/// not counted.
 pub fn lost_lines() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
@@ -40,8 +42,8 @@ enum LogItem {
     Flush(SyncSender<()>),
 }
 
-/// The capacity and counters of one queue of one output. All queues of an output send through the same channel, which keeps the lines
-/// in order.
+/// The capacity and counters of one queue of one output. All queues of an output send through the same channel, which
+/// keeps the lines in order.
 #[derive(Debug)]
 struct LineQueue {
     bytes_max: usize,
@@ -56,8 +58,8 @@ impl LineQueue {
         Arc::new(LineQueue { bytes_max, has_records, waiting_bytes: AtomicUsize::new(0), lost: AtomicU64::new(0) })
     }
 
-    /// Reserves space for a line, and returns whether the line fits. The caller must call [`LineQueue::release`] even if the line does
-    /// not fit.
+    /// Reserves space for a line, and returns whether the line fits. The caller must call [`LineQueue::release`] even
+    /// if the line does not fit.
     fn reserve(&self, line_bytes: usize) -> bool {
         let bytes = line_bytes.max(LINE_BYTES_MIN);
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.bytes_max
@@ -86,8 +88,8 @@ pub fn log() -> Log {
 }
 
 impl Log {
-    /// Logs to a standard stream through a duplicate of its descriptor. A blocked write through the stream itself would hold the
-    /// standard library's lock on it.
+    /// Logs to a standard stream through a duplicate of its descriptor. A blocked write through the stream itself would
+    /// hold the standard library's lock on it.
     pub fn on(stream: impl AsFd) -> Log {
         match stream.as_fd().try_clone_to_owned() {
             Ok(stream) => Log::to(File::from(stream)),
@@ -109,15 +111,16 @@ impl Log {
         Log { outputs: logs.iter().flat_map(|log| log.outputs.iter().cloned()).collect() }
     }
 
-    /// Returns a handle that logs to the same outputs through a separate queue of `bytes_max` bytes. Other log lines therefore cannot
-    /// displace the lines of this handle. The lines in this queue are written in batches.
+    /// Returns a handle that logs to the same outputs through a separate queue of `bytes_max` bytes. Other log lines
+    /// therefore cannot displace the lines of this handle. The lines in this queue are written in batches.
     pub fn for_records(&self, bytes_max: usize) -> Log {
         Log {
             outputs: self.outputs.iter().map(|(items, _)| (items.clone(), LineQueue::new(bytes_max, true))).collect(),
         }
     }
 
-    /// The number of lines that this handle's queue has dropped. A line is counted once for each output that it did not reach.
+    /// The number of lines that this handle's queue has dropped. A line is counted once for each output that it did not
+    /// reach.
     pub fn dropped(&self) -> u64 {
         self.outputs.iter().map(|(_, queue)| queue.lost.load(Ordering::Relaxed)).sum()
     }
@@ -274,8 +277,8 @@ mod tests {
 
     const LINES_MAX: usize = MESSAGE_BYTES_MAX / LINE_BYTES_MIN;
 
-    /// A fake output that passes the written text to the test. Each write blocks until the test sends either the number of bytes to
-    /// accept or an error. After the test drops its sender, all writes succeed.
+    /// A fake output that passes the written text to the test. Each write blocks until the test sends either the number
+    /// of bytes to accept or an error. After the test drops its sender, all writes succeed.
     struct ScriptedOutput {
         results: Receiver<io::Result<usize>>,
         text: Sender<String>,

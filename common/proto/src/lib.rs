@@ -1,7 +1,8 @@
 //! Generated types, clients and servers for the etcd v3 API, the gRPC health protocol and Quorate's own services.
 //!
-//! The files under `proto/` were written for this project. Their names and field numbers match etcd 3.7, so that etcd's clients work.
-//! The code in `generated/` is committed, so that no build needs a protobuf compiler. `cargo xtask generate` rewrites it.
+//! The files under `proto/` were written for this project. Their names and field numbers match etcd 3.7, so that etcd's
+//! clients work. The code in `generated/` is committed, so that no build needs a protobuf compiler.
+//! `cargo xtask generate` rewrites it.
 
 mod redacted;
 

@@ -1,13 +1,15 @@
 //! The TLS trust policy of all Quorate programs and of the Rust client.
 //!
-//! A certificate is trusted if it chains to a certificate in the [`TrustStore`]. Two more kinds of certificates are trusted although
-//! webpki rejects them. OpenSSL's commands produce both kinds by default, and OpenSSL and Go accept them:
+//! A certificate is trusted if it chains to a certificate in the [`TrustStore`]. Two more kinds of certificates are
+//! trusted although webpki rejects them. OpenSSL's commands produce both kinds by default, and OpenSSL and Go accept
+//! them:
 //!
 //! - a certificate that is itself in the store, such as a self-signed certificate that is marked as a CA;
 //! - an X.509 v1 certificate that is signed directly by a CA in the store.
 //!
 //! webpki finds paths, and verifies signatures and name constraints. Every certificate of a path, including the trusted
-//! one, must also meet the rules of Go's `crypto/x509`, so that a certificate gives no more access than it does in etcd.
+//! one, must also meet the rules of Go's `crypto/x509`, so that a certificate gives no more access than it does in
+//! etcd.
 
 mod encoding;
 mod fault;
@@ -51,8 +53,8 @@ pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// Repairs PEM text that an editor, a template or `cat` has changed: it removes byte order marks and indentation, converts
-/// UTF-16 and line endings, and separates files that were joined without a newline.
+/// Repairs PEM text that an editor, a template or `cat` has changed: it removes byte order marks and indentation,
+/// converts UTF-16 and line endings, and separates files that were joined without a newline.
 pub fn normalize_pem(bytes: &[u8]) -> Vec<u8> {
     // PEM blocks are ASCII, so dropping all other bytes also converts UTF-16.
     let text: String = bytes.iter().copied().filter(|byte| (1..0x80).contains(byte)).map(char::from).collect();

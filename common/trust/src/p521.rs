@@ -55,7 +55,8 @@ impl SignatureVerificationAlgorithm for Verification {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
         let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        // Leading zeros do not change the number that is signed, and the library rejects a hash that is much shorter than the curve.
+        // Leading zeros do not change the number that is signed, and the library rejects a hash that is much shorter
+        // than the curve.
         let (hash, mut padded) = (digest::digest(self.hash, message), [0; SHA512_OUTPUT_LEN]);
         padded[SHA512_OUTPUT_LEN - hash.as_ref().len()..].copy_from_slice(hash.as_ref());
         key.verify_prehash(&padded, &signature).map_err(|_| InvalidSignature)

@@ -81,8 +81,8 @@ fn completes(server: ServerConfig, client: ClientConfig, host: &'static str) -> 
     true
 }
 
-/// Returns one letter for each check that accepts the certificate. The letter is the initial of the [`ServerCheck`] variant, except
-/// that `W` stands for `FullWithCommonName` and `c` for the client certificate check.
+/// Returns one letter for each check that accepts the certificate. The letter is the initial of the [`ServerCheck`]
+/// variant, except that `W` stands for `FullWithCommonName` and `c` for the client certificate check.
 fn accepted_by(trusted: &TestCa, certificate: &CertificateDer<'static>, key: &KeyPair, host: &'static str) -> String {
     use ServerCheck::{ChainOnly, Full, FullWithCommonName};
     let (store, identity) = (TrustStore::new(vec![trusted.der().clone()]).unwrap(), identity(certificate, key));

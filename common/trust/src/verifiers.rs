@@ -19,8 +19,8 @@ use crate::store::TrustStore;
 /// The checks that a client makes on a server's certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ServerCheck {
-    /// The certificate must be trusted and must have the host among its subject alternative names. A certificate that is
-    /// itself in the store may have the host as its common name instead.
+    /// The certificate must be trusted and must have the host among its subject alternative names. A certificate that
+    /// is itself in the store may have the host as its common name instead.
     Full,
     /// As `Full`, but any trusted certificate may have the host as its common name. This is libpq's `verify-full`.
     FullWithCommonName,
@@ -61,8 +61,8 @@ impl ServerVerifier {
     }
 }
 
-/// Whether the common name matches the host. The common name is ignored if the certificate has an alternative name of the
-/// host's type, which is a DNS name or an IP address. As in libpq, the first common name counts.
+/// Whether the common name matches the host. The common name is ignored if the certificate has an alternative name of
+/// the host's type, which is a DNS name or an IP address. As in libpq, the first common name counts.
 fn has_common_name(leaf: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
     let Ok(extension) = leaf.subject_alternative_name() else { return false };
     let mut alternatives = extension.iter().flat_map(|names| &names.value.general_names);
@@ -91,8 +91,8 @@ impl ClientVerifier {
     }
 }
 
-/// Parses the certificate if it is X.509 v1. webpki cannot parse such certificates, so their handshake signatures are checked with the
-/// bare public key.
+/// Parses the certificate if it is X.509 v1. webpki cannot parse such certificates, so their handshake signatures are
+/// checked with the bare public key.
 fn version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     parse(certificate).filter(|parsed| parsed.version() == X509Version::V1)
 }

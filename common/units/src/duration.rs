@@ -1,4 +1,5 @@
-//! Parses the durations in flags, headers, settings and manifest fields. The syntax is that of Go, plus the unit `d` for 24 hours.
+//! Parses the durations in flags, headers, settings and manifest fields. The syntax is that of Go, plus the unit `d`
+//! for 24 hours.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Parses sizes in bytes. `kB`, `MB`, `GB` and `TB` are powers of 1,000, and `KiB`, `MiB`, `GiB` and `TiB` are powers of 1,024.
+//! Parses sizes in bytes. `kB`, `MB`, `GB` and `TB` are powers of 1,000, and `KiB`, `MiB`, `GiB` and `TiB` are powers
+//! of 1,024.
 
 use crate::scaled;
 

@@ -35,16 +35,16 @@ pub fn documents(text: &str) -> Result<Vec<Value>, Error> {
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     refuse_repeated_keys(text)?;
     let Document { position, value, has_merge_keys } = only(text)?;
-    // Deserialize from the text if possible, because errors then have line numbers. That path does not expand merge keys, so a document
-    // with merge keys is deserialized from its expanded value.
+    // Deserialize from the text if possible, because errors then have line numbers. That path does not expand merge
+    // keys, so a document with merge keys is deserialized from its expanded value.
     match position.filter(|_| !has_merge_keys).and_then(|position| Deserializer::from_str(text).nth(position)) {
         Some(document) => T::deserialize(document).map_err(|error| explain(text, &error)),
         None => serde_json::from_value(value).map_err(|error| Error(error.to_string())),
     }
 }
 
-/// Returns the top-level mapping of the only document. If a key is repeated, its last value counts, as it does in etcd's
-/// configuration file.
+/// Returns the top-level mapping of the only document. If a key is repeated, its last value counts, as it does in
+/// etcd's configuration file.
 ///
 /// # Errors
 /// Fails if the text is not valid YAML, has several documents, or is not a mapping.
@@ -59,8 +59,8 @@ pub fn mapping(text: &str) -> Result<Map<String, Value>, Error> {
 }
 
 struct Document {
-    /// The index of this document among all documents of the file, including empty documents. `None` if the file has only empty
-    /// documents.
+    /// The index of this document among all documents of the file, including empty documents. `None` if the file has
+    /// only empty documents.
     position: Option<usize>,
     value: Value,
     has_merge_keys: bool,
@@ -93,8 +93,8 @@ fn parse(text: &str) -> Result<Vec<Document>, Error> {
     Ok(documents)
 }
 
-/// Fails if a mapping repeats a key. The text is parsed as a YAML value, because a JSON value or a typed map would accept repeated
-/// keys.
+/// Fails if a mapping repeats a key. The text is parsed as a YAML value, because a JSON value or a typed map would
+/// accept repeated keys.
 fn refuse_repeated_keys(text: &str) -> Result<(), Error> {
     let mut documents = Deserializer::from_str(text);
     documents
@@ -112,8 +112,8 @@ fn key_with_no_break_space(value: &Value) -> Option<&str> {
     }
 }
 
-/// Expands `<<` merge keys, and returns whether there were any. Explicit keys take precedence over merged keys, and earlier merged
-/// mappings over later mappings.
+/// Expands `<<` merge keys, and returns whether there were any. Explicit keys take precedence over merged keys, and
+/// earlier merged mappings over later mappings.
 fn expand_merge_keys(value: &mut Value) -> bool {
     let children: Vec<&mut Value> = match value {
         Value::Array(items) => items.iter_mut().collect(),
@@ -141,8 +141,8 @@ fn explain(text: &str, error: &serde_yaml_ng::Error) -> Error {
     Error(likely_cause(text, line).map_or_else(|| error.to_string(), |cause| format!("{cause} ({error})")))
 }
 
-/// Searches for a mistake that is hard to see in an editor. The parser may report the error on a later line than the mistake, so this
-/// function returns the nearest suspicious line at or before `error_line`.
+/// Searches for a mistake that is hard to see in an editor. The parser may report the error on a later line than the
+/// mistake, so this function returns the nearest suspicious line at or before `error_line`.
 fn likely_cause(text: &str, error_line: usize) -> Option<String> {
     let lines: Vec<&str> = text.lines().take(error_line).collect();
     lines.iter().enumerate().rev().find_map(|(index, line)| {

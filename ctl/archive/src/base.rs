@@ -1,5 +1,5 @@
-//! Stores and reads the base snapshots ("bases") of the log archive. A base is a checkpoint of the state machine, and is stored in
-//! several parts.
+//! Stores and reads the base snapshots ("bases") of the log archive. A base is a checkpoint of the state machine, and
+//! is stored in several parts.
 //!
 //! A backup file cannot serve as a base. It omits state on which later entries depend, such as request IDs, pending
 //! writes and the progress of compaction.

@@ -1,8 +1,8 @@
 //! Extracts the changes of a range of keys from the archive, for `quoratectl history` and `undo`.
 //!
-//! A log entry does not record which keys it changed, because that depends on the state to which it was applied. The entries are
-//! therefore replayed on top of a base snapshot. The resulting events are returned only after the hash of the replayed state has
-//! matched the recorded hash.
+//! A log entry does not record which keys it changed, because that depends on the state to which it was applied. The
+//! entries are therefore replayed on top of a base snapshot. The resulting events are returned only after the hash of
+//! the replayed state has matched the recorded hash.
 
 use bytes::Bytes;
 use prost::Message;
@@ -19,8 +19,8 @@ use crate::segment::{LogSegment, complete_after};
 use crate::target::RestoreTarget;
 use crate::time_search::JUMP_MIN_US;
 
-/// The target number of events per page when reading the changes that a base snapshot contains. A page can be larger, because it always
-/// ends with a complete revision.
+/// The target number of events per page when reading the changes that a base snapshot contains. A page can be larger,
+/// because it always ends with a complete revision.
 const STORED_EVENTS_PER_PAGE: usize = 4_096;
 
 /// The changes to read. Queries and pages are encoded as protobuf, so that another process can read the archive.
@@ -48,13 +48,15 @@ pub struct ChangeQuery {
     pub time_us: u64,
 }
 
-/// All changes in a range of revisions. Pages are in ascending order, and omit revisions that are missing from the archive.
+/// All changes in a range of revisions. Pages are in ascending order, and omit revisions that are missing from the
+/// archive.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangePage {
     /// The first revision that the page covers, or 0 if it covers none.
     #[prost(int64, tag = "1")]
     pub first_revision: i64,
-    /// The last revision that the page covers. If the page only describes the archive, this is the last archived revision.
+    /// The last revision that the page covers. If the page only describes the archive, this is the last archived
+    /// revision.
     #[prost(int64, tag = "2")]
     pub last_revision: i64,
     #[prost(message, repeated, tag = "3")]
@@ -63,16 +65,17 @@ pub struct ChangePage {
     pub warnings: Vec<String>,
     #[prost(message, optional, tag = "5")]
     pub at_time: Option<RevisionAtTime>,
-    /// The repository folders that hold this dataset's backups from before it was restored, newest first. This is set only in a page
-    /// that describes the archive.
+    /// The repository folders that hold this dataset's backups from before it was restored, newest first. This is set
+    /// only in a page that describes the archive.
     #[prost(string, repeated, tag = "6")]
     pub earlier_histories: Vec<String>,
 }
 
 impl ArchiveListing {
-    /// Returns, in ascending order, the revisions from which a replay can start in order to supply the changes in `first..=last`. The
-    /// list begins with `first - 1`. The other revisions are those of base snapshots, from which a replay can continue after a gap. The
-    /// list can end with one base beyond `last`, because that base contains the earlier changes that the cluster had not compacted.
+    /// Returns, in ascending order, the revisions from which a replay can start in order to supply the changes in
+    /// `first..=last`. The list begins with `first - 1`. The other revisions are those of base snapshots, from which a
+    /// replay can continue after a gap. The list can end with one base beyond `last`, because that base contains the
+    /// earlier changes that the cluster had not compacted.
     pub fn change_starts(&self, first: i64, last: i64) -> Vec<i64> {
         let bases = self.names.iter().filter(|name| name.kind == ArchiveObjectKind::Base);
         let mut starts: Vec<i64> = bases.map(|base| base.revision).filter(|revision| *revision >= first).collect();
@@ -83,8 +86,9 @@ impl ArchiveListing {
         starts
     }
 
-    /// Returns the last revision that a replay from `start` may report. If the cluster's volumes were rolled back, a newer restore
-    /// window reuses the same revision numbers for different changes. The newer window then takes precedence.
+    /// Returns the last revision that a replay from `start` may report. If the cluster's volumes were rolled back, a
+    /// newer restore window reuses the same revision numbers for different changes. The newer window then takes
+    /// precedence.
     pub fn superseded_after(&self, start: i64) -> i64 {
         let windows = self.windows();
         let newer = windows.iter().rev().take_while(|window| !window.contains(RestoreTarget::Revision(start)));
@@ -110,7 +114,8 @@ pub struct ChangeReplay {
 }
 
 impl ChangeReplay {
-    /// Starts a replay from a base snapshot. `machine` is the state in that snapshot, and `mark` records its log position and time.
+    /// Starts a replay from a base snapshot. `machine` is the state in that snapshot, and `mark` records its log
+    /// position and time.
     pub fn new(machine: Machine, mark: &LogMark, query: &ChangeQuery) -> ChangeReplay {
         ChangeReplay {
             machine,
@@ -128,11 +133,12 @@ impl ChangeReplay {
         self.next > self.last
     }
 
-    /// Returns the next page of the changes that are stored in the base snapshot's MVCC history. The times and users of these changes
-    /// are unknown.
+    /// Returns the next page of the changes that are stored in the base snapshot's MVCC history. The times and users of
+    /// these changes are unknown.
     pub fn next_stored(&mut self) -> Option<ChangePage> {
         let view = self.machine.view();
-        // Start after the compaction revision. The values that this revision overwrote are gone, so its changes cannot be undone.
+        // Start after the compaction revision. The values that this revision overwrote are gone, so its changes cannot
+        // be undone.
         self.next = self.next.max(view.compact_revision() + 1);
         if self.next > self.last.min(view.revision()) {
             return None;
@@ -148,8 +154,8 @@ impl ChangeReplay {
         self.page_until(found.next_revision - 1, revisions)
     }
 
-    /// Applies a segment that has passed `LogSegment::check`, and returns its changes. Segments must be pushed in order of their first
-    /// index.
+    /// Applies a segment that has passed `LogSegment::check`, and returns its changes. Segments must be pushed in order
+    /// of their first index.
     ///
     /// # Errors
     /// Fails if the segment leaves a gap or does not produce the recorded state.
@@ -174,7 +180,8 @@ impl ChangeReplay {
         Ok(self.page_until(self.machine.revision(), revisions))
     }
 
-    /// Applies one entry and returns its changes to the selected keys. `mark` is the first log mark at or after the entry.
+    /// Applies one entry and returns its changes to the selected keys. `mark` is the first log mark at or after the
+    /// entry.
     fn apply(&mut self, entry: &CommittedEntry, mark: &LogMark) -> Result<Option<RevisionChanges>, ArchiveError> {
         if entry.term < self.machine.overview().applied_term() {
             return Err(damaged(format!("the term decreases at log entry {}", entry.index)));

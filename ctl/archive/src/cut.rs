@@ -1,12 +1,15 @@
-//! Computes a consistent cut: a mutually consistent state of several clusters that share transactions. No cluster is paused.
+//! Computes a consistent cut: a mutually consistent state of several clusters that share transactions. No cluster is
+//! paused.
 //!
-//! The caller works in three rounds, and finishes each round on all clusters before it begins the next. First it takes a snapshot. Then
-//! it reads the log up to an index called the *floor*. Finally it reads the log again. The clusters' states at any instant between the
-//! last two rounds are consistent, so a consistent cut exists between the floors and the ends of the logs. If a snapshot depends on an
-//! entry in another cluster, that entry lies below that cluster's floor.
+//! The caller works in three rounds, and finishes each round on all clusters before it begins the next. First it takes
+//! a snapshot. Then it reads the log up to an index called the *floor*. Finally it reads the log again. The clusters'
+//! states at any instant between the last two rounds are consistent, so a consistent cut exists between the floors and
+//! the ends of the logs. If a snapshot depends on an entry in another cluster, that entry lies below that cluster's
+//! floor.
 //!
-//! The cut is one log index per cluster. The indexes start at the floors, and advance until they include every entry that an included
-//! entry causally depends on. Transactions that are still open at those indexes are then finished in the copied states.
+//! The cut is one log index per cluster. The indexes start at the floors, and advance until they include every entry
+//! that an included entry causally depends on. Transactions that are still open at those indexes are then finished in
+//! the copied states.
 
 mod settle;
 
@@ -35,8 +38,8 @@ pub struct SettledCluster {
     pub warnings: Vec<String>,
 }
 
-/// The phases of a committing transaction, in causal order. A transaction reaches a phase only after every earlier phase is complete in
-/// all clusters.
+/// The phases of a committing transaction, in causal order. A transaction reaches a phase only after every earlier
+/// phase is complete in all clusters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum CommitPhase {
     Begun,
@@ -53,8 +56,8 @@ struct PhaseEntry {
     index: u64,
 }
 
-/// Returns one state for each of `sources`, in the same order. In these states, each transaction among the clusters is applied in all
-/// of its participants or in none.
+/// Returns one state for each of `sources`, in the same order. In these states, each transaction among the clusters is
+/// applied in all of its participants or in none.
 ///
 /// # Errors
 /// Fails if a log cannot be replayed, or if the outcome of a transaction is contradictory or no longer recorded.
@@ -124,7 +127,8 @@ impl CutSource {
     }
 }
 
-/// Returns the commit phases that a cluster has recorded for a transaction: first as its coordinator, and second as a participant.
+/// Returns the commit phases that a cluster has recorded for a transaction: first as its coordinator, and second as a
+/// participant.
 fn phases(catalog: &quorate_state::Catalog, cluster_id: u64, id: TransactionId) -> [Option<CommitPhase>; 2] {
     let coordinator = catalog.transaction_by_id(cluster_id, id).map(|record| match record.decision() {
         Some(true) if record.state == TransactionState::Committed => CommitPhase::Finished,

@@ -1,8 +1,8 @@
 //! The log archive: its format, the choice of objects for a restore, replay, and consistent cuts. It does no I/O.
 //!
-//! A *base* is a snapshot of the complete state machine at one log index. A *mark* records the revision, state hash and time at one log
-//! index. A *segment* holds the committed entries between two marks. A *timeline* is a series of bases and segments that was archived
-//! without interruption. Objects of different timelines are never combined.
+//! A *base* is a snapshot of the complete state machine at one log index. A *mark* records the revision, state hash and
+//! time at one log index. A *segment* holds the committed entries between two marks. A *timeline* is a series of bases
+//! and segments that was archived without interruption. Objects of different timelines are never combined.
 
 mod ambiguity;
 mod base;

@@ -1,5 +1,5 @@
-//! Works from the object names in one cluster's log archive to compute the restore windows, the objects that a restore must read, and
-//! the objects that have expired.
+//! Works from the object names in one cluster's log archive to compute the restore windows, the objects that a restore
+//! must read, and the objects that have expired.
 
 mod summary;
 
@@ -9,7 +9,8 @@ use crate::error::ArchiveError;
 use crate::name::{ArchiveName, ArchiveObjectKind};
 use crate::target::{ArchiveWindow, RestoreTarget};
 
-/// For this long, an object that belongs to no base snapshot is kept, because the upload of that snapshot may still be in progress.
+/// For this long, an object that belongs to no base snapshot is kept, because the upload of that snapshot may still be
+/// in progress.
 const UPLOAD_GRACE_US: u64 = 6 * 3600 * 1_000_000;
 const ENTRIES_PER_BASE_MAX: u64 = 10_000_000;
 
@@ -23,14 +24,14 @@ pub struct ReplayPlan {
     pub base: ArchiveName,
     /// The segments in replay order. The replay may reach its target before the last segment.
     pub segments: Vec<ArchiveName>,
-    /// The last object of the restore window. If this object is a segment without entries, the replay does not read it, because the
-    /// archiver keeps replacing such segments while the cluster is idle.
+    /// The last object of the restore window. If this object is a segment without entries, the replay does not read it,
+    /// because the archiver keeps replacing such segments while the cluster is idle.
     pub end: ArchiveName,
 }
 
 impl ReplayPlan {
-    /// Whether a new base snapshot is due. It is due if this plan's base is older than `interval_us`, or if too many entries follow the
-    /// base for a quick restore.
+    /// Whether a new base snapshot is due. It is due if this plan's base is older than `interval_us`, or if too many
+    /// entries follow the base for a quick restore.
     pub fn is_base_due(&self, interval_us: u64) -> bool {
         self.end.time_us.saturating_sub(self.base.time_us) >= interval_us
             || self.end.index - self.base.index >= ENTRIES_PER_BASE_MAX
@@ -42,7 +43,8 @@ impl ReplayPlan {
     }
 }
 
-/// A gap-free sequence of archive objects: a base snapshot, and the bases and segments that follow it, ordered by their first index.
+/// A gap-free sequence of archive objects: a base snapshot, and the bases and segments that follow it, ordered by their
+/// first index.
 struct LogChain {
     links: Vec<ArchiveName>,
     end: ArchiveName,
@@ -108,9 +110,9 @@ impl ArchiveListing {
         ArchiveListing { names: names.into_iter().filter_map(ArchiveName::parse).collect() }
     }
 
-    /// Returns the listing without the objects in any range whose replay has failed. The result determines which restore windows are
-    /// reported and when a new base snapshot is needed. Restores and retention use the whole listing, because points before the damage
-    /// remain restorable.
+    /// Returns the listing without the objects in any range whose replay has failed. The result determines which
+    /// restore windows are reported and when a new base snapshot is needed. Restores and retention use the whole
+    /// listing, because points before the damage remain restorable.
     #[must_use]
     pub fn intact(&self) -> ArchiveListing {
         let failures: Vec<_> = self.names.iter().copied().filter(is_failure).collect();
@@ -134,14 +136,14 @@ impl ArchiveListing {
         self.names.iter().any(|name| is_failure(name) && name.time_us >= time_us)
     }
 
-    /// Returns the gap-free chains of bases and segments, oldest first. Concurrent archivers can write separate timelines, so chains
-    /// are ordered by their end time.
+    /// Returns the gap-free chains of bases and segments, oldest first. Concurrent archivers can write separate
+    /// timelines, so chains are ordered by their end time.
     fn chains(&self) -> Vec<LogChain> {
         let links =
             self.names.iter().filter_map(|name| Some((name.timeline, first_index(name)?, !is_base(name), *name)));
         let mut chains = Vec::<LogChain>::new();
-        // The segments of the current timeline that belong to no chain yet. Such a segment joins the chain of a later base if it
-        // reaches that base's index.
+        // The segments of the current timeline that belong to no chain yet. Such a segment joins the chain of a later
+        // base if it reaches that base's index.
         let mut loose = Vec::<ArchiveName>::new();
         for (timeline, first, _, name) in BTreeSet::from_iter(links) {
             match chains.last_mut().filter(|chain| chain.end.timeline == timeline && first <= chain.end.index) {
@@ -172,8 +174,8 @@ impl ArchiveListing {
         self.chains().iter().map(LogChain::window).collect()
     }
 
-    /// Returns the replay plans that reach `target`. The first plan starts from the nearest base snapshot. The other plans start from
-    /// older bases, and are fallbacks in case the nearest base is damaged.
+    /// Returns the replay plans that reach `target`. The first plan starts from the nearest base snapshot. The other
+    /// plans start from older bases, and are fallbacks in case the nearest base is damaged.
     ///
     /// # Errors
     /// Fails if no window contains the target. [`RestoreTarget::Latest`] also fails if there are entries beyond a gap.
@@ -193,7 +195,8 @@ impl ArchiveListing {
         Ok(bases.into_iter().rev().map(move |base| chain.plan_from(base)))
     }
 
-    /// Returns a plan from the first base of each window that has objects from before and after `time_us`, newest first.
+    /// Returns a plan from the first base of each window that has objects from before and after `time_us`, newest
+    /// first.
     pub fn plans_spanning(&self, time_us: u64) -> Vec<ReplayPlan> {
         let spans = |chain: &&LogChain| {
             chain.links.iter().any(|name| name.time_us <= time_us)
@@ -257,8 +260,8 @@ impl ArchiveListing {
         keep_us
     }
 
-    /// Returns the objects that are not needed to restore any point in the last `keep_us`. They are ordered so that their deletion can
-    /// safely be interrupted.
+    /// Returns the objects that are not needed to restore any point in the last `keep_us`. They are ordered so that
+    /// their deletion can safely be interrupted.
     pub fn expired(&self, keep_us: u64) -> Vec<ArchiveName> {
         let chains = self.chains();
         let Some(now_us) = chains.last().map(|chain| chain.end.time_us) else { return Vec::new() };

@@ -1,5 +1,5 @@
-//! The names of archive objects. A name contains everything that restore planning and retention need, so both work from a listing
-//! alone.
+//! The names of archive objects. A name contains everything that restore planning and retention need, so both work from
+//! a listing alone.
 
 use std::fmt;
 
@@ -16,14 +16,15 @@ pub enum ArchiveObjectKind {
     },
     /// A copy of the quorum registers. The index and revision in its name are 0.
     Registers,
-    /// Records a failed replay. The replay started from the base snapshot at index `base`, and its target was the position in this
-    /// name.
+    /// Records a failed replay. The replay started from the base snapshot at index `base`, and its target was the
+    /// position in this name.
     Failure {
         base: u64,
     },
 }
 
-/// An object name of the form `TIMELINE-INDEX-TIME-REVISION.KIND`. The index, time and revision describe the end of the object.
+/// An object name of the form `TIMELINE-INDEX-TIME-REVISION.KIND`. The index, time and revision describe the end of the
+/// object.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ArchiveName {
     /// Later timelines have higher numbers.
@@ -35,7 +36,8 @@ pub struct ArchiveName {
 }
 
 impl ArchiveName {
-    /// Returns the name of a base snapshot. The time in the name is no earlier than the commit time of any write in the snapshot.
+    /// Returns the name of a base snapshot. The time in the name is no earlier than the commit time of any write in the
+    /// snapshot.
     pub fn base(timeline: u64, mark: &LogMark) -> ArchiveName {
         let time_us = mark.committed_us.max(mark.complete_us);
         ArchiveName { timeline, index: mark.index, time_us, revision: mark.revision, kind: ArchiveObjectKind::Base }
@@ -45,8 +47,8 @@ impl ArchiveName {
         ArchiveName { timeline, index: 0, time_us, revision: 0, kind: ArchiveObjectKind::Registers }
     }
 
-    /// Returns the name of a failure record, which states that the objects after index `base`, up to the position of `end`, cannot be
-    /// replayed.
+    /// Returns the name of a failure record, which states that the objects after index `base`, up to the position of
+    /// `end`, cannot be replayed.
     pub fn failure(base: u64, end: ArchiveName) -> ArchiveName {
         ArchiveName { kind: ArchiveObjectKind::Failure { base }, ..end }
     }

@@ -1,7 +1,7 @@
 //! Applies archived entries to a base and compares the result with the hashes that the cluster recorded.
 //!
-//! The state machine does not read a clock or check a quota, so a replay never expires a lease or rejects a write unless a log entry
-//! says so.
+//! The state machine does not read a clock or check a quota, so a replay never expires a lease or rejects a write
+//! unless a log entry says so.
 //!
 //! If several states have the requested revision, the last is used. Leases do not expire during the
 //! replay, and writes that await a rollback decision are left out. With a time as the target, a
@@ -22,10 +22,11 @@ use crate::name::ArchiveName;
 use crate::segment::{LogSegment, complete_after};
 use crate::target::{RestoreTarget, timestamp};
 
-/// A restore to a target time logs a warning if the first write that it omits may have been committed more than this long before that
-/// time.
+/// A restore to a target time logs a warning if the first write that it omits may have been committed more than this
+/// long before that time.
 pub const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
-/// A restore to a target time fails if the first write that it omits may have been committed more than this long before that time.
+/// A restore to a target time fails if the first write that it omits may have been committed more than this long before
+/// that time.
 pub const UNCERTAINTY_MAX_US: u64 = 10_000_000;
 
 pub(crate) fn check_version(machine: &Machine) -> Result<(), ArchiveError> {
@@ -90,8 +91,8 @@ pub struct LogReplay {
     revision_min: i64,
     /// The last log mark whose state hash was verified.
     mark: LogMark,
-    /// The state at the restore target. The replay continues beyond this state to the next revision, because the log mark of that
-    /// revision verifies the state and gives a bound for its time.
+    /// The state at the restore target. The replay continues beyond this state to the next revision, because the log
+    /// mark of that revision verifies the state and gives a bound for its time.
     chosen: Option<View>,
     /// The first log mark whose revision is beyond the restore target.
     next: Option<LogMark>,
@@ -191,7 +192,8 @@ impl LogReplay {
     /// Finishes the replay. `end` is the `end` field of the [`crate::ReplayPlan`].
     ///
     /// # Errors
-    /// Fails if the target revision never existed, or if the archive cannot determine which writes precede the target time.
+    /// Fails if the target revision never existed, or if the archive cannot determine which writes precede the target
+    /// time.
     pub fn finish(self, end: &ArchiveName) -> Result<ReplayedState, ArchiveError> {
         let (view, target) = (self.chosen.unwrap_or_else(|| self.machine.view()), self.target);
         let complete_us = self.mark.complete_us.max(if self.mark.index == end.index { end.time_us } else { 0 });
@@ -219,8 +221,8 @@ impl LogReplay {
             }
             RestoreTarget::Latest | RestoreTarget::Revision(_) => {}
         }
-        // Discard prepared transactions only if the target is before the end of the archive. At the end, a prepared transaction may
-        // hold the only copy of a committed write.
+        // Discard prepared transactions only if the target is before the end of the archive. At the end, a prepared
+        // transaction may hold the only copy of a committed write.
         if target != RestoreTarget::Latest && state.view.revision() < end.revision {
             state.discard_unapplied_transactions(target);
         }
@@ -229,8 +231,8 @@ impl LogReplay {
 }
 
 impl ReplayedState {
-    /// Discards the prepared transactions. Otherwise they would commit after the restore and apply writes that are later than the
-    /// target.
+    /// Discards the prepared transactions. Otherwise they would commit after the restore and apply writes that are
+    /// later than the target.
     fn discard_unapplied_transactions(&mut self, target: RestoreTarget) {
         let (view, discarded) = self.view.without_unapplied_transactions(matches!(target, RestoreTarget::Time(_)));
         self.view = view;

@@ -1,5 +1,5 @@
-//! Archive segments: consecutive committed log entries, with the log marks that record the revision, state hash and time at some
-//! indexes.
+//! Archive segments: consecutive committed log entries, with the log marks that record the revision, state hash and
+//! time at some indexes.
 
 use prost::Message;
 use quorate_member::decode_proposal;
@@ -21,8 +21,8 @@ pub(crate) fn complete_after(known_us: u64, mark: &LogMark) -> u64 {
     if has_stepped { mark.complete_us } else { known_us.max(mark.complete_us) }
 }
 
-/// Consecutive log entries and their log marks. A stored segment ends with a mark, but a segment that is still being received may have
-/// entries after its last mark.
+/// Consecutive log entries and their log marks. A stored segment ends with a mark, but a segment that is still being
+/// received may have entries after its last mark.
 #[derive(Clone, PartialEq, Message)]
 pub struct LogSegment {
     /// The log mark of the state before the first entry.
@@ -55,8 +55,8 @@ impl LogSegment {
         ArchiveName { timeline, index, time_us: complete_us, revision, kind }
     }
 
-    /// Whether any entry may change restorable data. Three kinds of entries do not count: the auditor's probe writes, a replica
-    /// cluster's reports, and entries without a command.
+    /// Whether any entry may change restorable data. Three kinds of entries do not count: the auditor's probe writes, a
+    /// replica cluster's reports, and entries without a command.
     pub fn has_writes(&self) -> bool {
         let is_probe = |entry: &CommittedEntry| {
             decode_proposal(entry.proposal.clone()).is_some_and(|found| match found.command.as_on_primary() {

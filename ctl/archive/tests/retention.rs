@@ -36,7 +36,8 @@ fn listing(names: &[ArchiveName]) -> ArchiveListing {
     ArchiveListing { names: names.iter().copied().collect() }
 }
 
-/// Asserts that retention keeps `kept` and removes `removed` in that order, and that a second pass removes nothing more.
+/// Asserts that retention keeps `kept` and removes `removed` in that order, and that a second pass removes nothing
+/// more.
 #[track_caller]
 fn assert_retention(hours: u64, kept: &[ArchiveName], removed: &[ArchiveName]) {
     assert_eq!(listing(&[kept, removed].concat()).expired(hours * HOUR), removed);

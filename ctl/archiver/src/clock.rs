@@ -12,8 +12,8 @@ use quorate_proto::quorate::v1::{LogMark, ReadLogResponse};
 use quorate_repository::FailureReason::InvalidConfiguration;
 use quorate_repository::Result;
 
-/// The maximum tolerated clock skew between a member and the archiver. It is much longer than a response can take, so a slow response
-/// is not mistaken for skew.
+/// The maximum tolerated clock skew between a member and the archiver. It is much longer than a response can take, so a
+/// slow response is not mistaken for skew.
 const SKEW_MAX_US: u64 = 30_000_000;
 /// Clocks that differ by at most this much count as equal.
 pub(crate) const TOLERANCE_US: u64 = 1_000_000;

@@ -1,5 +1,5 @@
-//! Reads the state of several clusters for [`consistent_cut`]. Nothing is written to the clusters, so no cleanup is needed if the
-//! process is killed.
+//! Reads the state of several clusters for [`consistent_cut`]. Nothing is written to the clusters, so no cleanup is
+//! needed if the process is killed.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -65,8 +65,8 @@ impl CutReader<'_> {
     }
 }
 
-/// Writes one backup file for each cluster. The files contain every write acknowledged before the call. The states of all clusters are
-/// held in memory at once.
+/// Writes one backup file for each cluster. The files contain every write acknowledged before the call. The states of
+/// all clusters are held in memory at once.
 pub async fn save_cut(clusters: &[CutCluster]) -> Result<Vec<Contents>> {
     let readers = try_join_all(clusters.iter().map(CutReader::open)).await?;
     check_distinct(&readers)?;

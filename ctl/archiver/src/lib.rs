@@ -1,4 +1,5 @@
-//! Reads the log of a running cluster: the archiver, which stores it in a repository, and consistent cuts of several clusters.
+//! Reads the log of a running cluster: the archiver, which stores it in a repository, and consistent cuts of several
+//! clusters.
 
 mod archiver;
 mod clock;

@@ -1,7 +1,7 @@
 //! The client of a cluster's `Archive` service.
 //!
-//! The client keeps a connection to every member. A member retains its recent log entries once this client has contacted it. If one
-//! member fails, reading can therefore continue immediately on another.
+//! The client keeps a connection to every member. A member retains its recent log entries once this client has
+//! contacted it. If one member fails, reading can therefore continue immediately on another.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -39,7 +39,8 @@ pub struct ClusterLogClient {
     pub(crate) clock: ClockGuard,
     config: ClientConfig,
     connections: Mutex<BTreeMap<String, Connection>>,
-    /// The members that responded when all members were last polled. The leader is first, because it learns of commits first.
+    /// The members that responded when all members were last polled. The leader is first, because it learns of commits
+    /// first.
     responsive: Mutex<Vec<String>>,
 }
 
@@ -117,8 +118,8 @@ impl ClusterLogClient {
             match result {
                 Ok(answer @ (_, mark, is_leader)) => {
                     if is_leader || answers.is_empty() {
-                        // Measure the clock skew as soon as the response arrives, because waiting for the other members can take longer
-                        // than the tolerated skew.
+                        // Measure the clock skew as soon as the response arrives, because waiting for the other members
+                        // can take longer than the tolerated skew.
                         self.clock.observe(mark.complete_us);
                     }
                     answers.push((answer, url));
@@ -179,8 +180,8 @@ impl ClusterLogClient {
         self.client(&url).await
     }
 
-    /// Like [`ClusterLogClient::read_entries`], but reports `LogDiverged` as `LogGap`, because either error ends the timeline.
-    /// Times are by the archiver's clock, and `receive` also gets how far the member's clock is ahead.
+    /// Like [`ClusterLogClient::read_entries`], but reports `LogDiverged` as `LogGap`, because either error ends the
+    /// timeline. Times are by the archiver's clock, and `receive` also gets how far the member's clock is ahead.
     pub(crate) async fn read_log(
         &self,
         history: HistoryId,
@@ -200,9 +201,9 @@ impl ClusterLogClient {
         result.map_err(|error| if error.reason == LogDiverged { LogGap.error(error.message) } else { error })
     }
 
-    /// Passes the log entries after `after` to `receive`, possibly with duplicates, until the log ends or `receive` returns `Break`.
-    /// Entries are read from the members that responded to the last poll. Fails with `LogGap` or `LogDiverged` only if none of those
-    /// members can continue from `after`.
+    /// Passes the log entries after `after` to `receive`, possibly with duplicates, until the log ends or `receive`
+    /// returns `Break`. Entries are read from the members that responded to the last poll. Fails with `LogGap` or
+    /// `LogDiverged` only if none of those members can continue from `after`.
     pub async fn read_entries(
         &self,
         history: HistoryId,

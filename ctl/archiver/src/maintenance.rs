@@ -1,5 +1,5 @@
-//! The archiver's periodic tasks: scanning the repository, storing base snapshots, copying the quorum registers, and deleting expired
-//! objects.
+//! The archiver's periodic tasks: scanning the repository, storing base snapshots, copying the quorum registers, and
+//! deleting expired objects.
 //!
 //! The archiver summarizes its listing instead of keeping an index in the bucket. Objects then stay
 //! immutable, and archives of earlier releases need no conversion.
@@ -25,8 +25,8 @@ use crate::shipping::TimelineWriter;
 use crate::status::{ArchiverActivity, BackupScan};
 
 const PART_BYTES: usize = 8 << 20;
-/// Sets how often a large archive is listed completely. The number of scans between two complete listings is this value times the
-/// number of pages in the listing.
+/// Sets how often a large archive is listed completely. The number of scans between two complete listings is this value
+/// times the number of pages in the listing.
 const SCANS_PER_PAGE: usize = 4;
 /// Between complete listings, the start and end of the restore window are checked once in this many scans.
 const SCANS_PER_END_CHECK: u32 = 10;
@@ -62,16 +62,16 @@ fn needs_new_base(plan: &ReplayPlan, interval_us: u64) -> bool {
     plan.is_base_due(interval_us) || ClockGuard::is_in_future(plan.base.time_us)
 }
 
-/// Returns the number of scans between complete listings of the log archive. The number grows with the size of the archive, so that the
-/// rate of storage requests stays constant.
+/// Returns the number of scans between complete listings of the log archive. The number grows with the size of the
+/// archive, so that the rate of storage requests stays constant.
 fn scans_per_log_listing(objects: usize, interval: Duration, longest: Duration) -> u32 {
     let limit = longest.as_millis() / interval.as_millis().max(1);
     let scans = if objects <= LISTING_PAGE { 1 } else { objects.div_ceil(LISTING_PAGE) * SCANS_PER_PAGE };
     u32::try_from(limit.min(scans as u128)).unwrap_or(u32::MAX).max(1)
 }
 
-/// Whether the timeline's restore window starts later in `after` than in `before`, and has thereby lost points within the retention
-/// period. Older points are ignored, because another archiver may have deleted them as expired.
+/// Whether the timeline's restore window starts later in `after` than in `before`, and has thereby lost points within
+/// the retention period. Older points are ignored, because another archiver may have deleted them as expired.
 fn has_lost_points(before: &ArchiveListing, after: &ArchiveListing, timeline: u64, keep_us: u64) -> bool {
     let newest = |listing: &ArchiveListing| {
         let mut own = listing.intact();
@@ -103,15 +103,16 @@ impl TimelineWriter<'_> {
         let interval = archiver.options.scan_every.min(longest);
         let (mut retention_due, mut readability_checked) = (Instant::now(), Instant::now());
         loop {
-            // Check periodically that the objects are still readable. A lifecycle rule can move objects to cold storage without
-            // changing the listing.
+            // Check periodically that the objects are still readable. A lifecycle rule can move objects to cold storage
+            // without changing the listing.
             if readability_checked.elapsed() >= longest.max(READABILITY_INTERVAL_MIN) && self.check_readability().await
             {
                 readability_checked = Instant::now();
             }
             let ensured = self.ensure_window(&mut memory, copied).await;
             let succeeded = archiver.report(ArchiverActivity::Base, ensured).is_some();
-            // Delete expired objects even if the previous step failed, because that failure may be caused by a full repository.
+            // Delete expired objects even if the previous step failed, because that failure may be caused by a full
+            // repository.
             if Instant::now() >= retention_due {
                 let pruned = self.prune().await;
                 if pruned.as_ref().is_err_and(|error| error.reason == DeletionRefused) {
@@ -133,8 +134,8 @@ impl TimelineWriter<'_> {
         }
     }
 
-    /// Runs partial scans until a complete listing is due. A partial scan checks only the backups and the start and end of the restore
-    /// window. Returns false if the timeline has ended.
+    /// Runs partial scans until a complete listing is due. A partial scan checks only the backups and the start and end
+    /// of the restore window. Returns false if the timeline has ended.
     async fn scan_partially(
         &self,
         memory: &mut ScanMemory,
@@ -148,7 +149,8 @@ impl TimelineWriter<'_> {
             }
             let started = Instant::now();
             let listed = self.folder.repository.list(&self.folder.history.backups_prefix()).await;
-            // If a backup has disappeared, objects of the log archive may have been removed too, so start a complete listing now.
+            // If a backup has disappeared, objects of the log archive may have been removed too, so start a complete
+            // listing now.
             if self.scan_backups(&mut memory.backups, started, &listed).await {
                 return true;
             }
@@ -159,8 +161,8 @@ impl TimelineWriter<'_> {
         self.pause(interval).await
     }
 
-    /// Returns true if three conditions hold: no new base snapshot is due, the first base of the restore window still exists, and the
-    /// latest state can still be restored. Only the newest base and the objects after it are listed.
+    /// Returns true if three conditions hold: no new base snapshot is due, the first base of the restore window still
+    /// exists, and the latest state can still be restored. Only the newest base and the objects after it are listed.
     async fn needs_no_repair(&self, log: &mut LogScanner, copied: &RegisterCopy) -> Result<bool> {
         let (restorable, shipped) = (self.archiver.state().restorable(), self.shipped.borrow().index);
         let base_every_us = micros(self.archiver.options.base_every);
@@ -184,8 +186,8 @@ impl TimelineWriter<'_> {
             .is_some_and(|found| found.base == plan.base && found.end.index >= shipped))
     }
 
-    /// Checks which objects are unreadable, and stores the result in the archiver's state. Returns false if the storage could not be
-    /// checked.
+    /// Checks which objects are unreadable, and stores the result in the archiver's state. Returns false if the storage
+    /// could not be checked.
     async fn check_readability(&self) -> bool {
         let listing = self.archiver.state().listing.clone();
         let Ok(found) = self.folder.unreadable_ranges(&listing).await else { return false };
@@ -196,8 +198,8 @@ impl TimelineWriter<'_> {
         true
     }
 
-    /// Scans the backups and stores the result in the archiver's status. Returns whether a backup that was intact in the previous scan
-    /// is now missing or no longer intact.
+    /// Scans the backups and stores the result in the archiver's status. Returns whether a backup that was intact in
+    /// the previous scan is now missing or no longer intact.
     async fn scan_backups(
         &self,
         scanner: &mut BackupScanner,
@@ -236,23 +238,23 @@ impl TimelineWriter<'_> {
             let name = ArchiveName::registers(self.timeline, copy.time_us);
             self.put(name, &copy).await?;
             self.archiver.state().listing.names.insert(name);
-            // Advance the end of the restore window past this copy of the registers, because a restore uses only copies that were made
-            // before that end.
+            // Advance the end of the restore window past this copy of the registers, because a restore uses only copies
+            // that were made before that end.
             self.request_upload(Some(Instant::now()));
             *previous = Some((name, copy));
         }
         Ok(())
     }
 
-    /// Whether this copy of the registers is in the cached listing, and no failed replay ends at or after the time of the copy. Such a
-    /// replay could have failed because of this copy.
+    /// Whether this copy of the registers is in the cached listing, and no failed replay ends at or after the time of
+    /// the copy. Such a replay could have failed because of this copy.
     fn is_intact(&self, copy: &ArchiveName) -> bool {
         let state = self.archiver.state();
         state.listing.names.contains(copy) && !state.listing.has_failed_since(copy.time_us)
     }
 
-    /// Lists the backups and the log archive in one pass. Then uploads a copy of the registers or a base snapshot if one is due, or is
-    /// needed to restore the latest state.
+    /// Lists the backups and the log archive in one pass. Then uploads a copy of the registers or a base snapshot if
+    /// one is due, or is needed to restore the latest state.
     async fn ensure_window(&self, memory: &mut ScanMemory, copied: &RegisterCopy) -> Result<()> {
         let (started, known) = (Instant::now(), self.archiver.state().listing.names.clone());
         let uploads = std::mem::take(&mut *locked(&self.uploads));
@@ -263,14 +265,14 @@ impl TimelineWriter<'_> {
         memory.objects = objects;
         let is_base_due = self.adopt_listing(listing, &known);
         let recorded = memory.log.record_failures(&self.folder).await;
-        // Replace the last copy of the registers if it is missing or may be damaged. If the mutex is held, a new copy is already being
-        // made.
+        // Replace the last copy of the registers if it is missing or may be damaged. If the mutex is held, a new copy
+        // is already being made.
         if copied.try_lock().is_ok_and(|copy| copy.as_ref().is_some_and(|(name, _)| !self.is_intact(name))) {
             self.copy_registers(copied).await?;
         }
         if is_base_due {
-            // Copy the registers before storing the base snapshot. Otherwise the new base could depend on a much older copy, which a
-            // lifecycle rule would move to cold storage earlier than the base.
+            // Copy the registers before storing the base snapshot. Otherwise the new base could depend on a much older
+            // copy, which a lifecycle rule would move to cold storage earlier than the base.
             if copied.try_lock().is_ok() {
                 self.archiver.report(ArchiverActivity::Registers, self.copy_registers(copied).await);
             }
@@ -279,8 +281,8 @@ impl TimelineWriter<'_> {
         recorded
     }
 
-    /// Replaces the cached listing with `listing`, but keeps the names that were added to the cache during the listing request. `known`
-    /// holds the cached names from before that request. Returns whether a new base snapshot is due.
+    /// Replaces the cached listing with `listing`, but keeps the names that were added to the cache during the listing
+    /// request. `known` holds the cached names from before that request. Returns whether a new base snapshot is due.
     fn adopt_listing(&self, mut listing: ArchiveListing, known: &BTreeSet<ArchiveName>) -> bool {
         let (options, mut state) = (self.archiver.options, self.archiver.state());
         listing.names.extend(state.listing.names.difference(known));
@@ -314,12 +316,13 @@ impl TimelineWriter<'_> {
             stored = self.store_parts(name, download, &mut manifest.parts) => stored.map(|()| true),
             _ = self.pause(Duration::MAX), if !is_first => Ok(false),
         };
-        // The new base snapshot is usable only after a later read of the log has been uploaded. That read confirms that the snapshot
-        // belongs to this timeline and that the segments reach its index. The first base of a timeline is usable without this
-        // confirmation.
+        // The new base snapshot is usable only after a later read of the log has been uploaded. That read confirms that
+        // the snapshot belongs to this timeline and that the segments reach its index. The first base of a timeline is
+        // usable without this confirmation.
         let is_usable = stored == Ok(true) && (self.ship_past(taken).await || is_first);
         if !is_usable {
-            // Delete the uploaded parts of the unusable base snapshot. If the deletion fails, retention removes the parts later.
+            // Delete the uploaded parts of the unusable base snapshot. If the deletion fails, retention removes the
+            // parts later.
             let parts = (0..manifest.parts).map(|number| self.folder.path(name.part(number))).collect();
             let _ = self.folder.repository.delete_each(parts, &mut RefusedDeletions::default()).await;
             return stored.map(drop);
@@ -333,7 +336,8 @@ impl TimelineWriter<'_> {
         Ok(())
     }
 
-    /// Waits until the entries from a log read that began after `instant` have been uploaded. Returns false if the timeline ends first.
+    /// Waits until the entries from a log read that began after `instant` have been uploaded. Returns false if the
+    /// timeline ends first.
     async fn ship_past(&self, instant: Option<Instant>) -> bool {
         self.request_upload(instant);
         let mut shipped = self.shipped.subscribe();
@@ -341,8 +345,8 @@ impl TimelineWriter<'_> {
         waited.is_ok_and(|shipped| shipped.read_at > instant)
     }
 
-    /// Uploads a base snapshot in parts. Each part is read back and compared, because retention will delete older bases once this base
-    /// exists.
+    /// Uploads a base snapshot in parts. Each part is read back and compared, because retention will delete older bases
+    /// once this base exists.
     async fn store_parts(&self, base: ArchiveName, mut download: BaseDownload, count: &mut u64) -> Result<()> {
         loop {
             let (mut part, mut bytes) = (BasePart::default(), 0);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// The default of `--idle-every` is this multiple of `--max-lag`.
 const IDLE_LAG_MULTIPLE: u32 = 9;
-/// The upper limit for the default of `--idle-every`. It keeps the end of the restore window recent on an idle cluster, so that an
-/// alert on the age of that end works there too.
+/// The upper limit for the default of `--idle-every`. It keeps the end of the restore window recent on an idle cluster,
+/// so that an alert on the age of that end works there too.
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -13,7 +13,8 @@ pub struct ArchiveOptions {
     /// Longest time that a write may stay unarchived. Segments are uploaded three times as often
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period)]
     pub max_lag: Duration,
-    /// While the cluster is idle, advance the end of the restore window this often [default: 9 times --max-lag, at most 90s]
+    /// While the cluster is idle, advance the end of the restore window this often [default: 9 times --max-lag, at most
+    /// 90s]
     #[arg(long, value_name = "DURATION", value_parser = quorate_units::duration::parse)]
     pub idle_every: Option<Duration>,
     /// Keep what is needed to restore to any point in this period
@@ -32,8 +33,8 @@ pub struct ArchiveOptions {
 
 impl ArchiveOptions {
     pub(crate) fn idle_interval(&self) -> Duration {
-        // The default interval must not exceed `base_every`, because a new base snapshot becomes due only when the end of the restore
-        // window advances.
+        // The default interval must not exceed `base_every`, because a new base snapshot becomes due only when the end
+        // of the restore window advances.
         self.idle_every.unwrap_or((self.max_lag * IDLE_LAG_MULTIPLE).min(IDLE_INTERVAL_MAX).min(self.base_every))
     }
 }

@@ -1,5 +1,5 @@
-//! The archiver's main loop. It continues the newest timeline (an uninterrupted series of base snapshots and log segments) in the
-//! repository, or begins a new timeline.
+//! The archiver's main loop. It continues the newest timeline (an uninterrupted series of base snapshots and log
+//! segments) in the repository, or begins a new timeline.
 //!
 //! The archiver takes no lock. Objects are immutable and segments may overlap, so several archivers can run at once.
 //!
@@ -43,8 +43,8 @@ struct TimelineEnd {
 }
 
 impl Archiver {
-    /// Archives the log until `stop` completes, and retries after every failure. Returns whether all writes acknowledged before the
-    /// stop are archived.
+    /// Archives the log until `stop` completes, and retries after every failure. Returns whether all writes
+    /// acknowledged before the stop are archived.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> bool {
         let (mut stop, mut ended) = (std::pin::pin!(stop), None);
         loop {
@@ -106,8 +106,8 @@ impl Archiver {
         if let Some(warning) = unreadable.warning(history) {
             (self.log)(&warning);
         }
-        // After an encryption key rotation, request a new base snapshot, so that the latest state can be restored without the older
-        // key.
+        // After an encryption key rotation, request a new base snapshot, so that the latest state can be restored
+        // without the older key.
         let newest_base = listing.current_plan(timeline).map(|plan| folder.path(plan.base));
         let has_older_key = match newest_base {
             Some(path) => self.repository.has_older_key(&path).await,

@@ -1,8 +1,8 @@
-//! Reads the cluster's log and uploads it in segments. Reading and uploading run concurrently, so a stall in one does not delay the
-//! other.
+//! Reads the cluster's log and uploads it in segments. Reading and uploading run concurrently, so a stall in one does
+//! not delay the other.
 //!
-//! An idle cluster still logs the probe writes of its consistency auditor. These writes change no restorable data, so they do not count
-//! as lag. They are uploaded only with the next real write, or after `--idle-every`.
+//! An idle cluster still logs the probe writes of its consistency auditor. These writes change no restorable data, so
+//! they do not count as lag. They are uploaded only with the next real write, or after `--idle-every`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -23,7 +23,8 @@ use crate::status::ArchiverActivity;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// The initial time limit for a read or an upload. It doubles with each failure, so that slow links still make progress.
+/// The initial time limit for a read or an upload. It doubles with each failure, so that slow links still make
+/// progress.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A segment that reaches this size is uploaded immediately.
 const SEGMENT_BYTES: usize = 4 << 20;
@@ -64,8 +65,8 @@ struct UnshippedLog {
 }
 
 impl UnshippedLog {
-    /// Whether the upload buffer is full. Only entries up to a log mark can be uploaded, so a buffer without a mark never counts as
-    /// full. Its size is then bounded by the size of the member's log.
+    /// Whether the upload buffer is full. Only entries up to a log mark can be uploaded, so a buffer without a mark
+    /// never counts as full. Its size is then bounded by the size of the member's log.
     fn is_full(&self) -> bool {
         self.bytes >= BUFFER_BYTES && !self.segment.marks.is_empty()
     }
@@ -105,8 +106,8 @@ impl TimelineWriter<'_> {
         self.shipped.borrow().index
     }
 
-    /// Requests a stop, and returns the instant of the first such request. [`TimelineWriter::run`] returns once it has uploaded every
-    /// write that was acknowledged before that instant.
+    /// Requests a stop, and returns the instant of the first such request. [`TimelineWriter::run`] returns once it has
+    /// uploaded every write that was acknowledged before that instant.
     pub fn stop(&self) -> Instant {
         self.upload_now.notify_one();
         *self.stopped.get_or_init(Instant::now)
@@ -134,7 +135,8 @@ impl TimelineWriter<'_> {
             let is_gap = result.as_ref().is_err_and(|error| error.reason == LogGap);
             let suspected_gap = std::mem::replace(&mut suspects_gap, is_gap);
             match result {
-                // Treat a gap as final only after all members have been queried, because a slow member may have the entries.
+                // Treat a gap as final only after all members have been queried, because a slow member may have the
+                // entries.
                 Err(_) if is_gap && !suspected_gap => {}
                 Err(error) if is_gap => {
                     (self.archiver.log)(&format!("the log cannot be continued: {error}"));
@@ -219,7 +221,8 @@ impl TimelineWriter<'_> {
         }
     }
 
-    /// Returns `None` if an upload is due. Otherwise returns the instant up to which the cluster is known to have had no new writes.
+    /// Returns `None` if an upload is due. Otherwise returns the instant up to which the cluster is known to have had
+    /// no new writes.
     fn idle_until(&self) -> Option<Instant> {
         let uploaded = self.shipped.borrow().read_at?;
         let is_due =
@@ -250,8 +253,8 @@ impl TimelineWriter<'_> {
             let slow =
                 |_| Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
             let result = match timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow) {
-                // A write-once bucket may already contain this segment, uploaded by another archiver with different times in its log
-                // marks.
+                // A write-once bucket may already contain this segment, uploaded by another archiver with different
+                // times in its log marks.
                 Err(error) if error.reason == AccessDenied && self.folder.segment(name).await.is_ok() => Ok(()),
                 result => result,
             };

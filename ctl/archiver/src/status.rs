@@ -26,7 +26,8 @@ pub(crate) struct ArchiverState {
     pub history: Option<HistoryId>,
     /// The summarized listing of the last scan, and the objects that were stored since.
     pub listing: ArchiveListing,
-    /// The ranges that are unreadable but not damaged, expressed as the names of failed-replay records. Retention ignores these ranges.
+    /// The ranges that are unreadable but not damaged, expressed as the names of failed-replay records. Retention
+    /// ignores these ranges.
     pub unreadable: Vec<ArchiveName>,
     /// Every write acknowledged before this instant can be restored.
     pub archived_at: Option<Instant>,
@@ -61,7 +62,8 @@ pub struct ArchiverStatus {
     pub window: Option<HistoryWindow>,
     /// No unarchived write is older than this.
     pub lag_seconds: f64,
-    /// The number of times that this process could not continue archiving the log, or found that part of the restore window was lost.
+    /// The number of times that this process could not continue archiving the log, or found that part of the restore
+    /// window was lost.
     pub gaps: u64,
     pub error: Option<RepositoryError>,
 }
@@ -89,8 +91,8 @@ impl ArchiverState {
     }
 }
 
-/// Renders one metric in the Prometheus text format. It is a counter if its name ends in `_total`, and a gauge otherwise. `labels` is
-/// either empty or enclosed in braces.
+/// Renders one metric in the Prometheus text format. It is a counter if its name ends in `_total`, and a gauge
+/// otherwise. `labels` is either empty or enclosed in braces.
 pub fn render_metric(name: &str, help: &str, labels: &str, value: f64) -> String {
     let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
     format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{labels} {value}\n")

@@ -65,7 +65,8 @@ pub fn parse(text: &str) -> Result<Vec<Ack>, AckProblem> {
 
 /// Compares one writer's acknowledgements with the final keys. Returns the number of keys checked.
 ///
-/// A key may have a higher revision than the last acknowledged one, from a later put whose outcome the writer never learned.
+/// A key may have a higher revision than the last acknowledged one, from a later put whose outcome the writer never
+/// learned.
 ///
 /// # Errors
 /// Returns all violations that were found.

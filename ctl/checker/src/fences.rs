@@ -1,8 +1,8 @@
 //! Checks fencing tokens: once a new lock holder has written, no earlier holder may write.
 //!
-//! Several holders of a shared lock or a semaphore may hold it at once. If an older holder writes after a newer holder's first write,
-//! both held the lock at the same time. Each holder's token states a maximum number of concurrent holders, and none of these limits may
-//! be exceeded.
+//! Several holders of a shared lock or a semaphore may hold it at once. If an older holder writes after a newer
+//! holder's first write, both held the lock at the same time. Each holder's token states a maximum number of concurrent
+//! holders, and none of these limits may be exceeded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

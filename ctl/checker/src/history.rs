@@ -1,9 +1,9 @@
 //! The history format: the calls that clients made and the responses that they received.
 //!
-//! A history has one JSON value per line. Lines may be in any order, except that a call's `invoke` precedes its result and a `watch`
-//! precedes its `watched` lines. All clients take the `order` field from one shared counter. For example, a call that returned with
-//! `order` 7 ended before a call that was invoked with `order` 8 began. Unknown fields are errors, because a misspelled optional field
-//! would change the verdict.
+//! A history has one JSON value per line. Lines may be in any order, except that a call's `invoke` precedes its result
+//! and a `watch` precedes its `watched` lines. All clients take the `order` field from one shared counter. For example,
+//! a call that returned with `order` 7 ended before a call that was invoked with `order` 8 began. Unknown fields are
+//! errors, because a misspelled optional field would change the verdict.
 
 use std::collections::BTreeMap;
 
@@ -163,7 +163,8 @@ pub struct WatchLog {
     pub key: String,
     #[serde(default)]
     pub range_end: String,
-    /// The first revision that the watcher must see. For a watch "from now", the revision of the creation response plus one.
+    /// The first revision that the watcher must see. For a watch "from now", the revision of the creation response plus
+    /// one.
     pub start_revision: i64,
     #[serde(default)]
     pub no_put: bool,
@@ -226,7 +227,8 @@ pub enum Line {
         id: u64,
         batch: Batch,
     },
-    /// One change to the store. These lines list every change, as recorded by a watch on all keys that began before the first call.
+    /// One change to the store. These lines list every change, as recorded by a watch on all keys that began before the
+    /// first call.
     Change(KeyChange),
     /// The revision that was read after the last call. The recorded changes must extend to it.
     Final {
@@ -251,7 +253,8 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// Every change after `start`, in order of revision.
     pub changes: Vec<KeyChange>,
-    /// The store's revision after the last call. It is needed to resolve unknown outcomes, so a history without it fails the check.
+    /// The store's revision after the last call. It is needed to resolve unknown outcomes, so a history without it
+    /// fails the check.
     pub final_revision: Option<i64>,
     pub watches: Vec<WatchLog>,
 }

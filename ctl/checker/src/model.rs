@@ -28,8 +28,8 @@ impl Model {
         self.revision
     }
 
-    /// Evaluates a call without applying it. The `revision` of a range request is ignored. To check a read at an old revision, the
-    /// caller uses the model as it was at that revision.
+    /// Evaluates a call without applying it. The `revision` of a range request is ignored. To check a read at an old
+    /// revision, the caller uses the model as it was at that revision.
     pub fn evaluate(&self, call: &Call) -> Evaluated {
         let mut draft = Draft { model: self, kvs: BTreeMap::new(), changes: Vec::new() };
         let answer = draft.run(call);

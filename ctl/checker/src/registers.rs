@@ -1,7 +1,7 @@
 //! Checks linearizability of registers. Tags define the order of writes, which must agree with real time.
 //!
-//! Each register is checked separately with [`crate::strict`], as if it were a store with one key. The register's tags are sorted, and
-//! the position of a tag in that order serves as its revision. Every write must have a unique value.
+//! Each register is checked separately with [`crate::strict`], as if it were a store with one key. The register's tags
+//! are sorted, and the position of a tag in that order serves as its revision. Every write must have a unique value.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -51,8 +51,8 @@ fn failed(violation: &Violation) -> CheckFailure {
     }
 }
 
-/// Converts the verdict of the exhaustive search into a result, for a history that has already passed the strict check. An unfinished
-/// search is not a violation.
+/// Converts the verdict of the exhaustive search into a result, for a history that has already passed the strict check.
+/// An unfinished search is not a violation.
 fn interpret_search(verdict: &Verdict) -> Result<String, CheckFailure> {
     match verdict {
         Verdict::Linearizable => Ok(verdict.to_string()),
@@ -85,8 +85,8 @@ mod tests {
         {"change":{"revision":2,"key":"stock","kv":{"key":"stock","value":"7 40","create_revision":2,"mod_revision":2,"version":1}}}
         {"final":{"revision":2}}"#;
 
-    /// Returns the reason why `history` cannot be checked. The file reader used here returns its argument, so the history text is
-    /// passed as the path.
+    /// Returns the reason why `history` cannot be checked. The file reader used here returns its argument, so the
+    /// history text is passed as the path.
     fn refusal(history: &str, fenced_key: Option<&str>) -> Option<String> {
         match check_history(|text| Ok(text.to_owned()), history, fenced_key) {
             Err(CheckFailure::CannotJudge(reason)) => Some(reason),

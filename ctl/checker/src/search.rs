@@ -11,7 +11,8 @@ use crate::model::Model;
 
 /// Maximum number of calls, because a set of calls is a 64-bit mask.
 pub const CALLS_MAX: usize = 64;
-/// The maximum number of states that the search visits before it gives up. This many states take a few hundred megabytes of memory.
+/// The maximum number of states that the search visits before it gives up. This many states take a few hundred
+/// megabytes of memory.
 pub const STATES_MAX: usize = 500_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -28,7 +29,8 @@ pub enum Verdict {
     GaveUp,
 }
 
-/// Searches for a linearization. Skips serializable and historical reads, whose contents need not respect real-time order.
+/// Searches for a linearization. Skips serializable and historical reads, whose contents need not respect real-time
+/// order.
 pub fn check(history: &History) -> Verdict {
     let calls: Vec<_> = history.operations.iter().filter(|o| counts(o)).collect();
     if calls.len() > CALLS_MAX {

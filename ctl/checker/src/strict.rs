@@ -1,15 +1,16 @@
 //! Strict serializability of puts, deletes, reads and transactions, in near-linear time.
 //!
-//! Revisions define the order. Each write has its own revision. Every other call is ordered after the write of the revision that it
-//! read, and before the next write. The checker replays all recorded changes against the model and verifies that:
+//! Revisions define the order. Each write has its own revision. Every other call is ordered after the write of the
+//! revision that it read, and before the next write. The checker replays all recorded changes against the model and
+//! verifies that:
 //!
 //! 1. Each revision belongs to exactly one write, whose changes and response match the model. A write with an unknown
 //!    outcome may account for an unclaimed revision; a refused write may not.
 //! 2. Each read, and each transaction without changes, returned what the model holds at its revision.
 //! 3. The order respects real time: no call precedes one that returned before it was invoked.
 //!
-//! Serializable reads must satisfy rule 2 above, but are exempt from rule 3. Sources: etcd's robustness tests, for ordering by
-//! revision; Herlihy and Wing, "Linearizability", TOPLAS 1990.
+//! Serializable reads must satisfy rule 2 above, but are exempt from rule 3. Sources: etcd's robustness tests, for
+//! ordering by revision; Herlihy and Wing, "Linearizability", TOPLAS 1990.
 
 use std::collections::BTreeMap;
 
@@ -178,8 +179,8 @@ fn replay(
     }
 }
 
-/// Handles a revision that no acknowledged write produced, by finding a write with an unknown outcome that would make the same changes.
-/// If several writes match, the earliest is chosen, because it constrains the real-time order least.
+/// Handles a revision that no acknowledged write produced, by finding a write with an unknown outcome that would make
+/// the same changes. If several writes match, the earliest is chosen, because it constrains the real-time order least.
 fn settle(
     history: &History,
     sorted: &mut Sorted,
@@ -197,7 +198,8 @@ fn settle(
     Ok(sorted.unsettled.remove(place))
 }
 
-/// Whether there is any state in which `call` could produce `change`. This is a cheap filter that runs before the full evaluation.
+/// Whether there is any state in which `call` could produce `change`. This is a cheap filter that runs before the full
+/// evaluation.
 fn might_make(call: &Call, change: &KeyChange) -> bool {
     match (call, &change.kv) {
         (Call::Put { key, value }, Some(kv)) => *key == kv.key && *value == kv.value,
@@ -254,8 +256,8 @@ fn with_header(answer: Answer, header: i64) -> Answer {
     }
 }
 
-/// Checks that the serial order respects real time. It walks the order backward and tracks the earliest return time seen so far. A call
-/// that was invoked after that time is a violation.
+/// Checks that the serial order respects real time. It walks the order backward and tracks the earliest return time
+/// seen so far. A call that was invoked after that time is a violation.
 fn check_real_time(operations: &[Operation], order: &[(OrderPosition, usize)]) -> Result<(), Violation> {
     let mut order = order.to_vec();
     order.sort_unstable();

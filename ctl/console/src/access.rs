@@ -1,8 +1,8 @@
 //! Decides which requests may use the caller's credentials.
 //!
-//! A loopback port is open to other users of the machine and to any site that the browser visits. The console therefore prints a link
-//! with a one-time token. The browser exchanges this token for a session key, and sends the key in a request header. A cookie is not
-//! used, because the browser would also send it to every other port of the host.
+//! A loopback port is open to other users of the machine and to any site that the browser visits. The console therefore
+//! prints a link with a one-time token. The browser exchanges this token for a session key, and sends the key in a
+//! request header. A cookie is not used, because the browser would also send it to every other port of the host.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +13,8 @@ use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::watch;
 
-/// The host names under which a browser may reach the console. Any other name could belong to a site that uses DNS rebinding.
+/// The host names under which a browser may reach the console. Any other name could belong to a site that uses DNS
+/// rebinding.
 const HOSTS: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 /// The maximum number of browser sessions. A further login ends the oldest session.
 pub(crate) const SESSIONS_MAX: usize = 32;
@@ -24,8 +25,8 @@ pub(crate) struct BrowserAccess {
     link: watch::Sender<String>,
 }
 
-/// Digests of the login token and the session keys. Digests are compared instead of the secrets, so that the duration of a check does
-/// not reveal how much of a secret matched.
+/// Digests of the login token and the session keys. Digests are compared instead of the secrets, so that the duration
+/// of a check does not reveal how much of a secret matched.
 struct SecretDigests {
     token: Vec<u8>,
     sessions: VecDeque<Vec<u8>>,
@@ -43,8 +44,8 @@ impl BrowserAccess {
         self.link.subscribe()
     }
 
-    /// If `token` is the current login token, returns a new session key and publishes a link with a new token. Otherwise returns
-    /// `None`.
+    /// If `token` is the current login token, returns a new session key and publishes a link with a new token.
+    /// Otherwise returns `None`.
     pub fn redeem(&self, token: &str) -> io::Result<Option<String>> {
         let mut secrets = self.secrets();
         if digest_of(token) != secrets.token {
@@ -67,7 +68,8 @@ impl BrowserAccess {
     }
 }
 
-/// Builds the login link. The token is placed in the URL fragment, which browsers do not send to proxies or in the Referer header.
+/// Builds the login link. The token is placed in the URL fragment, which browsers do not send to proxies or in the
+/// Referer header.
 fn link(address: &str, token: &str) -> String {
     format!("{address}#token={token}")
 }
@@ -84,8 +86,8 @@ fn digest_of(secret: &str) -> Vec<u8> {
     digest(&SHA256, secret.as_bytes()).as_ref().to_vec()
 }
 
-/// Refuses a request for a host name that is not in [`HOSTS`], or from a page of another origin. Any port is allowed, so that the console
-/// works through an SSH tunnel.
+/// Refuses a request for a host name that is not in [`HOSTS`], or from a page of another origin. Any port is allowed,
+/// so that the console works through an SSH tunnel.
 pub(crate) fn check_host_and_origin(headers: &HeaderMap) -> Result<(), &'static str> {
     let mut hosts = headers.get_all(header::HOST).iter();
     let (Some(Ok(host)), None) = (hosts.next().map(|host| host.to_str()), hosts.next()) else {

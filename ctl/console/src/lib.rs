@@ -1,8 +1,8 @@
 //! The read-only web console, which `quoratectl`, the kubectl plugin and the operator's local mode serve on loopback.
 //!
-//! The server embeds the web page from `web/`, authenticates browsers ([`access`]), and relays a fixed list of read-only calls to
-//! members ([`relay`]). The page's scripts encode those calls and interpret the results, which keeps this crate quick to compile. Each
-//! program supplies its clusters and credentials as a [`ConsoleSource`].
+//! The server embeds the web page from `web/`, authenticates browsers ([`access`]), and relays a fixed list of
+//! read-only calls to members ([`relay`]). The page's scripts encode those calls and interpret the results, which keeps
+//! this crate quick to compile. Each program supplies its clusters and credentials as a [`ConsoleSource`].
 //!
 //! The members do not serve the console. It therefore works without a quorum, has only its caller's
 //! permissions, and adds no page to a port that accepts writes. The page is plain JavaScript

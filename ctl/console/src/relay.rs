@@ -1,4 +1,5 @@
-//! Sends the page's requests to a member. The browser supplies only the name of a listed method and one request message.
+//! Sends the page's requests to a member. The browser supplies only the name of a listed method and one request
+//! message.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,8 +15,8 @@ use tonic::{Code, Status};
 
 use crate::source::{ConsoleSource, MemberRequest, MemberResponse};
 
-/// The gRPC methods that the page may call. All of them are read-only. `Txn` and `Alarm` are not listed, because they can also modify a
-/// cluster.
+/// The gRPC methods that the page may call. All of them are read-only. `Txn` and `Alarm` are not listed, because they
+/// can also modify a cluster.
 pub(crate) const READ_ONLY_METHODS: &[&str] = &[
     "etcdserverpb.Cluster/MemberList",
     "etcdserverpb.KV/Range",
@@ -30,15 +31,15 @@ pub(crate) const READ_ONLY_METHODS: &[&str] = &[
     "quorate.v1.Usage/Top",
 ];
 
-/// The time limit for a relayed request. It is longer than the default timeout for connecting to a member, so that a failed connection
-/// reports its own cause.
+/// The time limit for a relayed request. It is longer than the default timeout for connecting to a member, so that a
+/// failed connection reports its own cause.
 const TIME_LIMIT: Duration = Duration::from_secs(6);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The size of the gRPC message prefix, which holds a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 
-/// The endpoints, by cluster, whose last reading timed out. Only one request at a time waits for such an endpoint, because all tabs of a
-/// browser share six connections to the console.
+/// The endpoints, by cluster, whose last reading timed out. Only one request at a time waits for such an endpoint,
+/// because all tabs of a browser share six connections to the console.
 #[derive(Default)]
 pub(crate) struct SilentEndpoints(Mutex<BTreeMap<(String, String), Arc<Semaphore>>>);
 

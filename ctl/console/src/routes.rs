@@ -17,8 +17,9 @@ use crate::assets;
 use crate::relay::{MemberRelay, SilentEndpoints};
 use crate::source::{ConsoleSource, Document};
 
-/// The headers that are sent with every response. The content security policy allows only the console's own files and forbids the DOM
-/// functions that parse HTML. Stored data therefore cannot become markup or script, even if the page has a bug.
+/// The headers that are sent with every response. The content security policy allows only the console's own files and
+/// forbids the DOM functions that parse HTML. Stored data therefore cannot become markup or script, even if the page
+/// has a bug.
 const SECURITY_HEADERS: [(&str, &str); 7] = [
     (
         "content-security-policy",
@@ -34,7 +35,8 @@ const SECURITY_HEADERS: [(&str, &str); 7] = [
 ];
 
 const JSON: &str = "application/json";
-/// The size limit for a request body. It is sufficient because a request holds at most two keys, and members limit the size of a key.
+/// The size limit for a request body. It is sufficient because a request holds at most two keys, and members limit the
+/// size of a key.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// The time limit for producing a JSON document. It is long enough to list a large backup repository.
 const DOCUMENT_TIME_LIMIT: Duration = Duration::from_secs(30);
@@ -91,7 +93,8 @@ impl ConsoleServer {
             (&Method::POST, _) if let Some(method) = name.strip_prefix("call/") => call(&member, method, body).await,
             _ => return not_found(),
         };
-        // Report an error from a member or the API server as an HTTP response, from which the page reads the gRPC status code.
+        // Report an error from a member or the API server as an HTTP response, from which the page reads the gRPC
+        // status code.
         result.unwrap_or_else(|status| failure(StatusCode::BAD_GATEWAY, &status))
     }
 

@@ -8,7 +8,8 @@ use tonic::body::Body;
 /// An HTTP/2 request for a member. Its URI has only a path.
 pub type MemberRequest = Request<Body>;
 pub type MemberResponse = Response<Body>;
-/// The result of a [`ConsoleSource`] method. The page displays the error text, so that text must not contain credentials.
+/// The result of a [`ConsoleSource`] method. The page displays the error text, so that text must not contain
+/// credentials.
 pub type SourceResult<'a, T> = BoxFuture<'a, Result<T, String>>;
 
 /// A JSON document that the page reads. `web/data/documents.d.ts` defines the contents.
@@ -24,8 +25,8 @@ pub enum Document {
     Backups,
 }
 
-/// Supplies the clusters that a console shows. The arguments `cluster` and `endpoint` come from the browser, so an implementation must
-/// accept only values that it has itself listed in a [`Document`].
+/// Supplies the clusters that a console shows. The arguments `cluster` and `endpoint` come from the browser, so an
+/// implementation must accept only values that it has itself listed in a [`Document`].
 pub trait ConsoleSource: Send + Sync {
     /// Returns a JSON document for `cluster`. For [`Document::Clusters`], `cluster` is empty.
     fn document<'a>(&'a self, document: Document, cluster: &'a str) -> SourceResult<'a, Value>;

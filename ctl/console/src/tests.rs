@@ -1,4 +1,5 @@
-//! Tests of the HTTP interface with a fake `ConsoleSource` that records requests. `tests/*.js` test the page with real members.
+//! Tests of the HTTP interface with a fake `ConsoleSource` that records requests. `tests/*.js` test the page with real
+//! members.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -103,7 +104,8 @@ async fn foreign_hosts_and_origins_are_refused() {
     let refused: [&[(&str, &str)]; 8] = [
         &[],
         &[HOST, ("host", "site.example")],
-        // In a DNS rebinding attack, the Origin header matches the Host header, so the host name itself must be refused.
+        // In a DNS rebinding attack, the Origin header matches the Host header, so the host name itself must be
+        // refused.
         &[("host", "site.example:4000"), ("origin", "http://site.example:4000")],
         &[("host", "localhost.site.example:4000")],
         &[("host", "localhost:4000@site.example")],

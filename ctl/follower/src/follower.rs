@@ -28,8 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// In standby, the follower reads its own cluster's role this many times between two inspections of the source.
 const STANDBY_POLLS: u32 = 10;
 const STANDBY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long this follower observes another follower's upload. It starts its own upload only if the other upload makes no progress in
-/// that time.
+/// How long this follower observes another follower's upload. It starts its own upload only if the other upload makes
+/// no progress in that time.
 const UPLOAD_OBSERVATION: Duration = Duration::from_secs(3);
 /// The time that the user has to react to the warning that newer data is about to be discarded.
 const DISCARD_DELAY: Duration = Duration::from_secs(10);
@@ -91,8 +91,8 @@ impl Follower {
         Follower { source, source_name, config, client: OnceCell::new(), policy, delay, progress }
     }
 
-    /// Follows the source. Unless `keeps_running` is set, this function returns at the first error that requires an administrator's
-    /// action.
+    /// Follows the source. Unless `keeps_running` is set, this function returns at the first error that requires an
+    /// administrator's action.
     pub async fn run(&self, keeps_running: bool) -> FollowError {
         let (mut previous, mut pause) = (None, POLL_INTERVAL);
         loop {
@@ -100,8 +100,8 @@ impl Follower {
             let earlier = std::mem::replace(&mut previous, result.as_ref().err().map(|error| error.reason));
             match result {
                 Ok(()) => pause = POLL_INTERVAL,
-                // Do not report the first error. The statuses of the two clusters are read at different times, so a switchover can
-                // cause one spurious error.
+                // Do not report the first error. The statuses of the two clusters are read at different times, so a
+                // switchover can cause one spurious error.
                 Err(_) if earlier.is_none() => {}
                 Err(error) => {
                     self.report(&error).await;
@@ -179,8 +179,8 @@ impl Follower {
 
     async fn stand_by(&self, client: &Client, replica: &ReplicaStatus) -> Result<(), FollowError> {
         self.progress.standby();
-        // Skip the wait if this cluster is fenced (demoted for a switchover), because the follower must then detect the source's
-        // promotion at once.
+        // Skip the wait if this cluster is fenced (demoted for a switchover), because the follower must then detect the
+        // source's promotion at once.
         for _ in (0..STANDBY_POLLS).filter(|_| replica.role() != Role::Fenced) {
             sleep(STANDBY_POLL_INTERVAL).await;
             if replica_status(client).await.map_err(|error| FollowError::of_replica(&error))?.role != replica.role {
@@ -242,7 +242,8 @@ impl Follower {
             }
         }
         let copy = source.copy(id, self.seed_before_us()).await?;
-        // Read the source's log during the upload, because a busy source may discard those entries before the upload ends.
+        // Read the source's log during the upload, because a busy source may discard those entries before the upload
+        // ends.
         let position = ReplicaPosition { index: copy.mark.index, term: copy.mark.term };
         let stream = self.stream(client, id, PendingLog::after(position, copy.mark.data_hash));
         let applying = async {

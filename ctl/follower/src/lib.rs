@@ -1,7 +1,8 @@
 //! Keeps a replica cluster current, and moves the primary role between clusters.
 //!
-//! Members contain no client code, so a separate follower process reads the source and calls the replica's `Replica` service. The
-//! replica stores all state and checks every step. A follower or a command can therefore be killed, repeated or run twice at once.
+//! Members contain no client code, so a separate follower process reads the source and calls the replica's `Replica`
+//! service. The replica stores all state and checks every step. A follower or a command can therefore be killed,
+//! repeated or run twice at once.
 //!
 //! `--reseed` covers only a gap in the log. After a divergence or a restore of the source, the
 //! replica may be the better copy, so the user must name its revision to replace it.

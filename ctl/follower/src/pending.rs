@@ -16,8 +16,8 @@ pub(crate) struct PendingLog {
     /// The replica's position in the source's log. The buffered entries follow this position without a gap.
     position: ReplicaPosition,
     entries: VecDeque<CommittedEntry>,
-    /// The log marks from `position` to the last buffered entry, in ascending order. A mark records the source's data hash and commit
-    /// time at one log entry.
+    /// The log marks from `position` to the last buffered entry, in ascending order. A mark records the source's data
+    /// hash and commit time at one log entry.
     marks: VecDeque<LogMark>,
     bytes: usize,
     /// The last index whose data hash is known, and that hash.
@@ -28,7 +28,8 @@ pub(crate) struct PendingLog {
 pub(crate) struct LogBatch {
     pub after: ReplicaPosition,
     pub entries: Vec<CommittedEntry>,
-    /// The last log mark in the batch. The mark's data hash covers all earlier entries, so the replica needs no other mark.
+    /// The last log mark in the batch. The mark's data hash covers all earlier entries, so the replica needs no other
+    /// mark.
     pub mark: Option<LogMark>,
 }
 
@@ -57,16 +58,16 @@ impl PendingLog {
         self.entries.is_empty()
     }
 
-    /// Whether the buffer is full. A delayed follower can apply entries only up to a log mark, which records their commit time. The
-    /// buffer therefore does not count as full until it contains a mark.
+    /// Whether the buffer is full. A delayed follower can apply entries only up to a log mark, which records their
+    /// commit time. The buffer therefore does not count as full until it contains a mark.
     pub fn is_full(&self) -> bool {
         self.bytes >= BUFFER_BYTES && self.marks.back().is_some_and(|mark| mark.index > self.position.index)
     }
 
     /// Appends the entries and log marks received from the source, skipping duplicates.
     pub fn push(&mut self, entries: Vec<CommittedEntry>, marks: &[LogMark]) -> Result<(), FollowError> {
-        // A source whose volumes were rolled back can reach the same index and term with different entries. Compare the data hashes so
-        // that those entries are never applied to the replica.
+        // A source whose volumes were rolled back can reach the same index and term with different entries. Compare the
+        // data hashes so that those entries are never applied to the replica.
         let (index, hash) = self.last_hash;
         // An archiver of release 0.3 stores 0 in place of the hash.
         if hash != 0 && marks.iter().any(|mark| mark.index == index && ![0, hash].contains(&mark.data_hash)) {
@@ -101,8 +102,8 @@ impl PendingLog {
         Ok(())
     }
 
-    /// Returns the next batch of entries. If `committed_by_us` (a time in microseconds) is set, the batch contains only entries that
-    /// are known to have been committed by that time.
+    /// Returns the next batch of entries. If `committed_by_us` (a time in microseconds) is set, the batch contains only
+    /// entries that are known to have been committed by that time.
     pub fn next_batch(&self, committed_by_us: Option<u64>) -> LogBatch {
         let last_mark = |count: usize| count.checked_sub(1).map(|last| self.marks[last]);
         let released = committed_by_us.map_or(u64::MAX, |time_us| {

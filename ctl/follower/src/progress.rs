@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use crate::failure::FollowError;
 
-/// The follower omits the source's status from its report once that status is older than this, because the operator uses the status to
-/// decide on a demotion.
+/// The follower omits the source's status from its report once that status is older than this, because the operator
+/// uses the status to decide on a demotion.
 const SOURCE_AGE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize)]
@@ -53,8 +53,8 @@ pub struct SourceSummary {
     /// The cluster that the source itself follows, or 0.
     source_cluster_id: u64,
     predecessor_cluster_id: u64,
-    /// The source's own lag as a replica, but at least its delay. A delayed replica of an idle primary has no lag, but it would hold
-    /// back the demotion of a switchover, and no cluster would accept writes meanwhile.
+    /// The source's own lag as a replica, but at least its delay. A delayed replica of an idle primary has no lag, but
+    /// it would hold back the demotion of a switchover, and no cluster would accept writes meanwhile.
     lag_ms: Option<u64>,
     halted: bool,
     #[serde(skip)]

@@ -15,8 +15,8 @@ use crate::service::{Refusal, ReplicaCall, replica_status};
 /// The polling interval of a promotion. It is short because writes are paused while the promotion waits.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Demotes the primary. `status` is a status that the cluster reported earlier. The cluster refuses the call if it has been demoted and
-/// made the primary again since that report.
+/// Demotes the primary. `status` is a status that the cluster reported earlier. The cluster refuses the call if it has
+/// been demoted and made the primary again since that report.
 pub async fn demote(
     primary: &Client,
     status: &ReplicaStatus,
@@ -28,11 +28,11 @@ pub async fn demote(
     ReplicaCall::Demote(request).status_after(primary).await
 }
 
-/// Waits until the replica has every write of its demoted source, and then promotes the replica. This function never falls back to a
-/// failover.
+/// Waits until the replica has every write of its demoted source, and then promotes the replica. This function never
+/// falls back to a failover.
 pub async fn promote(replica: &Client, token: Option<&str>, limit: Duration) -> Result<ReplicaStatus> {
-    // Try an explicit token immediately, so that a wrong token fails fast. After that, poll the status instead of retrying, which keeps
-    // refusals out of the log.
+    // Try an explicit token immediately, so that a wrong token fails fast. After that, poll the status instead of
+    // retrying, which keeps refusals out of the log.
     let (started, mut untried) = (Instant::now(), token.map(str::trim));
     loop {
         let token = if let Some(token) = untried.take() {

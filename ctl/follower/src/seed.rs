@@ -16,8 +16,8 @@ const PART_BYTES: usize = 1 << 20;
 /// The timeout for installing the copy. It is long because the installation builds the whole state in one step.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Uploads the chunks of a checkpoint to the replica and installs them. `reseed` permits the checkpoint to replace the replica's
-/// existing data. If the upload fails, the replica keeps its existing data.
+/// Uploads the chunks of a checkpoint to the replica and installs them. `reseed` permits the checkpoint to replace the
+/// replica's existing data. If the upload fails, the replica keeps its existing data.
 pub async fn upload_seed(
     replica: &Client,
     source: ReplicaSource,

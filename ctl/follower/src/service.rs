@@ -12,7 +12,8 @@ use quorate_proto::quorate::v1::{
 };
 use tonic::{Response, Status};
 
-/// The time limit for one call by a follower, including retries. It is short, so that the follower reports an outage promptly.
+/// The time limit for one call by a follower, including retries. It is short, so that the follower reports an outage
+/// promptly.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -49,14 +50,16 @@ impl Refusal {
 }
 
 impl ReplicaCall {
-    /// Retries the call until the client's timeout. The error has [`Outcome::Unknown`] if an attempt may have taken effect.
+    /// Retries the call until the client's timeout. The error has [`Outcome::Unknown`] if an attempt may have taken
+    /// effect.
     pub async fn send(&self, client: &Client) -> Result<ReplicaResponse> {
         let attempt = |connection| self.clone().attempt(connection);
         if matches!(self, ReplicaCall::Status(_)) {
             return Box::pin(client.call_read(attempt)).await;
         }
         match Box::pin(client.call_write(attempt)).await {
-            // Retry a call whose outcome is unknown. Every call is idempotent, so the response to the retry determines the outcome.
+            // Retry a call whose outcome is unknown. Every call is idempotent, so the response to the retry determines
+            // the outcome.
             Err(first) if first.outcome() == Outcome::Unknown => {
                 let repeated = Box::pin(client.call_read(attempt)).await;
                 repeated.map_err(|second| if Refusal::of(&second).is_some() { second } else { first })

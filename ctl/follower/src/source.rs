@@ -18,7 +18,8 @@ use crate::site::InspectedSource;
 
 #[derive(Debug)]
 pub enum LogSource {
-    /// A running cluster, with an optional backup repository that supplies the log entries that the cluster has discarded.
+    /// A running cluster, with an optional backup repository that supplies the log entries that the cluster has
+    /// discarded.
     Cluster(Box<SourceCluster>, Option<Repository>),
     /// A log archive as the only source, with the history that `--history` selects.
     Archive(Repository, Option<HistoryId>),
@@ -45,9 +46,9 @@ fn source_of(HistoryId { dataset_id, incarnation, cluster_id }: HistoryId) -> Re
     ReplicaSource { kind: Kind::Quorate.into(), cluster_id, incarnation, dataset_id }
 }
 
-/// Whether the backup history `found` has replaced the history `followed` through a restore, a failover or the loss of all data.
-/// Returns false for the history of an unrelated cluster. Such a cluster may be the source's successor, or the address may be
-/// misconfigured, and neither case should halt the replica.
+/// Whether the backup history `found` has replaced the history `followed` through a restore, a failover or the loss of
+/// all data. Returns false for the history of an unrelated cluster. Such a cluster may be the source's successor, or
+/// the address may be misconfigured, and neither case should halt the replica.
 pub(crate) fn is_restored(followed: HistoryId, found: HistoryId) -> bool {
     found != followed
         && (found.cluster_id == followed.cluster_id
@@ -68,15 +69,15 @@ impl SourceCluster {
     }
 }
 
-/// Returns the name under which a replica displays its source. Endpoint URLs are safe to display, because they cannot contain
-/// credentials.
+/// Returns the name under which a replica displays its source. Endpoint URLs are safe to display, because they cannot
+/// contain credentials.
 pub fn display_name(config: &ClientConfig) -> String {
     config.urls().unwrap_or_default().join(",")
 }
 
 impl LogSource {
-    /// Reads the source's identity and role without changing anything. If the source is a log archive, the initial copy uses a base
-    /// snapshot that was taken no later than `seed_before_us`.
+    /// Reads the source's identity and role without changing anything. If the source is a log archive, the initial copy
+    /// uses a base snapshot that was taken no later than `seed_before_us`.
     pub(crate) async fn inspect(
         &self,
         replica: &ReplicaStatus,
@@ -100,8 +101,8 @@ impl LogSource {
         }
     }
 
-    /// Returns the source identity for the replica to record. It can differ from `inspected`, because a cluster receives its dataset ID
-    /// only when its log is first read.
+    /// Returns the source identity for the replica to record. It can differ from `inspected`, because a cluster
+    /// receives its dataset ID only when its log is first read.
     pub(crate) async fn final_identity(&self, inspected: ReplicaSource) -> Result<ReplicaSource, FollowError> {
         match self {
             LogSource::Cluster(cluster, _) => Ok(source_of(cluster.log.survey().await?.0)),
@@ -147,8 +148,8 @@ async fn usable_base(
     Ok(base)
 }
 
-/// Returns the newest backup history in the repository that has replaced `followed` through a restore. Returns `followed` if no history
-/// has replaced it, or if `is_pinned` is set.
+/// Returns the newest backup history in the repository that has replaced `followed` through a restore. Returns
+/// `followed` if no history has replaced it, or if `is_pinned` is set.
 pub(crate) async fn newest_successor(
     repository: &Repository,
     followed: HistoryId,

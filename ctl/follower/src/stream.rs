@@ -1,8 +1,8 @@
 //! Copies the source's log to the replica.
 //!
-//! A reader fetches entries from the source into a buffer while an applier sends them to the replica, so a slow link adds latency but
-//! does not limit throughput. Each task retries its own failures and keeps the buffer, because the buffer of a delayed follower can
-//! hold entries that the source has already discarded.
+//! A reader fetches entries from the source into a buffer while an applier sends them to the replica, so a slow link
+//! adds latency but does not limit throughput. Each task retries its own failures and keeps the buffer, because the
+//! buffer of a delayed follower can hold entries that the source has already discarded.
 //!
 //! The reader polls `ReadLog`. Each call is a linearizable read, which bounds the lag without
 //! trusting the source's clock.
@@ -29,14 +29,14 @@ use crate::progress::FollowerProgress;
 use crate::service::{Refusal, ReplicaCall, identity, replica_status};
 use crate::source::{LogSource, SourceCluster, history_of, is_restored, newest_successor};
 
-/// The interval at which the follower sends heartbeats to an idle replica. The replica's reported lag and its watches depend on these
-/// heartbeats.
+/// The interval at which the follower sends heartbeats to an idle replica. The replica's reported lag and its watches
+/// depend on these heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which all members of the source are polled. The poll finds the leader, and makes every member retain its recent
-/// entries.
+/// The interval at which all members of the source are polled. The poll finds the leader, and makes every member retain
+/// its recent entries.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 /// The time limit for receiving each message of the log stream. Keepalive pings detect a dead member sooner.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,13 +69,14 @@ struct StreamState {
     has_contact: bool,
     /// The reader's current failure.
     problem: Option<FollowError>,
-    /// Set once the reader has failed permanently. The replica records this halt state after it has applied all buffered entries.
+    /// Set once the reader has failed permanently. The replica records this halt state after it has applied all
+    /// buffered entries.
     ending: Option<Halt>,
 }
 
 impl StreamState {
-    /// Updates the clock offset bounds, given that the source's clock showed `source_us` between the local times `asked_us` and
-    /// `answered_us`.
+    /// Updates the clock offset bounds, given that the source's clock showed `source_us` between the local times
+    /// `asked_us` and `answered_us`.
     fn compare_clocks(&mut self, asked_us: u64, source_us: u64, answered_us: u64) {
         let offset = |local_us: u64| local_us.wrapping_sub(source_us).cast_signed();
         self.clock_offset_us = (offset(asked_us), offset(answered_us));
@@ -101,7 +102,8 @@ impl<'a> LogStream<'a> {
         LogStream { replica, id, timing, progress, state, received: Notify::new() }
     }
 
-    /// Runs `applying` while the reader fills the buffer. The last step of `applying` must be a call to [`LogStream::apply`].
+    /// Runs `applying` while the reader fills the buffer. The last step of `applying` must be a call to
+    /// [`LogStream::apply`].
     pub async fn read_during<T>(&self, source: &LogSource, applying: impl Future<Output = T>) -> T {
         let reading = async {
             let (error, halt) = match source {
@@ -157,7 +159,8 @@ impl<'a> LogStream<'a> {
             let started = Instant::now();
             let mut result = Ok(());
             if previous.is_some() || surveyed.is_none_or(|at| at.elapsed() >= SURVEY_INTERVAL) {
-                // Treat a gap as final only after all members have been queried, because a slow member may have the entries.
+                // Treat a gap as final only after all members have been queried, because a slow member may have the
+                // entries.
                 match self.survey(cluster, previous == Some(FollowReason::LogGap)).await {
                     Ok(found) if found != followed => return changed(followed, found),
                     found => result = found.map(drop),
@@ -195,8 +198,8 @@ impl<'a> LogStream<'a> {
         let asked_us = unix_us();
         let (history, mark) = if is_full { cluster.log.full_survey().await } else { cluster.log.survey().await }?;
         let mut state = locked(&self.state);
-        // This estimate of the clock offset is imprecise, because the poll includes logins and the wait for slow members. Use the
-        // estimate only until a log read has measured the offset.
+        // This estimate of the clock offset is imprecise, because the poll includes logins and the wait for slow
+        // members. Use the estimate only until a log read has measured the offset.
         if state.clock_offset_us == (0, 0) {
             state.compare_clocks(asked_us, mark.complete_us, unix_us());
         }
@@ -223,8 +226,8 @@ impl<'a> LogStream<'a> {
         };
         let after = LogMark { index, term, ..LogMark::default() };
         let flow = cluster.log.read_entries(history_of(self.id), after, MESSAGE_TIMEOUT, receive).await?;
-        // Measure the clock offset. In a complete response, the last log mark carries the time at which the source member received the
-        // request.
+        // Measure the clock offset. In a complete response, the last log mark carries the time at which the source
+        // member received the request.
         if let Some(answered_us) = answered_us.filter(|_| flow.is_continue()) {
             locked(&self.state).compare_clocks(asked_us, source_us, answered_us);
         }
@@ -274,8 +277,8 @@ impl<'a> LogStream<'a> {
     /// Returns the next apply request for the replica, and the reader failure that the request reports, if any.
     fn next_request(&self) -> (ReplicaApplyRequest, Option<FollowError>) {
         let state = locked(&self.state);
-        // Use the upper bound of the clock offset for the delay, so that no entry is applied early. Use the lower bound for the lag, so
-        // that the lag is never understated.
+        // Use the upper bound of the clock offset for the delay, so that no entry is applied early. Use the lower bound
+        // for the lag, so that the lag is never understated.
         let (offset_min_us, offset_max_us) = state.clock_offset_us;
         let delay_us = u64::try_from(self.timing.delay.as_micros()).unwrap_or(u64::MAX);
         let due_us = unix_us().saturating_add_signed(-offset_max_us).saturating_sub(delay_us);
@@ -296,8 +299,8 @@ impl<'a> LogStream<'a> {
         (request, state.problem.clone())
     }
 
-    /// Shows in the replica's status why it has refused a request, and how far the source is ahead. The report carries no entries, so
-    /// a replica that is out of space accepts it.
+    /// Shows in the replica's status why it has refused a request, and how far the source is ahead. The report carries
+    /// no entries, so a replica that is out of space accepts it.
     async fn report(&self, error: &FollowError, source_revision: i64) {
         let replica = self.replica.with_timeout(REPORT_TIMEOUT);
         // Read the position again, because the replica may have applied a part of the refused request.
@@ -316,8 +319,8 @@ impl<'a> LogStream<'a> {
         let _ = ReplicaCall::Apply(report).send(&replica).await;
     }
 
-    /// Applies buffered entries to the replica as they arrive. Returns `Ok` if the replica's role, source or position has changed, in
-    /// which case the caller must choose its next step again.
+    /// Applies buffered entries to the replica as they arrive. Returns `Ok` if the replica's role, source or position
+    /// has changed, in which case the caller must choose its next step again.
     pub async fn apply(&self) -> Result<(), FollowError> {
         let (mut sent, mut has_failed) = (Instant::now(), false);
         loop {

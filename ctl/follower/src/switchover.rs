@@ -97,10 +97,11 @@ async fn attach(cluster: &Client, primary: &ReplicaStatus, source_name: String) 
 }
 
 impl Switchover {
-    /// Demotes the source and promotes the successor. Returns how long writes were paused, or `None` if an earlier run demoted the
-    /// source. After a failure, the source remains the primary if both clusters are reachable.
+    /// Demotes the source and promotes the successor. Returns how long writes were paused, or `None` if an earlier run
+    /// demoted the source. After a failure, the source remains the primary if both clusters are reachable.
     async fn hand_over(&self, old: &ReplicaStatus, new: &ReplicaStatus) -> Result<Option<Duration>> {
-        // This command copies the log itself, so it does not need a running follower and is not affected by a follower's `--delay`.
+        // This command copies the log itself, so it does not need a running follower and is not affected by a
+        // follower's `--delay`.
         let progress = FollowerProgress::new(Duration::ZERO);
         let timing = StreamTiming { delay: Duration::ZERO, poll_interval: RETRY_INTERVAL };
         let stream = LogStream::new(
@@ -173,8 +174,8 @@ impl Switchover {
         Ok(Some(paused.elapsed()))
     }
 
-    /// Makes the source the primary again if it was demoted in favor of the successor. The successor first declines the switchover
-    /// token, so that the two clusters never both accept writes.
+    /// Makes the source the primary again if it was demoted in favor of the successor. The successor first declines the
+    /// switchover token, so that the two clusters never both accept writes.
     async fn cancel(&self, successor: &ReplicaStatus) -> Result<()> {
         let old = replica_status(&self.source).await?;
         match old.role() {

@@ -46,8 +46,8 @@ pub enum MoveAction {
     Remove(EtcdMark),
     /// Under a fence: revive etcd's leases, wait for its clients to leave, and copy the users.
     PrepareEtcd,
-    /// Copy the changes to users that can end this process's login to etcd. It always follows a new fence, and another process lifts
-    /// that fence only after it has seen these changes too.
+    /// Copy the changes to users that can end this process's login to etcd. It always follows a new fence, and another
+    /// process lifts that fence only after it has seen these changes too.
     CopyLogins,
     /// Disarm etcd's NOSPACE alarms. It follows the removal of the fences, because etcd 3.5 would stop enforcing them.
     DisarmNoSpace,
@@ -69,7 +69,8 @@ pub enum MoveAction {
     Switch(ClusterKind),
 }
 
-/// What one process has done or may have done. The process sends a copy to its guard before each action, so that the guard can recover.
+/// What one process has done or may have done. The process sends a copy to its guard before each action, so that the
+/// guard can recover.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct MoveAttempt {
@@ -111,8 +112,8 @@ impl MoveAttempt {
         MoveAttempt { next_number: random, ..MoveAttempt::default() }
     }
 
-    /// Returns the attempt that recovery continues. If the process `is_frozen`, it can still continue, so recovery assumes that it
-    /// requests the promotion.
+    /// Returns the attempt that recovery continues. If the process `is_frozen`, it can still continue, so recovery
+    /// assumes that it requests the promotion.
     #[must_use]
     pub fn for_recovery(self, random: u64, is_frozen: bool) -> MoveAttempt {
         MoveAttempt {
@@ -134,7 +135,8 @@ impl MoveAttempt {
         self.is_pausing() || self.claim.is_some()
     }
 
-    /// Whether the next decision can depend on etcd. After a move it must not, because the switch command may stop etcd.
+    /// Whether the next decision can depend on etcd. After a move it must not, because the switch command may stop
+    /// etcd.
     pub fn depends_on_etcd(&self) -> bool {
         !self.has_promoted && self.switched_to.is_none()
     }

@@ -1,7 +1,8 @@
 //! The observed state of etcd, and the marks that migrations leave on it.
 //!
-//! From its cutover until a move back, the primary's site has at least one mark on etcd. No cluster begins to follow a marked etcd, and
-//! no cluster takes over from an etcd with another cluster's mark. Each mark is unique, so a late request cannot remove a newer one.
+//! From its cutover until a move back, the primary's site has at least one mark on etcd. No cluster begins to follow a
+//! marked etcd, and no cluster takes over from an etcd with another cluster's mark. Each mark is unique, so a late
+//! request cannot remove a newer one.
 //!
 //! The fence is a CORRUPT alarm, because NOSPACE allows deletions and lease expiry, and changing
 //! users could lock the owner out. Its member ID encodes the target and the attempt, so a process
@@ -9,7 +10,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The upper 24 bits of the member ID in a fence's alarm: "QRT" in ASCII. They are followed by the mark's owner and number.
+/// The upper 24 bits of the member ID in a fence's alarm: "QRT" in ASCII. They are followed by the mark's owner and
+/// number.
 const FENCE_PREFIX: u64 = 0x51_52_54;
 const CLAIM_PREFIX: &str = "quorate-sync-";
 const FIELD_BITS: u32 = 20;
@@ -17,11 +19,11 @@ const FIELD_MASK: u64 = (1 << FIELD_BITS) - 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MarkKind {
-    /// A CORRUPT alarm for a member ID that no member has. It stops writes, compactions, lease grants and lease expiry. It does not stop
-    /// reads, watches, lease renewals or changes to users.
+    /// A CORRUPT alarm for a member ID that no member has. It stops writes, compactions, lease grants and lease expiry.
+    /// It does not stop reads, watches, lease renewals or changes to users.
     Fence,
-    /// A role without permissions, which shows that a cluster replays its writes to this etcd. Unlike a key or a lease, a role uses no
-    /// revision, does not expire, and can be added under a fence.
+    /// A role without permissions, which shows that a cluster replays its writes to this etcd. Unlike a key or a lease,
+    /// a role uses no revision, does not expire, and can be added under a fence.
     Claim,
 }
 
@@ -76,7 +78,8 @@ pub struct EtcdSite {
     pub corrupt_member: Option<u64>,
     /// Whether etcd has the NOSPACE alarm.
     pub is_full: bool,
-    /// Whether the replay lease exists. The process that writes to etcd renews it. Release 0.4 takes this lease, but makes no claim.
+    /// Whether the replay lease exists. The process that writes to etcd renews it. Release 0.4 takes this lease, but
+    /// makes no claim.
     pub has_replayer: bool,
 }
 

@@ -1,7 +1,8 @@
 //! Decides how the primary role moves between etcd and Quorate clusters, and what to advise when it cannot move.
 //!
-//! A command observes both sides, asks this crate for its next step, executes the step and observes again. Observations can be
-//! outdated when the step executes, so every step is either conditional in Quorate's log or names one mark on etcd.
+//! A command observes both sides, asks this crate for its next step, executes the step and observes again. Observations
+//! can be outdated when the step executes, so every step is either conditional in Quorate's log or names one mark on
+//! etcd.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! Decides the next step of every command that involves etcd.
 //!
-//! Each direction has one commit point in Quorate's log. A move to Quorate commits when the replica is promoted, and a move back commits
-//! when the demoted cluster becomes a replica of etcd. Recovery undoes a move that has not committed, and completes one that has.
+//! Each direction has one commit point in Quorate's log. A move to Quorate commits when the replica is promoted, and a
+//! move back commits when the demoted cluster becomes a replica of etcd. Recovery undoes a move that has not committed,
+//! and completes one that has.
 
 use crate::attempt::MoveAction::{self, *};
 use crate::attempt::{ClusterKind, MoveAttempt};
@@ -24,7 +25,8 @@ pub enum MoveCommand {
         policy: FollowPolicy,
         has_stale_marks: bool,
     },
-    /// Undoes or completes the attempt of a command that has failed, was killed or is frozen. The cluster may be unreachable.
+    /// Undoes or completes the attempt of a command that has failed, was killed or is frozen. The cluster may be
+    /// unreachable.
     Recover,
 }
 
@@ -164,7 +166,8 @@ pub fn unrecovered(attempt: &MoveAttempt) -> Obstacle {
     }
 }
 
-/// If an unfinished move leaves neither side accepting writes, describes that state. Every command prints it when it ends.
+/// If an unfinished move leaves neither side accepting writes, describes that state. Every command prints it when it
+/// ends.
 pub fn standstill(seen: &MoveObservation) -> Option<Obstacle> {
     let cluster = seen.cluster.as_ref()?;
     let marks = seen.etcd.as_ref().map_or(&[][..], |etcd| &etcd.marks);
@@ -221,7 +224,8 @@ fn removals(etcd: &EtcdSite, selects: impl Fn(EtcdMark) -> bool) -> Vec<MoveActi
     of(MarkKind::Fence).chain(release.then_some(ReleaseReplayLease)).chain(of(MarkKind::Claim)).collect()
 }
 
-/// Completes a committed move back while Quorate is unreachable. Without Quorate, only the process's own claim is known to be obsolete.
+/// Completes a committed move back while Quorate is unreachable. Without Quorate, only the process's own claim is known
+/// to be obsolete.
 fn finish_back_alone(etcd: &EtcdSite, attempt: &MoveAttempt) -> Decision {
     match etcd.marks[..] {
         [] => switch_to(ClusterKind::Etcd, attempt),
@@ -238,7 +242,8 @@ fn recover_etcd(etcd: &EtcdSite, attempt: &MoveAttempt) -> Decision {
         (Some(_), ..) if !attempt.is_promoting => done(MoveEnd::Serving(ClusterKind::Etcd)),
         // Add a fence even if there is one, because a request to remove that one may be in flight.
         (None, Some(claim), None) => act([Add(EtcdMark::new(MarkKind::Fence, claim.owner(), attempt.next_number))]),
-        // The claim was removed while the fence was being added. Another process has taken over, or has opened etcd for clients.
+        // The claim was removed while the fence was being added. Another process has taken over, or has opened etcd for
+        // clients.
         (None, None, Some(fence)) => act([Remove(fence)]),
         _ if attempt.is_pausing() => Err(cluster_unreachable()),
         (_, Some(_), _) => done(MoveEnd::Fenced),
@@ -308,7 +313,8 @@ impl Sides<'_> {
         EtcdMark::new(kind, self.cluster.id.cluster_id, self.attempt.next_number)
     }
 
-    /// Opens etcd, which this cluster follows. The marks were observed before the cancellation, so none belongs to a later cutover.
+    /// Opens etcd, which this cluster follows. The marks were observed before the cancellation, so none belongs to a
+    /// later cutover.
     fn open_etcd(&self) -> Decision {
         act([CancelCutovers].into_iter().chain(removals(self.etcd, |mark| self.owns(mark))))
     }
@@ -384,7 +390,8 @@ impl Sides<'_> {
         }
     }
 
-    /// Decides how etcd is kept in step with the cluster. Returns `None` if this or another process is ready to write to etcd.
+    /// Decides how etcd is kept in step with the cluster. Returns `None` if this or another process is ready to write
+    /// to etcd.
     fn prepare_replay(&self) -> Result<Option<Vec<MoveAction>>, Obstacle> {
         let (etcd, attempt) = (self.etcd, self.attempt);
         let refuse = |cause, advice: &[Advice]| Err(Obstacle::new(Failed, cause, advice));

@@ -23,7 +23,8 @@ pub enum FollowReason {
     Failed,
 }
 
-/// A command that a message recommends. Unless stated otherwise, it takes the same two sides as the command that printed the message.
+/// A command that a message recommends. Unless stated otherwise, it takes the same two sides as the command that
+/// printed the message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advice {
     Migrate,

@@ -1,6 +1,7 @@
 //! Decides the next step of a follower, a switchover and a failover between Quorate clusters.
 //!
-//! These commands keep no state, so each can resume after an interruption at any point. The members validate every step again.
+//! These commands keep no state, so each can resume after an interruption at any point. The members validate every step
+//! again.
 
 use crate::obstacle::FollowReason::{
     self, Diverged, Failed, InvalidConfiguration, LogGap, SourceChanged, TargetNotEmpty,
@@ -60,8 +61,8 @@ pub fn halt_obstacle(reason: FollowReason, cause: &str, revision: i64) -> Obstac
     }
 }
 
-/// The obstacle for a cluster that cannot follow the source without losing data. `cause` is the cluster's refusal. The advice never
-/// erases the newer of two copies.
+/// The obstacle for a cluster that cannot follow the source without losing data. `cause` is the cluster's refusal. The
+/// advice never erases the newer of two copies.
 pub fn attach_obstacle(own: &SiteState, source: &SourceState, cause: &str) -> Obstacle {
     let is_replica = own.role == SiteRole::Replica;
     let reason = if is_replica { SourceChanged } else { TargetNotEmpty };
@@ -96,8 +97,8 @@ pub fn attach_obstacle(own: &SiteState, source: &SourceState, cause: &str) -> Ob
     }
 }
 
-/// The warning for a user who has agreed to replace newer data with older data. That is right after a rehearsed failover, but it is also
-/// what happens if the two clusters are mixed up.
+/// The warning for a user who has agreed to replace newer data with older data. That is right after a rehearsed
+/// failover, but it is also what happens if the two clusters are mixed up.
 pub fn discard_warning(own: &SiteState, source: &SourceState) -> Option<String> {
     own.id.supersedes(source.id).then(|| {
         format!(
@@ -144,15 +145,16 @@ pub fn follow_step(own: &SiteState, source: &SourceState, policy: FollowPolicy) 
     }
     let is_attached = own.follows(source.id);
     let is_seeded = own.is_seeded && is_attached;
-    // Reject a source that is itself a replica. The exception is a source that was demoted while this replica was following it, because
-    // this replica may still need the log up to the demotion.
+    // Reject a source that is itself a replica. The exception is a source that was demoted while this replica was
+    // following it, because this replica may still need the log up to the demotion.
     if source_role == SiteRole::Replica && (!is_seeded || !own.token.is_empty()) {
         return misconfigured(format!(
             "the source is itself a replica of cluster {upstream:x}: follow the primary instead"
         ));
     }
     if !is_seeded {
-        // This cluster may rejoin a source that took over from it in a switchover, even if that source has since been demoted too.
+        // This cluster may rejoin a source that took over from it in a switchover, even if that source has since been
+        // demoted too.
         let can_rejoin = source.cluster.as_ref().is_some_and(|cluster| cluster.has_succeeded(own));
         return Ok(match source_role {
             _ if is_attached => FollowStep::Seed { reseed: false },
@@ -210,8 +212,8 @@ pub fn switchover_step(source: &SiteState, successor: &SiteState, cancel: bool) 
         _ if !successor.is_seeded => refuse("the replica has no copy of the data yet".to_owned(), &[Advice::Follow]),
         _ => Ok(SwitchoverStep::HandOver),
     };
-    // Allow the cancellation even if the successor can no longer take over, for example because it has diverged. Such a successor can
-    // still decline the token.
+    // Allow the cancellation even if the successor can no longer take over, for example because it has diverged. Such a
+    // successor can still decline the token.
     match step {
         _ if !cancel || (step.is_err() && source.role != Demoted) => step,
         _ if successor.role == Primary => {

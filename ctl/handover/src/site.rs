@@ -25,7 +25,8 @@ impl SourceId {
         self.dataset_id != 0 && self.dataset_id == other.dataset_id
     }
 
-    /// Whether this history has replaced `other` in a failover or a restore. A copy of `other` must then not replace its data.
+    /// Whether this history has replaced `other` in a failover or a restore. A copy of `other` must then not replace
+    /// its data.
     pub fn supersedes(self, other: SourceId) -> bool {
         self.shares_data(other) && self.incarnation > other.incarnation
     }

@@ -16,13 +16,13 @@ use crate::migration::MigrationRun;
 use crate::store::{ClusterConnection, Clusters};
 use crate::sync::EtcdSync;
 
-/// The number of revisions by which etcd may be behind when Quorate is demoted. It is small because writes are paused while this
-/// backlog is replayed. After [`CATCH_UP_STEPS`] replay steps, the revisions that arrive during a step are no longer counted, so that a
-/// high write rate cannot block the migration back to etcd.
+/// The number of revisions by which etcd may be behind when Quorate is demoted. It is small because writes are paused
+/// while this backlog is replayed. After [`CATCH_UP_STEPS`] replay steps, the revisions that arrive during a step are
+/// no longer counted, so that a high write rate cannot block the migration back to etcd.
 const BACKLOG_MAX: i64 = 20;
 const CATCH_UP_STEPS: usize = 100;
-/// If the backlog exceeds this many revisions, the user is advised to reduce the write rate. etcd replays one revision at a time, so it
-/// can be slower than Quorate.
+/// If the backlog exceeds this many revisions, the user is advised to reduce the write rate. etcd replays one revision
+/// at a time, so it can be slower than Quorate.
 const BACKLOG_HIGH: i64 = 1_000;
 /// How long the replay continues before the marks on etcd are observed again.
 const REPLAY_TIME: Duration = Duration::from_secs(1);

@@ -47,8 +47,8 @@ pub(crate) async fn check_etcd(etcd: &ClusterConnection) -> Result<StatusRespons
     Ok(member)
 }
 
-/// Fails if it is unsafe to replace an empty primary's data with a copy of etcd's data. The cluster itself would also refuse such a
-/// copy, but by then it would already have stopped accepting writes.
+/// Fails if it is unsafe to replace an empty primary's data with a copy of etcd's data. The cluster itself would also
+/// refuse such a copy, but by then it would already have stopped accepting writes.
 pub(crate) async fn ensure_can_replace(clusters: &Clusters) -> Result<()> {
     let Clusters { etcd, quorate } = clusters;
     let empty = quorate.status().await?;

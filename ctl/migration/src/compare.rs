@@ -14,8 +14,8 @@ const FIRST_PAGE_KEYS: i64 = 100;
 const PAGE_KEYS_MAX: i64 = 10_000;
 const PAGE_BYTES: i64 = 4 << 20;
 
-/// Compares all keys, one page at a time. Each page may be read at a later revision than the previous page, so that writes and
-/// compactions do not disturb the comparison.
+/// Compares all keys, one page at a time. Each page may be read at a later revision than the previous page, so that
+/// writes and compactions do not disturb the comparison.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     /// The first key of the next page, or `None` after the last page.
@@ -52,7 +52,8 @@ impl Comparison {
     }
 }
 
-/// Compares the given keys and the total number of keys in both clusters. The total reveals a key that was deleted in only one cluster.
+/// Compares the given keys and the total number of keys in both clusters. The total reveals a key that was deleted in
+/// only one cluster.
 pub(crate) async fn compare_keys(clusters: &Clusters, revision: i64, keys: Vec<Bytes>) -> Result<()> {
     let count = RangeRequest { key: ZERO, range_end: ZERO, count_only: true, ..RangeRequest::default() };
     let requests = keys.into_iter().map(|key| RangeRequest { key, ..RangeRequest::default() });
@@ -77,7 +78,8 @@ pub(crate) fn diverged(revision: i64, difference: &str) -> FollowError {
     FollowReason::Diverged.error(format!("the clusters differ at revision {revision}: {difference}"))
 }
 
-/// Describes the first difference between two lists that are sorted by key. Values may be secret, so they are never shown.
+/// Describes the first difference between two lists that are sorted by key. Values may be secret, so they are never
+/// shown.
 pub(crate) fn difference(etcd: &[KeyValue], quorate: &[KeyValue]) -> Option<String> {
     let at = (0..etcd.len().max(quorate.len())).find(|&at| etcd.get(at) != quorate.get(at))?;
     let only = |kv: &KeyValue, side| format!("key {} is only in {side}", kv.key.escape_ascii());
@@ -101,7 +103,8 @@ pub(crate) fn difference(etcd: &[KeyValue], quorate: &[KeyValue]) -> Option<Stri
     })
 }
 
-/// Returns the key limit for the next page. It targets [`PAGE_BYTES`], and grows gradually because later values may be larger.
+/// Returns the key limit for the next page. It targets [`PAGE_BYTES`], and grows gradually because later values may be
+/// larger.
 fn next_page_keys(keys: i64, bytes: usize) -> i64 {
     let fitting = keys * PAGE_BYTES / i64::try_from(bytes).unwrap_or(i64::MAX).max(1);
     fitting.clamp(1, (keys * 4).min(PAGE_KEYS_MAX))

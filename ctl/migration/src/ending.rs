@@ -25,7 +25,8 @@ pub(crate) fn describe_recovery(attempt: &MoveAttempt, end: MoveEnd) -> &'static
     }
 }
 
-/// The outcome of the move, and the sentence that describes the clusters. `recovered` is `None` if nothing needed recovery.
+/// The outcome of the move, and the sentence that describes the clusters. `recovered` is `None` if nothing needed
+/// recovery.
 pub(crate) fn ending(attempt: &MoveAttempt, recovered: Option<Result<MoveEnd>>, has_moved: bool) -> (Outcome, String) {
     let outcome = if has_moved { Outcome::Applied } else { Outcome::NotApplied };
     match recovered {

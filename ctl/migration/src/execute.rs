@@ -1,4 +1,5 @@
-//! The loop of every migration command: observe both clusters, ask `quorate_handover` for the next step, and execute it.
+//! The loop of every migration command: observe both clusters, ask `quorate_handover` for the next step, and execute
+//! it.
 
 use std::time::{Duration, Instant};
 
@@ -109,7 +110,8 @@ impl MigrationRun<'_> {
         Ok(None)
     }
 
-    /// The time that remains until a pause of writes must be given up. It does not apply once the commit has been requested.
+    /// The time that remains until a pause of writes must be given up. It does not apply once the commit has been
+    /// requested.
     fn pause_limit(&self) -> PauseLimit {
         let MoveAttempt { is_promoting, is_handing_back, .. } = self.attempt;
         let is_pausing = self.attempt.is_pausing() && !is_promoting && !is_handing_back;
@@ -137,7 +139,8 @@ impl MigrationRun<'_> {
             };
             seen.etcd = observed.await.map_err(|error| failure = Some(error)).ok();
         }
-        // A fence that no promotion has followed is lifted without Quorate, so that an outage of Quorate cannot prolong the pause.
+        // A fence that no promotion has followed is lifted without Quorate, so that an outage of Quorate cannot prolong
+        // the pause.
         if !is_recovery || attempt.cutover_fence.is_none() || attempt.is_promoting {
             let can_do_without =
                 attempt.has_promoted || attempt.has_handed_back || (is_recovery && !attempt.is_pausing());

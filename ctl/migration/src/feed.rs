@@ -19,8 +19,8 @@ use tonic::metadata::MetadataValue;
 
 use crate::store::{ClusterConnection, ClusterKind, Result, SideErrors, ZERO};
 
-/// The size of the read-ahead buffer. Reading ahead keeps a compaction during a long download from removing changes that are still
-/// needed.
+/// The size of the read-ahead buffer. Reading ahead keeps a compaction during a long download from removing changes
+/// that are still needed.
 const BUFFER_BYTES: u32 = 256 << 20;
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_REVISIONS: usize = 1_000;
@@ -41,8 +41,8 @@ impl Revision {
     }
 }
 
-/// Groups the events of a watch response by revision. Every revision changes a key, so the revisions must be consecutive from `first`.
-/// If they are not, returns `Err` with the expected revision and the received revision.
+/// Groups the events of a watch response by revision. Every revision changes a key, so the revisions must be
+/// consecutive from `first`. If they are not, returns `Err` with the expected revision and the received revision.
 fn split(first: i64, events: Vec<Event>) -> Result<Vec<Revision>, (i64, i64)> {
     let mut revisions: Vec<Revision> = Vec::new();
     for event in events {
@@ -59,7 +59,8 @@ fn split(first: i64, events: Vec<Event>) -> Result<Vec<Revision>, (i64, i64)> {
 
 type Buffered = Result<(Revision, OwnedSemaphorePermit)>;
 
-/// Delivers a cluster's changes in revision order. It reads the watch in a background task, and reconnects automatically.
+/// Delivers a cluster's changes in revision order. It reads the watch in a background task, and reconnects
+/// automatically.
 #[derive(Debug)]
 pub(crate) struct ChangeFeed {
     side: ClusterKind,
@@ -85,8 +86,8 @@ impl ChangeFeed {
         self.position
     }
 
-    /// Waits for at most `limit` until [`ChangeFeed::next_batch`] has a result, and returns whether it has one. This method is cancel
-    /// safe.
+    /// Waits for at most `limit` until [`ChangeFeed::next_batch`] has a result, and returns whether it has one. This
+    /// method is cancel safe.
     pub async fn wait(&mut self, limit: Duration) -> bool {
         if self.peeked.is_none() {
             self.peeked = timeout(limit, self.receiver.recv()).await.ok().flatten();
@@ -94,8 +95,8 @@ impl ChangeFeed {
         self.peeked.is_some()
     }
 
-    /// Returns a batch of one or more revisions, none of them above `last`. Call this only if the cluster has a revision above
-    /// [`ChangeFeed::position`].
+    /// Returns a batch of one or more revisions, none of them above `last`. Call this only if the cluster has a
+    /// revision above [`ChangeFeed::position`].
     pub async fn next_batch(&mut self, last: i64) -> Result<Vec<Revision>> {
         if !self.wait(STALL_LIMIT).await {
             return Err(self
@@ -131,8 +132,8 @@ impl FeedReader {
     async fn run(mut self) {
         loop {
             let Err(error) = self.watch().await;
-            // Forward only these two errors. If the cluster is unreachable or rejects the credentials, the consumer's own calls report
-            // that.
+            // Forward only these two errors. If the cluster is unreachable or rejects the credentials, the consumer's
+            // own calls report that.
             if matches!(error.reason, FollowReason::LogGap | FollowReason::SourceChanged) {
                 let _ = self.sender.send(Err(error));
                 return;
@@ -146,8 +147,8 @@ impl FeedReader {
         let create = WatchCreateRequest { key: ZERO, range_end: ZERO, start_revision: self.next, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut request = Request::new(stream::iter([create]).chain(stream::pending()));
-        // Send the `hasleader` header only to etcd. With this header, a fenced Quorate cluster would end the watch before the last
-        // revisions have been read.
+        // Send the `hasleader` header only to etcd. With this header, a fenced Quorate cluster would end the watch
+        // before the last revisions have been read.
         if side == ClusterKind::Etcd {
             request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         }
@@ -167,8 +168,8 @@ impl FeedReader {
                 )));
             }
             if response.canceled {
-                // An expired token is reported inside the watch response, which the connection does not inspect, so request a new
-                // login.
+                // An expired token is reported inside the watch response, which the connection does not inspect, so
+                // request a new login.
                 connection.reauthenticate();
                 return Err(side.unavailable(response.cancel_reason));
             }

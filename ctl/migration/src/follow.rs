@@ -16,8 +16,8 @@ use crate::follower::EtcdFollower;
 use crate::store::{ClusterConnection, Clusters, Result};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The interval at which etcd's marks are observed. If a mark is seen twice while the cluster is still a replica, the machine that ran
-/// the migration is assumed to have failed.
+/// The interval at which etcd's marks are observed. If a mark is seen twice while the cluster is still a replica, the
+/// machine that ran the migration is assumed to have failed.
 const MARK_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -99,8 +99,8 @@ async fn change(clusters: &Clusters, action: MoveAction, seen: &MoveObservation)
     Ok(())
 }
 
-/// Copies etcd's changes, and compares all keys at the start and once an hour. The first comparison detects an etcd that was restored
-/// from a backup while no follower was running.
+/// Copies etcd's changes, and compares all keys at the start and once an hour. The first comparison detects an etcd
+/// that was restored from a backup while no follower was running.
 struct EtcdCopy<'a> {
     follower: EtcdFollower<'a>,
     comparison: Comparison,

@@ -1,7 +1,8 @@
 //! Keeps a replica cluster in sync with etcd.
 //!
-//! A watch delivers only key changes, so the follower polls etcd for leases, users and compactions. All replication state is stored in
-//! the replica cluster. A follower process can therefore stop at any moment, and several followers can run at once.
+//! A watch delivers only key changes, so the follower polls etcd for leases, users and compactions. All replication
+//! state is stored in the replica cluster. A follower process can therefore stop at any moment, and several followers
+//! can run at once.
 //!
 //! If one revision of etcd changes more than 14 MiB, the copy continues from a new snapshot. After
 //! a migration, a follower stays idle until a move back.
@@ -27,13 +28,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between two replication steps. It limits the rate of reads on etcd while changes keep arriving.
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
-/// A revision must fit into one log entry of the replica. A revision above this size is copied as part of a new snapshot instead.
+/// A revision must fit into one log entry of the replica. A revision above this size is copied as part of a new
+/// snapshot instead.
 const REVISION_BYTES_MAX: usize = 14 << 20;
 const SNAPSHOT_ATTEMPTS: usize = 3;
 /// An upload by another follower counts as abandoned if it makes no progress for this long.
 const UPLOAD_OBSERVATION: Duration = Duration::from_secs(3);
-/// The TTL for a lease that has already ended in etcd, but that a key being copied still refers to. The watch later delivers the
-/// deletion of that key.
+/// The TTL for a lease that has already ended in etcd, but that a key being copied still refers to. The watch later
+/// delivers the deletion of that key.
 pub(crate) const ENDED_LEASE_TTL: i64 = 60;
 
 /// The replica's response to a request with changes.
@@ -56,12 +58,14 @@ pub(crate) struct EtcdFollower<'a> {
     leases: BTreeMap<i64, i64>,
     source_revision: i64,
     polled_at: Option<Instant>,
-    /// The keys that were written since they were last compared. `None` until [`EtcdFollower::record_written`] is called.
+    /// The keys that were written since they were last compared. `None` until [`EtcdFollower::record_written`] is
+    /// called.
     written: Option<BTreeSet<Bytes>>,
 }
 
 impl<'a> EtcdFollower<'a> {
-    /// Copies etcd's data if the replica is empty. With `reseed`, it also replaces the data of a replica that can no longer follow etcd.
+    /// Copies etcd's data if the replica is empty. With `reseed`, it also replaces the data of a replica that can no
+    /// longer follow etcd.
     pub async fn start(
         clusters: &'a Clusters,
         reseed: bool,
@@ -102,15 +106,16 @@ impl<'a> EtcdFollower<'a> {
         self.status.auth_revision
     }
 
-    /// Applies all writes that etcd has acknowledged so far. When a poll is due, it also copies etcd's leases, users and compactions.
+    /// Applies all writes that etcd has acknowledged so far. When a poll is due, it also copies etcd's leases, users
+    /// and compactions.
     pub async fn step(&mut self) -> Result<()> {
         let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL);
         let result = if is_due { self.poll(false).await } else { self.catch_up().await };
         self.record_halt(result).await
     }
 
-    /// Like [`EtcdFollower::step`], but also reads the TTL of every lease again, because a lease ID may have been reused between two
-    /// polls.
+    /// Like [`EtcdFollower::step`], but also reads the TTL of every lease again, because a lease ID may have been
+    /// reused between two polls.
     pub async fn refresh(&mut self) -> Result<()> {
         let result = self.poll(true).await;
         self.record_halt(result).await
@@ -149,14 +154,15 @@ impl<'a> EtcdFollower<'a> {
         Ok(count)
     }
 
-    /// Copies the last changes of a fenced etcd, and verifies that the replica has everything. Returns the final revision.
+    /// Copies the last changes of a fenced etcd, and verifies that the replica has everything. Returns the final
+    /// revision.
     pub async fn finish(&mut self) -> Result<i64> {
         let Clusters { etcd, quorate } = self.clusters;
         (self.status, self.leases) = quorate.status_with_leases().await?;
         self.poll(false).await?;
         self.compare_written().await?;
-        // Compare etcd's leases with a fresh list from the replica, because the replica does not drop a lease while the lease still has
-        // keys.
+        // Compare etcd's leases with a fresh list from the replica, because the replica does not drop a lease while the
+        // lease still has keys.
         let (etcd_leases, (_, leases)) = tokio::try_join!(etcd.lease_ids(), quorate.status_with_leases())?;
         match etcd_leases.iter().find(|id| !leases.contains_key(id)) {
             Some(id) => Err(ClusterKind::Quorate.unavailable(format_args!("lease {id:x} has not been copied"))),
@@ -233,8 +239,8 @@ impl<'a> EtcdFollower<'a> {
         }
     }
 
-    /// Brings the replica to `large` or a later revision by replacing its data with a new snapshot of etcd. The snapshot continues the
-    /// replica's history, so this needs no permission to discard data.
+    /// Brings the replica to `large` or a later revision by replacing its data with a new snapshot of etcd. The
+    /// snapshot continues the replica's history, so this needs no permission to discard data.
     async fn skip_by_snapshot(&mut self, large: &Revision) -> Result<()> {
         let (Clusters { etcd, quorate }, number) = (self.clusters, large.number);
         let what = format!("revision {number} of etcd changes {}", size(large.size_bytes() as u64));
@@ -261,7 +267,8 @@ impl<'a> EtcdFollower<'a> {
         Err(failure.reason.error(format!("{what} and needs a new snapshot, which failed: {}", failure.message)))
     }
 
-    /// Waits while another follower uploads a snapshot, because a new upload would discard that one. Returns the replica's status.
+    /// Waits while another follower uploads a snapshot, because a new upload would discard that one. Returns the
+    /// replica's status.
     async fn status_after_other_upload(&self) -> Result<ReplicaStatus> {
         let mut staged_bytes = 0;
         loop {
@@ -277,13 +284,13 @@ impl<'a> EtcdFollower<'a> {
     /// Applies pending changes, and then copies the leases, users and compactions, which a watch does not deliver.
     async fn poll(&mut self, rereads_ttls: bool) -> Result<()> {
         let etcd = &self.clusters.etcd;
-        // Read the auth version before listing the leases. An etcd member lists leases from its local state, and this call goes through
-        // etcd's Raft log, which brings the member up to date.
+        // Read the auth version before listing the leases. An etcd member lists leases from its local state, and this
+        // call goes through etcd's Raft log, which brings the member up to date.
         let auth_revision = etcd.auth_version().await?;
         let listed = etcd.lease_ids().await?;
         let ended_leases: Vec<i64> = self.leases.keys().filter(|id| !listed.contains(id)).copied().collect();
-        // Catch up again, so that the replica deletes the keys of the ended leases. etcd has already deleted those keys, so this call
-        // includes the deletions.
+        // Catch up again, so that the replica deletes the keys of the ended leases. etcd has already deleted those
+        // keys, so this call includes the deletions.
         self.catch_up().await?;
         let unread = listed.into_iter().filter(|id| rereads_ttls || !self.leases.contains_key(id));
         let ttls = etcd.leases(unread.collect()).await?.into_iter().map(|(id, lease)| (id, lease.granted_ttl));
@@ -349,7 +356,8 @@ impl<'a> EtcdFollower<'a> {
         refusal(&self.status, self.status.position != after).map_or(Ok(Delivery::Outdated), Err)
     }
 
-    /// Records a log gap or a divergence in the replica's status, so that it is still reported after this process exits.
+    /// Records a log gap or a divergence in the replica's status, so that it is still reported after this process
+    /// exits.
     async fn record_halt(&self, result: Result<()>) -> Result<()> {
         let Err(error) = result else { return Ok(()) };
         let halt = match error.reason {
@@ -364,8 +372,8 @@ impl<'a> EtcdFollower<'a> {
     }
 }
 
-/// Returns the error that explains why the replica did not accept changes. Returns `None` if the only reason is that another follower
-/// applied changes first.
+/// Returns the error that explains why the replica did not accept changes. Returns `None` if the only reason is that
+/// another follower applied changes first.
 fn refusal(status: &ReplicaStatus, has_moved: bool) -> Option<FollowError> {
     match (status.role(), status.halt()) {
         (Role::Primary | Role::Fenced, _) => {

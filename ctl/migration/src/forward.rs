@@ -17,8 +17,8 @@ use crate::migration::{Migration, MigrationRun, ProgressNotes};
 use crate::store;
 
 const COPY_ATTEMPTS: usize = 5;
-/// Before etcd is fenced, the migration repeatedly compares the keys that were written since the previous comparison. It fences etcd
-/// once a comparison covers at most this many keys, or after [`ROUNDS_MAX`] comparisons.
+/// Before etcd is fenced, the migration repeatedly compares the keys that were written since the previous comparison.
+/// It fences etcd once a comparison covers at most this many keys, or after [`ROUNDS_MAX`] comparisons.
 const ROUND_KEYS_MAX: usize = 100;
 const ROUNDS_MAX: usize = 10;
 
@@ -40,7 +40,8 @@ impl MigrationRun<'_> {
             attempt += 1;
             sleep(Duration::from_secs(1)).await;
         };
-        // Start the guard process only after the copy, because the guard logs in to Quorate as a user that is copied from etcd.
+        // Start the guard process only after the copy, because the guard logs in to Quorate as a user that is copied
+        // from etcd.
         self.guard.start().await?;
         follower.refresh().await?;
         for _ in 0..ROUNDS_MAX {
@@ -73,8 +74,8 @@ impl MigrationRun<'_> {
         }
     }
 
-    /// Covers what the fence does not stop on etcd: changes to users, and lease renewals. It ignores errors, because the switch
-    /// command may have stopped etcd.
+    /// Covers what the fence does not stop on etcd: changes to users, and lease renewals. It ignores errors, because
+    /// the switch command may have stopped etcd.
     pub async fn check_after_move(&mut self) {
         let clusters = &self.migration.clusters;
         if let Some(follower) = self.follower.take()

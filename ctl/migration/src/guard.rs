@@ -1,8 +1,8 @@
 //! The command's handle to its guard process, which runs recovery if the command is killed or frozen.
 //!
-//! The command starts the guard by running its own command line a second time, so the guard has the same connections, including the port
-//! forwards of the kubectl plugin. Before each action, the command writes its attempt to the guard's standard input. In between, it
-//! writes empty lines as a heartbeat.
+//! The command starts the guard by running its own command line a second time, so the guard has the same connections,
+//! including the port forwards of the kubectl plugin. Before each action, the command writes its attempt to the guard's
+//! standard input. In between, it writes empty lines as a heartbeat.
 //!
 //! The guard is needed because etcd's alarms have no time limit.
 
@@ -48,7 +48,8 @@ impl Guard {
         let started = async {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(std::env::args_os().skip(1)).env(GUARD_VARIABLE, "1");
-            // Start the guard in its own process group, so that it survives a signal sent to the migration's process group.
+            // Start the guard in its own process group, so that it survives a signal sent to the migration's process
+            // group.
             let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0).spawn()?;
             let (input, output) = child.stdin.take().zip(child.stdout.take()).context("it has no pipes")?;
             let line = timeout(START_LIMIT, BufReader::new(output).lines().next_line()).await??;

@@ -20,7 +20,8 @@ const OVERRUN: Duration = Duration::from_secs(5);
 const RECOVERY_TRIES: usize = 20;
 
 pub(crate) async fn serve(migration: &Migration) -> Result<()> {
-    // Ignore signals, because a service manager signals both processes at once. The guard exits only when its standard input closes.
+    // Ignore signals, because a service manager signals both processes at once. The guard exits only when its standard
+    // input closes.
     let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
     quorate_process::print(&format!("{READY}\n"))?;
     let (mut lines, mut attempt) = (BufReader::new(tokio::io::stdin()).lines(), MoveAttempt::default());
@@ -37,7 +38,8 @@ pub(crate) async fn serve(migration: &Migration) -> Result<()> {
             Ok(_) => break,
             Err(_) if attempt.needs_recovery() => {
                 silence += SILENCE;
-                // A lease that expired on etcd would end the way back, so renew the leases until another process takes over.
+                // A lease that expired on etcd would end the way back, so renew the leases until another process takes
+                // over.
                 let etcd = migration.clusters.etcd.with_timeout(SILENCE);
                 if attempt.claim.is_none() || etcd.observe().await.is_ok_and(|etcd| !attempt.holds_claim(&etcd)) {
                     monitor = None;

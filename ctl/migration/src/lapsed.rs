@@ -1,8 +1,8 @@
 //! Resets the TTLs of leases that expired while etcd was fenced.
 //!
-//! etcd cannot renew such a lease, and would revoke it as soon as the write fence is lifted. Deleting the lease's keys would use up a
-//! revision number on etcd, so etcd's revisions would no longer match Quorate's. The remedy is a leader change in etcd, which is the
-//! only way to reset every lease to its full TTL.
+//! etcd cannot renew such a lease, and would revoke it as soon as the write fence is lifted. Deleting the lease's keys
+//! would use up a revision number on etcd, so etcd's revisions would no longer match Quorate's. The remedy is a leader
+//! change in etcd, which is the only way to reset every lease to its full TTL.
 
 use std::time::Duration;
 

@@ -90,8 +90,8 @@ async fn password_problem(login: ClientConfig) -> Result<Option<String>> {
     }
 }
 
-/// Asks etcd for the roles of the user that the certificate names. Presenting the certificate would not do, because etcd need not trust
-/// its issuer.
+/// Asks etcd for the roles of the user that the certificate names. Presenting the certificate would not do, because
+/// etcd need not trust its issuer.
 async fn certificate_problem(etcd: &ClusterConnection, quorate: ClientConfig) -> anyhow::Result<Option<String>> {
     let uses_tls = |url: &String| url.starts_with("https://") || url.starts_with("unixs://");
     let pem = match &quorate.cert {

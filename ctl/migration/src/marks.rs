@@ -11,7 +11,8 @@ use quorate_proto::quorate::v1::{ReplicaDeclineRequest, ReplicaFollowRequest, Re
 
 use crate::store::{ClusterConnection, Clusters, Result, call};
 
-/// The ID of the replay lease: "QUORATE" in ASCII. It has no keys, and ends soon after the process that writes to etcd has stopped.
+/// The ID of the replay lease: "QUORATE" in ASCII. It has no keys, and ends soon after the process that writes to etcd
+/// has stopped.
 pub(crate) const REPLAY_LEASE: i64 = 0x51_55_4F_52_41_54_45;
 const REPLAY_LEASE_TTL: i64 = 10;
 

@@ -21,8 +21,8 @@ pub enum MigrateAction {
 pub struct MigrationOptions {
     /// What to do [default: move from etcd to Quorate]
     pub(crate) action: Option<MigrateAction>,
-    /// Shell command that points the clients at the new primary. It may run more than once, with QUORATE_MIGRATE_TO set to quorate or
-    /// etcd
+    /// Shell command that points the clients at the new primary. It may run more than once, with QUORATE_MIGRATE_TO set
+    /// to quorate or etcd
     #[arg(long, value_name = "COMMAND", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) switch_command: Option<String>,
     /// After the move, continue with `migrate sync`
@@ -31,7 +31,8 @@ pub struct MigrationOptions {
     /// Cancel the move if writes have been paused for this long
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = quorate_units::duration::parse)]
     pub(crate) max_pause: Duration,
-    /// How long to watch for clients that still renew a lease on etcd. If such a client is found, the command waits until it stops
+    /// How long to watch for clients that still renew a lease on etcd. If such a client is found, the command waits
+    /// until it stops
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_units::duration::parse)]
     pub(crate) drain_timeout: Duration,
     /// If the replica can no longer follow etcd, replace its data with a new copy

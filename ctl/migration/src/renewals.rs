@@ -1,8 +1,8 @@
 //! Monitors etcd's leases for renewals by clients that should have moved to Quorate.
 //!
-//! A fenced etcd still renews leases. A client that remains connected to etcd would therefore believe that it holds its lock, while the
-//! lease expires in Quorate and another client takes the lock. The monitor detects such a renewal from the increase in the remaining
-//! TTL. It then renews the lease in Quorate too, and prints a warning.
+//! A fenced etcd still renews leases. A client that remains connected to etcd would therefore believe that it holds its
+//! lock, while the lease expires in Quorate and another client takes the lock. The monitor detects such a renewal from
+//! the increase in the remaining TTL. It then renews the lease in Quorate too, and prints a warning.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -47,8 +47,8 @@ struct ExpiryBound {
 }
 
 impl ExpiryBound {
-    /// Updates the expiry bound with a new TTL reading. Returns the new bound, and whether the reading proves that the lease was
-    /// renewed.
+    /// Updates the expiry bound with a new TTL reading. Returns the new bound, and whether the reading proves that the
+    /// lease was renewed.
     fn after(before: Option<ExpiryBound>, reading: TtlReading) -> (ExpiryBound, bool) {
         let TtlReading { asked_at, answered_at, remaining, raft_term } = reading;
         let latest = answered_at + seconds(remaining + 1);
@@ -76,20 +76,21 @@ struct WatchedLease {
 #[derive(Clone, Default, Debug)]
 struct Observed {
     leases: BTreeMap<i64, WatchedLease>,
-    /// The start time of the last polling round in which all the leases that were due for a check were read successfully.
+    /// The start time of the last polling round in which all the leases that were due for a check were read
+    /// successfully.
     as_of: Option<Instant>,
     error: Option<String>,
 }
 
 impl Observed {
-    /// Whether etcd has been monitored long enough since `start` to conclude that no client still renews a lease there. `limit` caps
-    /// the monitoring time for leases that have not been renewed.
+    /// Whether etcd has been monitored long enough since `start` to conclude that no client still renews a lease there.
+    /// `limit` caps the monitoring time for leases that have not been renewed.
     fn is_quiet(&self, start: Instant, limit: Duration) -> bool {
         let Some(as_of) = self.as_of.filter(|as_of| *as_of >= start) else { return false };
         self.leases.values().all(|lease| {
             let ttl = seconds(lease.ttl);
-            // A lease that was renewed recently counts as still in use. Clients renew three times per TTL, so wait at least half a TTL
-            // after the last renewal.
+            // A lease that was renewed recently counts as still in use. Clients renew three times per TTL, so wait at
+            // least half a TTL after the last renewal.
             let is_left = lease.renewed_at.is_some_and(|at| as_of < at + ttl.min(limit.max(ttl / 2)));
             as_of >= start + ttl.min(limit) && !is_left
         })
@@ -104,8 +105,8 @@ pub(crate) struct RenewalMonitor {
 }
 
 impl RenewalMonitor {
-    /// Starts the monitor. With `keeps_alive`, the monitor also renews every lease on etcd, because an expiry there would use up a
-    /// revision number and make etcd diverge from Quorate.
+    /// Starts the monitor. With `keeps_alive`, the monitor also renews every lease on etcd, because an expiry there
+    /// would use up a revision number and make etcd diverge from Quorate.
     pub fn start(clusters: &Clusters, keeps_alive: bool) -> RenewalMonitor {
         let (etcd, quorate) = (clusters.etcd.with_timeout(CALL_TIMEOUT), clusters.quorate.with_timeout(CALL_TIMEOUT));
         let (sender, observed) = watch::channel(Observed::default());
@@ -114,8 +115,8 @@ impl RenewalMonitor {
         RenewalMonitor { observed, _task: task }
     }
 
-    /// Waits until no client renews a lease on etcd. A client that keeps renewing extends the wait indefinitely, because its lock is
-    /// safe only while the monitor runs. If some leases could not be checked, returns the reason.
+    /// Waits until no client renews a lease on etcd. A client that keeps renewing extends the wait indefinitely,
+    /// because its lock is safe only while the monitor runs. If some leases could not be checked, returns the reason.
     pub async fn wait_until_quiet(&mut self, limit: Duration) -> Option<String> {
         let start = Instant::now();
         let is_over = |observed: &Observed| observed.error.is_some() || observed.is_quiet(start, limit);
@@ -179,8 +180,8 @@ async fn poll(clusters: &Clusters, keeps_alive: bool, id: i64, mut lease: Watche
         relay(clusters, id, &mut lease).await;
     }
     if keeps_alive && (0..=lease.ttl / 2).contains(&response.ttl) {
-        // Use a short timeout, because a fenced etcd never answers the renewal of an expired lease. A renewal that failed may still
-        // have taken effect.
+        // Use a short timeout, because a fenced etcd never answers the renewal of an expired lease. A renewal that
+        // failed may still have taken effect.
         let _ = clusters.etcd.with_timeout(Duration::from_secs(1)).renew(&[id]).await;
         bound.latest = Instant::now() + seconds(lease.ttl);
     }
@@ -190,7 +191,8 @@ async fn poll(clusters: &Clusters, keeps_alive: bool, id: i64, mut lease: Watche
 
 async fn relay(clusters: &Clusters, id: i64, lease: &mut WatchedLease) {
     let relayed = clusters.quorate.client.renew_lease(id).await;
-    // Do not warn if a migration back to etcd has begun. Quorate then refuses renewals, and that migration renews every lease on etcd.
+    // Do not warn if a migration back to etcd has begun. Quorate then refuses renewals, and that migration renews every
+    // lease on etcd.
     let is_moving_back = relayed.as_ref().is_err_and(|error| error.reason() == quorate_client::Reason::Replica);
     if is_moving_back || lease.warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
         return;
@@ -212,8 +214,8 @@ async fn relay(clusters: &Clusters, id: i64, lease: &mut WatchedLease) {
 mod tests {
     use super::*;
 
-    /// Processes TTL readings given as (time in milliseconds, remaining seconds, Raft term). Returns the times of the readings that
-    /// prove a renewal.
+    /// Processes TTL readings given as (time in milliseconds, remaining seconds, Raft term). Returns the times of the
+    /// readings that prove a renewal.
     fn renewals(readings: &[(u64, i64, u64)]) -> Vec<u64> {
         let (start, mut bound, mut found) = (Instant::now(), None, Vec::new());
         for &(millis, remaining, raft_term) in readings {

@@ -41,7 +41,8 @@ pub struct MigrationFailed {
 #[error("interrupted")]
 struct Interrupted;
 
-/// Runs the action that `options` select, and passes each result to `print`. In the guard process, it runs the guard instead.
+/// Runs the action that `options` select, and passes each result to `print`. In the guard process, it runs the guard
+/// instead.
 pub async fn migrate(
     etcd_config: ClientConfig,
     quorate_config: ClientConfig,

@@ -1,5 +1,5 @@
-//! Downloads a cluster's snapshot. A snapshot is the only way to read password hashes, and the cheapest way to read old versions of
-//! keys.
+//! Downloads a cluster's snapshot. A snapshot is the only way to read password hashes, and the cheapest way to read old
+//! versions of keys.
 
 use std::io::Write;
 
@@ -20,15 +20,16 @@ use tokio::time::timeout;
 
 use crate::store::{ClusterConnection, ClusterKind, Result, SideErrors, call};
 
-/// The size limit of a key and its value. A version must fit into one chunk of a checkpoint, together with the versions before it.
+/// The size limit of a key and its value. A version must fit into one chunk of a checkpoint, together with the versions
+/// before it.
 const VERSION_BYTES_MAX: usize = CHUNK_BYTES_MAX - 2 * CHUNK_BYTES;
 
 fn unreadable(side: ClusterKind, error: impl Into<anyhow::Error>) -> FollowError {
     FollowReason::Failed.error(format!("cannot use the snapshot of {side}: {:#}", error.into()))
 }
 
-/// Downloads a snapshot into an unnamed temporary file, so that a killed process leaves no data behind. Call this after a linearizable
-/// read, which brings the member up to date.
+/// Downloads a snapshot into an unnamed temporary file, so that a killed process leaves no data behind. Call this after
+/// a linearizable read, which brings the member up to date.
 async fn download(store: &ClusterConnection) -> Result<BackupFile> {
     let side = store.side;
     let unwritable = |error: std::io::Error| {

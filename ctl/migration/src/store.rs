@@ -28,7 +28,8 @@ pub(crate) const ZERO: Bytes = Bytes::from_static(b"\0");
 /// The number of small calls in flight at once.
 pub(crate) const CONCURRENT_CALLS: usize = 32;
 
-/// Calls a method of a generated stub on a [`ClusterConnection`]. The call is retried after transient errors, so it must be safe to repeat.
+/// Calls a method of a generated stub on a [`ClusterConnection`]. The call is retried after transient errors, so it
+/// must be safe to repeat.
 macro_rules! call {
     ($store:expr, $stub:ident::$method:ident, $request:expr) => {{
         let (store, request) = (&$store, $request);
@@ -120,8 +121,8 @@ impl ClusterConnection {
         result.map_err(|error| self.side.error(&error.into()))
     }
 
-    /// Fails if the response came from a different cluster. That happens if the configured endpoint is the address that clients use,
-    /// and the migration has redirected that address.
+    /// Fails if the response came from a different cluster. That happens if the configured endpoint is the address that
+    /// clients use, and the migration has redirected that address.
     pub fn check_header(&self, header: Option<ResponseHeader>) -> Result<ResponseHeader> {
         let header = header.unwrap_or_default();
         if header.cluster_id == self.cluster_id {
@@ -161,8 +162,8 @@ impl ClusterConnection {
         }
     }
 
-    /// Finds the compacted revision between `known` and `current` by binary search. etcd reports that revision directly only in a call
-    /// that hashes all keys.
+    /// Finds the compacted revision between `known` and `current` by binary search. etcd reports that revision directly
+    /// only in a call that hashes all keys.
     pub async fn compact_revision(&self, known: i64, current: i64) -> Result<i64> {
         let (mut low, mut high) = (known.max(1), current);
         let mut probe = low;
@@ -183,7 +184,8 @@ impl ClusterConnection {
         Ok(response.leases.into_iter().map(|lease| lease.id).collect())
     }
 
-    /// Returns `None` if the lease has been revoked. A fenced etcd cannot revoke an expired lease, and reports a negative TTL for it.
+    /// Returns `None` if the lease has been revoked. A fenced etcd cannot revoke an expired lease, and reports a
+    /// negative TTL for it.
     pub async fn lease(&self, id: i64, keys: bool) -> Result<Option<LeaseTimeToLiveResponse>> {
         let response = self.check(call!(self, LeaseClient::lease_time_to_live, LeaseTimeToLiveRequest { id, keys }))?;
         Ok((response.granted_ttl > 0).then_some(response))
@@ -231,7 +233,8 @@ impl ClusterConnection {
         if ids.is_empty() { Ok(()) } else { self.check(self.client.call_read(attempt).await) }
     }
 
-    /// Returns a number that increases whenever users, roles or passwords change, and whenever authentication is enabled or disabled.
+    /// Returns a number that increases whenever users, roles or passwords change, and whenever authentication is
+    /// enabled or disabled.
     pub async fn auth_version(&self) -> Result<u64> {
         let status = self.check(call!(self, AuthClient::auth_status, AuthStatusRequest {}))?;
         // Include the enabled flag, because etcd does not raise its auth revision when it enables authentication.

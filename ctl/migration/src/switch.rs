@@ -12,12 +12,13 @@ use tokio::time::timeout;
 
 use crate::store::ClusterKind;
 
-/// The environment variable that marks a process as the migration's guard process. `--switch-command` must not inherit it, because that
-/// command may itself run `quoratectl`.
+/// The environment variable that marks a process as the migration's guard process. `--switch-command` must not inherit
+/// it, because that command may itself run `quoratectl`.
 pub(crate) const GUARD_VARIABLE: &str = "QUORATE_MIGRATE_GUARD";
 const TIME_LIMIT: Duration = Duration::from_secs(120);
 
-/// The error for a failed `--switch-command`. The migration is committed, but the clients may still be using the old cluster.
+/// The error for a failed `--switch-command`. The migration is committed, but the clients may still be using the old
+/// cluster.
 #[derive(thiserror::Error, Debug)]
 #[error(
     "{to} is the primary, but --switch-command failed: {cause:#}. Point the clients at {to}, or run the command again"
@@ -27,7 +28,8 @@ pub(crate) struct SwitchFailed {
     cause: anyhow::Error,
 }
 
-/// Runs `command` to point the clients at the cluster `to`. If there is no command, asks the user to switch the clients.
+/// Runs `command` to point the clients at the cluster `to`. If there is no command, asks the user to switch the
+/// clients.
 pub(crate) async fn switch_clients(command: Option<&str>, to: ClusterKind) -> Result<(), SwitchFailed> {
     let Some(command) = command else {
         quorate_process::note(&format!(

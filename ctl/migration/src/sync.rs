@@ -1,8 +1,8 @@
 //! Keeps the old etcd in sync with Quorate, so that the migration can be reversed.
 //!
-//! etcd does not accept revision numbers from a client. It assigns the same numbers as Quorate only if it executes each Quorate
-//! revision as one transaction and receives no other writes. A watch on etcd confirms every revision, so that a direct client write to
-//! etcd is detected immediately.
+//! etcd does not accept revision numbers from a client. It assigns the same numbers as Quorate only if it executes each
+//! Quorate revision as one transaction and receives no other writes. A watch on etcd confirms every revision, so that a
+//! direct client write to etcd is detected immediately.
 //!
 //! Only the process that has a claim on etcd writes there. Any other process only verifies etcd's revisions.
 
@@ -72,12 +72,13 @@ impl<'a> EtcdSync<'a> {
         })
     }
 
-    /// Compares every key. Call this before the first step, which changes etcd, so that a wrong endpoint causes no damage.
+    /// Compares every key. Call this before the first step, which changes etcd, so that a wrong endpoint causes no
+    /// damage.
     pub async fn compare(&self) -> Result<()> {
         let (clusters, mut comparison) = (self.clusters, Comparison::new());
         while !comparison.is_done() {
-            // Read each page at etcd's newest revision. Another process may be replaying writes to etcd, so an older revision could be
-            // compacted during the comparison.
+            // Read each page at etcd's newest revision. Another process may be replaying writes to etcd, so an older
+            // revision could be compacted during the comparison.
             let revision = clusters.etcd.revision().await?;
             if let Err(error) = comparison.next_page(clusters, revision).await
                 && (error.reason != FollowReason::LogGap || clusters.etcd.revision().await? == revision)
@@ -102,9 +103,11 @@ impl<'a> EtcdSync<'a> {
         self.held_users.is_some()
     }
 
-    /// Replays or verifies one batch. Returns the revision that Quorate had before, or `None` if Quorate has become a replica.
+    /// Replays or verifies one batch. Returns the revision that Quorate had before, or `None` if Quorate has become a
+    /// replica.
     pub async fn step(&mut self) -> Result<Option<i64>> {
-        // Read etcd's revision before Quorate's. In this order, etcd can appear ahead only if a client has written to it directly.
+        // Read etcd's revision before Quorate's. In this order, etcd can appear ahead only if a client has written to
+        // it directly.
         let etcd_revision = self.clusters.etcd.revision().await?;
         let status = self.clusters.quorate.status().await?;
         if status.role() == Role::Replica {
@@ -119,7 +122,8 @@ impl<'a> EtcdSync<'a> {
         Ok(Some(status.revision))
     }
 
-    /// Compares the users of both clusters, and copies them if `may_copy` is set. It holds back changes that can end the login.
+    /// Compares the users of both clusters, and copies them if `may_copy` is set. It holds back changes that can end
+    /// the login.
     pub async fn copy_users(&mut self, may_copy: bool) -> Result<()> {
         let Clusters { etcd, quorate } = self.clusters;
         let auth_version = quorate.auth_version().await?;
@@ -162,8 +166,8 @@ impl<'a> EtcdSync<'a> {
         }
     }
 
-    /// Replays the remaining revisions of the demoted Quorate cluster to etcd, up to `last`. etcd then has the same leases as Quorate,
-    /// each at its full TTL.
+    /// Replays the remaining revisions of the demoted Quorate cluster to etcd, up to `last`. etcd then has the same
+    /// leases as Quorate, each at its full TTL.
     pub async fn finish(&mut self, last: i64) -> Result<()> {
         let etcd = &self.clusters.etcd;
         while self.revision() < last {
@@ -182,8 +186,8 @@ impl<'a> EtcdSync<'a> {
         Ok(())
     }
 
-    /// Writes one batch of revisions to etcd, up to revision `target`, and confirms it. `latest` is an upper bound on Quorate's
-    /// revision.
+    /// Writes one batch of revisions to etcd, up to revision `target`, and confirms it. `latest` is an upper bound on
+    /// Quorate's revision.
     async fn advance(&mut self, target: i64, latest: i64) -> Result<()> {
         if self.revision() >= target {
             return Ok(());
@@ -289,8 +293,8 @@ impl<'a> EtcdSync<'a> {
 
     async fn copy_leases(&mut self) -> Result<()> {
         let (etcd, quorate) = (&self.clusters.etcd, &self.clusters.quorate);
-        // List etcd's leases before reading Quorate's status, so that the list cannot contain a lease that a client was granted after a
-        // migration back to etcd.
+        // List etcd's leases before reading Quorate's status, so that the list cannot contain a lease that a client was
+        // granted after a migration back to etcd.
         self.etcd_leases = etcd.lease_ids().await?;
         self.etcd_leases.remove(&REPLAY_LEASE);
         let (status, wanted) = quorate.status_with_leases().await?;
@@ -303,8 +307,8 @@ impl<'a> EtcdSync<'a> {
             self.etcd_leases.insert(id);
         }
         for id in ended {
-            // Revoke the lease on etcd only after the replay has deleted its keys. Revoking a lease that still has keys would use up a
-            // revision number and make etcd diverge from Quorate.
+            // Revoke the lease on etcd only after the replay has deleted its keys. Revoking a lease that still has keys
+            // would use up a revision number and make etcd diverge from Quorate.
             if etcd.lease(id, true).await?.is_some_and(|lease| lease.keys.is_empty()) {
                 etcd.revoke(id).await?;
                 self.etcd_leases.remove(&id);

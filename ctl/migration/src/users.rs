@@ -12,16 +12,16 @@ use quorate_state::auth::{AuthCommand, AuthImage, PasswordHash};
 
 use crate::store::{ClusterConnection, Result, call};
 
-/// Returns the commands that turn `from` into `to`. Role revocations and password changes come last, so that the caller stays logged in
-/// for as long as possible.
+/// Returns the commands that turn `from` into `to`. Role revocations and password changes come last, so that the caller
+/// stays logged in for as long as possible.
 pub(crate) fn changes(from: &AuthImage, to: &AuthImage) -> Vec<AuthCommand> {
     let (mut commands, mut removals, mut passwords) = (Vec::new(), Vec::new(), Vec::new());
     commands.extend((from.is_enabled && !to.is_enabled).then_some(AuthCommand::Disable));
     for (role, wanted) in &to.roles {
         let present = from.roles.get(role).map_or(&[][..], Vec::as_slice);
         commands.extend((!from.roles.contains_key(role)).then(|| AuthCommand::AddRole { role: role.clone() }));
-        // Revoke the outdated permissions first, because a grant does not always replace an older permission. One revocation removes
-        // every permission for its key range.
+        // Revoke the outdated permissions first, because a grant does not always replace an older permission. One
+        // revocation removes every permission for its key range.
         let mut revoked: Vec<_> =
             present.iter().filter(|old| !wanted.contains(old)).map(|old| old.range.clone()).collect();
         revoked.sort_by_key(|range| (range.key.clone(), range.range_end.clone()));
@@ -92,7 +92,8 @@ pub(crate) async fn apply(etcd: &ClusterConnection, command: AuthCommand) -> Res
         AuthCommand::Disable => send!(auth_disable, pb::AuthDisableRequest {}),
         AuthCommand::AddUser { user, password } => {
             let options = Some(UserAddOptions { no_password: password.is_none() });
-            // etcd ignores a password hash in this request, so the user gets a random password until a later request sets the hash.
+            // etcd ignores a password hash in this request, so the user gets a random password until a later request
+            // sets the hash.
             let random = |part: u8| format!("{:016x}", RandomState::new().hash_one(part));
             let temporary = password.as_ref().map(|_| random(0) + &random(1)).unwrap_or_default();
             let request =

@@ -77,9 +77,9 @@ fn configured<T, E: std::error::Error + 'static>(built: Result<T, E>) -> Result<
     })
 }
 
-/// Builds the client for the storage requests that `object_store` does not offer. `unusual_modes` holds the values of the provider
-/// options that change request URLs or signatures. If any of them is enabled, no such client is built, and all requests go through
-/// `object_store`.
+/// Builds the client for the storage requests that `object_store` does not offer. `unusual_modes` holds the values of
+/// the provider options that change request URLs or signatures. If any of them is enabled, no such client is built, and
+/// all requests go through `object_store`.
 fn extras(
     connector: &StorageConnector,
     bucket_url: &str,
@@ -115,7 +115,8 @@ fn s3(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Result<S
         return Err(invalid("storage-region", &region, "use a name such as eu-west-1"));
     }
     let is_virtual = match given(&options.storage_addressing) {
-        // Use path-style addressing for a bucket name with dots, because a wildcard certificate would not match its virtual host name.
+        // Use path-style addressing for a bucket name with dots, because a wildcard certificate would not match its
+        // virtual host name.
         None => endpoint.is_none() && !bucket.contains('.'),
         Some("path") => false,
         Some("virtual") => true,
@@ -180,8 +181,8 @@ fn google(options: &RepositoryOptions, bucket: &str, retry: RetryConfig) -> Resu
     Ok((Arc::new(store), extras))
 }
 
-/// Rejects a credentials file whose type `object_store` does not support. A missing or malformed file passes this check, because
-/// `object_store` reports that itself.
+/// Rejects a credentials file whose type `object_store` does not support. A missing or malformed file passes this
+/// check, because `object_store` reports that itself.
 fn check_google_credentials_file(path: &str) -> Result<()> {
     let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
     match file["type"].as_str() {
@@ -231,8 +232,8 @@ fn variables<K: FromStr>(prefix: &str) -> impl Iterator<Item = (K, String)> {
     })
 }
 
-/// Fails if no credentials are configured. Without this check, a misspelled Secret key would silently select the machine's cloud
-/// identity.
+/// Fails if no credentials are configured. Without this check, a misspelled Secret key would silently select the
+/// machine's cloud identity.
 fn require_credentials(options: &RepositoryOptions, is_static: bool, names: &str) -> Result<()> {
     if is_static || options.workload_identity {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Uploads and downloads backup files. The `progress` callbacks receive the number of bytes transferred and the total size.
+//! Uploads and downloads backup files. The `progress` callbacks receive the number of bytes transferred and the total
+//! size.
 
 use std::path::Path;
 
@@ -56,8 +57,8 @@ impl Repository {
         }
         .await;
         if uploaded.as_ref().is_err_and(|error| error.reason != StorageUnreachable) {
-            // Remove the parts of the failed upload, because they could keep the bucket full. If the removal fails too, pruning removes
-            // them later.
+            // Remove the parts of the failed upload, because they could keep the bucket full. If the removal fails too,
+            // pruning removes them later.
             let _ = self.remove_upload(&folder).await;
         }
         uploaded
@@ -85,7 +86,8 @@ impl Repository {
         while let Some(part) = parts.try_next().await? {
             file.write_all(&part).await?;
             file.flush().await?;
-            // Sync after each part. One large sync at the end would stall the Raft log writes of a member that uses the same disk.
+            // Sync after each part. One large sync at the end would stall the Raft log writes of a member that uses the
+            // same disk.
             file.sync_data().await?;
             done += part.len() as u64;
             progress(done, manifest.data.bytes);

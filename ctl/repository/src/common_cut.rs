@@ -1,5 +1,5 @@
-//! Makes a group of clusters restore the same consistent cut, although each cluster is restored independently. A consistent cut is a
-//! set of mutually consistent backups, one for each cluster.
+//! Makes a group of clusters restore the same consistent cut, although each cluster is restored independently. A
+//! consistent cut is a set of mutually consistent backups, one for each cluster.
 
 use jiff::Timestamp;
 
@@ -9,14 +9,15 @@ use crate::history::HistoryId;
 use crate::inventory::{BackupHealth, Inventory, StoredBackup};
 use crate::store::Repository;
 
-/// The folder that lists a cluster's partners, which are the other clusters in its consistent cuts. The list is written before the
-/// first cut is uploaded.
+/// The folder that lists a cluster's partners, which are the other clusters in its consistent cuts. The list is written
+/// before the first cut is uploaded.
 const PARTNERS: &str = "partners";
 const PARTNER_SUFFIX: &str = ".partner";
 
 impl Repository {
-    /// Records the partner clusters of a consistent cut. Call this for every cluster that has no backups yet, before any backup of the
-    /// cut is uploaded. If the upload is then interrupted, the cluster can still find its partners' backups.
+    /// Records the partner clusters of a consistent cut. Call this for every cluster that has no backups yet, before
+    /// any backup of the cut is uploaded. If the upload is then interrupted, the cluster can still find its partners'
+    /// backups.
     pub async fn announce_cut(&self, clusters: &[String]) -> Result<()> {
         let known = self.partners().await?;
         for cluster in clusters.iter().filter(|cluster| !known.contains(cluster)) {
@@ -31,8 +32,8 @@ impl Repository {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// Fails if a partner cluster has a backup from a consistent cut. In that case this cluster must not start empty, because that
-    /// backup contains transactions that involved both clusters.
+    /// Fails if a partner cluster has a backup from a consistent cut. In that case this cluster must not start empty,
+    /// because that backup contains transactions that involved both clusters.
     pub(crate) async fn ensure_no_partner_has_cut(&self) -> Result<()> {
         for partner in self.partners().await? {
             let theirs = self.sibling(&partner).inventory().await?;
@@ -64,8 +65,8 @@ impl Repository {
         Ok(members)
     }
 
-    /// Fails if the log archive of any cluster continues after the consistent cut. The user must then choose between keeping
-    /// transactions atomic and keeping the later writes.
+    /// Fails if the log archive of any cluster continues after the consistent cut. The user must then choose between
+    /// keeping transactions atomic and keeping the later writes.
     pub(crate) async fn ensure_cut_is_latest(&self, cut: &StoredBackup, members: &[(&str, Inventory)]) -> Result<()> {
         for (cluster, theirs) in members {
             let Some(StoredBackup { manifest, .. }) = counterpart(theirs, cut) else { continue };
@@ -81,8 +82,9 @@ impl Repository {
     }
 }
 
-/// Returns this cluster's backup from the newest complete consistent cut. A cut is complete if each of its clusters has a backup whose
-/// verification result passes `accepts`. A cut can be incomplete if the process was killed between two uploads.
+/// Returns this cluster's backup from the newest complete consistent cut. A cut is complete if each of its clusters has
+/// a backup whose verification result passes `accepts`. A cut can be incomplete if the process was killed between two
+/// uploads.
 pub(crate) fn complete_cut<'a>(
     own: &'a Inventory,
     history: HistoryId,
@@ -97,8 +99,8 @@ pub(crate) fn complete_cut<'a>(
     })
 }
 
-/// Returns the consistent cut to restore, or `None` if the newest backup is not part of a cut. `members` lists the clusters that took
-/// part in the last cut.
+/// Returns the consistent cut to restore, or `None` if the newest backup is not part of a cut. `members` lists the
+/// clusters that took part in the last cut.
 pub(crate) fn common_cut<'a>(
     own: &'a Inventory,
     history: HistoryId,
@@ -114,8 +116,8 @@ pub(crate) fn common_cut<'a>(
         return if is_separate { Ok(None) } else { Err(BackupNotFound.error(why)) };
     };
     for (cluster, theirs) in members {
-        // Fail if this process cannot read a partner's backup from a later cut. The partner itself may be able to read that backup, and
-        // would then restore a different cut.
+        // Fail if this process cannot read a partner's backup from a later cut. The partner itself may be able to read
+        // that backup, and would then restore a different cut.
         let is_later_cut = |name: &str| {
             own.of_history(history).any(|backup| {
                 let StoredBackup { manifest, .. } = backup;
@@ -148,7 +150,8 @@ mod tests {
     use super::*;
     use crate::BackupManifest;
 
-    /// Builds an inventory with one backup per character: a digit names a cut, and a letter names an independent backup.
+    /// Builds an inventory with one backup per character: a digit names a cut, and a letter names an independent
+    /// backup.
     fn inventory(names: &str) -> Inventory {
         let backup = |name: char| {
             let cut = if name.is_ascii_digit() { vec!["a".to_owned(), "b".to_owned()] } else { Vec::new() };

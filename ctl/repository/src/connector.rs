@@ -28,7 +28,8 @@ impl StorageConnector {
             let malformed = || invalid("storage-cacert", path, "the file must contain certificates in PEM format");
             trusted = trusted.with_bundle(parse_certificates(&pem).ok_or_else(malformed)?);
         }
-        // Workload identity needs the system's CAs even for storage on plain HTTP, because the identity provider uses TLS.
+        // Workload identity needs the system's CAs even for storage on plain HTTP, because the identity provider uses
+        // TLS.
         if !is_plain || options.workload_identity {
             trusted = trusted.with_system_roots();
         }
@@ -47,8 +48,8 @@ impl StorageConnector {
 }
 
 impl HttpConnector for StorageConnector {
-    /// Builds an HTTP client. It applies only the two options that `object_store` changes for cloud metadata services: the connect
-    /// timeout and whether plain HTTP is allowed. The repository enforces request timeouts itself.
+    /// Builds an HTTP client. It applies only the two options that `object_store` changes for cloud metadata services:
+    /// the connect timeout and whether plain HTTP is allowed. The repository enforces request timeouts itself.
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let value = |key| options.get_config_value(&key).unwrap_or_default();
         let connect_timeout = quorate_units::duration::parse(&value(ClientConfigKey::ConnectTimeout));

@@ -1,7 +1,7 @@
 //! The framing of every object: a header, the optionally encrypted payload, and a checksum.
 //!
-//! The checksum covers the encrypted bytes, so a damaged object can be distinguished from a wrong key. The checksum and the encryption
-//! both cover the object's path, so objects cannot be swapped or reordered.
+//! The checksum covers the encrypted bytes, so a damaged object can be distinguished from a wrong key. The checksum and
+//! the encryption both cover the object's path, so objects cannot be swapped or reordered.
 //!
 //! ```text
 //! Bytes  Unencrypted  Encrypted
@@ -82,8 +82,8 @@ impl Keyring {
         Ok(Keyring { keys, used, refuses_plain: !has(ALLOW_PLAIN), allows_lost_keys: has(ALLOW_LOST_KEYS) })
     }
 
-    /// Returns a keyring that can read only objects written with the current encryption key, or only unencrypted objects if there is no
-    /// key.
+    /// Returns a keyring that can read only objects written with the current encryption key, or only unencrypted
+    /// objects if there is no key.
     pub(crate) fn current_key_only(&self) -> Keyring {
         let keys = self.keys.iter().take(1).cloned().collect();
         Keyring { keys, used: vec![AtomicBool::new(false)], refuses_plain: self.encrypts(), allows_lost_keys: false }
@@ -93,8 +93,8 @@ impl Keyring {
         self.allows_lost_keys
     }
 
-    /// Returns the 1-based positions of the keys that are older than every key that has decrypted an object. The first key is used for
-    /// encryption, so it is never reported.
+    /// Returns the 1-based positions of the keys that are older than every key that has decrypted an object. The first
+    /// key is used for encryption, so it is never reported.
     pub(crate) fn unused(&self) -> Vec<usize> {
         let oldest_used = self.used.iter().rposition(|used| used.load(Ordering::Relaxed)).unwrap_or_default();
         (oldest_used + 2..=self.keys.len()).collect()
@@ -152,7 +152,8 @@ fn decrypt(key: &str, path: &str, sealed: &[u8]) -> Option<Bytes> {
     Some(payload.into())
 }
 
-/// Derives the encryption key of one object from its random salt. Every object has its own key, so the nonce can be constant.
+/// Derives the encryption key of one object from its random salt. Every object has its own key, so the nonce can be
+/// constant.
 fn object_key(key: &str, salt: &[u8; SALT_BYTES]) -> (LessSafeKey, Nonce) {
     let secret = Salt::new(HKDF_SHA256, salt).extract(key.as_bytes());
     let derived = secret.expand(&[ENCRYPTED], &AES_256_GCM).expect("HKDF can produce one key");

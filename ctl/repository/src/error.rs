@@ -13,15 +13,15 @@ pub type Result<T, E = RepositoryError> = std::result::Result<T, E>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub enum FailureReason {
     InvalidConfiguration,
-    /// The storage responded, and it holds neither backups nor an archived log. This is the only failure reason after which a cluster
-    /// may start empty instead of being restored.
+    /// The storage responded, and it holds neither backups nor an archived log. This is the only failure reason after
+    /// which a cluster may start empty instead of being restored.
     NoBackup,
     BackupNotFound,
     AmbiguousHistory,
     TargetOutsideWindow,
     LogGap,
-    /// The cluster's log no longer matches the position that the reader has reached, because the cluster was restored or has lost
-    /// entries.
+    /// The cluster's log no longer matches the position that the reader has reached, because the cluster was restored
+    /// or has lost entries.
     LogDiverged,
     StorageUnreachable,
     AccessDenied,
@@ -118,7 +118,8 @@ pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
             text = format!("{text}: {cause}");
         }
     }
-    // Drop everything after the `Message` element, because S3 can echo the signed request there, including the session token.
+    // Drop everything after the `Message` element, because S3 can echo the signed request there, including the session
+    // token.
     let words = text.split_inclusive("</Message>").take(1).flat_map(str::split_whitespace);
     let words = words.map(|word| word.split_once('?').filter(|(url, _)| url.contains("://")).map_or(word, |cut| cut.0));
     words.collect::<Vec<_>>().join(" ")
@@ -132,7 +133,8 @@ fn reason_of_io(kind: ErrorKind) -> Option<FailureReason> {
     }
 }
 
-/// Classifies a failed response from its error text. For most failures, `object_store` exposes the status and the body only as text.
+/// Classifies a failed response from its error text. For most failures, `object_store` exposes the status and the body
+/// only as text.
 fn reason_of_response(text: &str) -> FailureReason {
     // Azure uses the `(code: ` form for the result of one deletion within a batch.
     let Some((_, response)) = text.split_once("status code: ").or_else(|| text.rsplit_once("(code: ")) else {

@@ -8,8 +8,8 @@ use quorate_archive::{ArchiveWindow, timestamp};
 use quorate_backup::BackupOrigin;
 use serde::{Deserialize, Serialize};
 
-/// Identifies a backup history, which is the lifetime of a cluster between two restores. Revisions are comparable only within one
-/// history.
+/// Identifies a backup history, which is the lifetime of a cluster between two restores. Revisions are comparable only
+/// within one history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct HistoryId {

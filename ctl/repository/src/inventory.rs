@@ -18,10 +18,11 @@ use crate::store::{CONCURRENCY, Repository, StoredObject};
 pub struct Inventory {
     /// The backups, grouped by backup history and ordered from oldest to newest within each history.
     pub backups: Vec<StoredBackup>,
-    /// Backups whose manifest cannot be read: it is damaged, has a newer format, is in cold storage or is encrypted with an unknown
-    /// key, or access to it is denied.
+    /// Backups whose manifest cannot be read: it is damaged, has a newer format, is in cold storage or is encrypted
+    /// with an unknown key, or access to it is denied.
     pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
-    /// The folders that have no manifest. They belong to uploads or deletions that are still running or were interrupted.
+    /// The folders that have no manifest. They belong to uploads or deletions that are still running or were
+    /// interrupted.
     pub(crate) unfinished: Vec<BackupFolder>,
     /// The folders of the backups that lack a part or have a part of the wrong size.
     pub(crate) incomplete: BTreeSet<String>,
@@ -37,8 +38,8 @@ pub struct StoredBackup {
     pub health: BackupHealth,
 }
 
-/// The result of a backup's latest verification. Each result is stored as a new object, because a locked bucket refuses changes to
-/// existing objects.
+/// The result of a backup's latest verification. Each result is stored as a new object, because a locked bucket refuses
+/// changes to existing objects.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum BackupHealth {
     #[default]
@@ -154,8 +155,8 @@ impl Inventory {
         inventory
     }
 
-    /// Sorts the backups. Within a backup history with a known ID, they are ordered by revision, which is correct even if a clock was
-    /// wrong.
+    /// Sorts the backups. Within a backup history with a known ID, they are ordered by revision, which is correct even
+    /// if a clock was wrong.
     pub(crate) fn sort(&mut self) {
         self.backups.sort_by_key(|StoredBackup { manifest, .. }| {
             (manifest.history, (manifest.history.dataset_id != 0).then_some(manifest.revision), manifest.created_at)
@@ -192,16 +193,16 @@ impl Repository {
         Ok(inventory)
     }
 
-    /// Reads the inventory before an upload. Fails if the key file does not match the keys that the repository's data is encrypted
-    /// with.
+    /// Reads the inventory before an upload. Fails if the key file does not match the keys that the repository's data
+    /// is encrypted with.
     pub async fn inventory_for_upload(&self) -> Result<Inventory> {
         let inventory = self.inventory().await?;
         self.check_key(&inventory).await?;
         Ok(inventory)
     }
 
-    /// Reads the manifest of a backup. A manifest that is listed but not found is reported as unreadable, because treating it as an
-    /// unfinished upload would let pruning remove the backup.
+    /// Reads the manifest of a backup. A manifest that is listed but not found is reported as unreadable, because
+    /// treating it as an unfinished upload would let pruning remove the backup.
     pub(crate) async fn manifest(&self, folder: &BackupFolder) -> Result<BackupManifest> {
         let bytes = self.get(&format!("{}/{MANIFEST}", folder.path)).await?;
         let manifest = BackupManifest::decode(&bytes)?;
@@ -226,8 +227,9 @@ impl Repository {
         if let Err(error) = self.ensure_no_hidden_backup().await.and(self.ensure_no_partner_has_cut().await) {
             return error;
         }
-        // Any web page parses as an empty listing, so confirm that the endpoint is object storage by reading a nonexistent object. A
-        // denial also counts as confirmation, because S3 denies this read if listing is allowed only below a prefix.
+        // Any web page parses as an empty listing, so confirm that the endpoint is object storage by reading a
+        // nonexistent object. A denial also counts as confirmation, because S3 denies this read if listing is allowed
+        // only below a prefix.
         match self.find("absent").await {
             Err(error) if error.reason == StorageUnreachable => error,
             Ok(None) | Err(RepositoryError { reason: AccessDenied, .. }) => {
@@ -239,8 +241,8 @@ impl Repository {
         }
     }
 
-    /// Fails if a versioned bucket still has versions of deleted backups. Those backups can be recovered, so the repository must not
-    /// count as empty.
+    /// Fails if a versioned bucket still has versions of deleted backups. Those backups can be recovered, so the
+    /// repository must not count as empty.
     async fn ensure_no_hidden_backup(&self) -> Result<()> {
         self.find_version("", is_trace_of_backup).await?.map_or(Ok(()), |path| {
             Err(BackupNotFound.error(format!(
@@ -251,8 +253,8 @@ impl Repository {
     }
 }
 
-/// Whether the object at `path` shows that data was backed up at or below this prefix. The objects of an unfinished upload do not
-/// count.
+/// Whether the object at `path` shows that data was backed up at or below this prefix. The objects of an unfinished
+/// upload do not count.
 fn is_trace_of_backup(path: &str) -> bool {
     let file = file_name(path);
     let is_in_history = path.split('/').any(|folder| folder.parse::<HistoryId>().is_ok());
@@ -295,7 +297,8 @@ mod tests {
         let folder = dir.path().join(HistoryId::default().backups_prefix()).join("nightly/1");
         std::fs::create_dir_all(&folder).unwrap();
         std::fs::write(folder.join(MANIFEST), "").unwrap();
-        // The repository lists the directory but reads from an empty in-memory store, so every listed object is reported as not found.
+        // The repository lists the directory but reads from an empty in-memory store, so every listed object is
+        // reported as not found.
         let (store, listed) = (Arc::new(InMemory::new()), Some(dir.path().to_owned()));
         let repository = Repository::new(store, listed, String::new(), Keyring::default(), Duration::from_secs(60));
         let inventory = repository.inventory().await.unwrap();

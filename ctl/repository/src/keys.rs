@@ -1,7 +1,8 @@
 //! Decides whether new objects may be written to a repository using a given encryption key file.
 //!
-//! If the key file cannot decrypt the newest data, it is probably wrong or outdated, and objects written with it would be unreadable
-//! with the correct key file. Older data may be encrypted with a lost key, which must not prevent new backups.
+//! If the key file cannot decrypt the newest data, it is probably wrong or outdated, and objects written with it would
+//! be unreadable with the correct key file. Older data may be encrypted with a lost key, which must not prevent new
+//! backups.
 
 use jiff::Timestamp;
 
@@ -38,7 +39,8 @@ impl Repository {
         self.check_key_of_newest_data(inventory).await
     }
 
-    /// Fails unless the key file can decrypt the newest object among all backups and log archives, or contains the `lost-keys` line.
+    /// Fails unless the key file can decrypt the newest object among all backups and log archives, or contains the
+    /// `lost-keys` line.
     pub(crate) async fn check_key_of_newest_data(&self, inventory: &Inventory) -> Result<()> {
         if self.keys().allows_lost_keys() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Backups in object storage or a directory. `docs/reference/backup-repository.md` describes the format.
 //!
-//! [`Repository`] stores checksummed and optionally encrypted objects. An [`Inventory`] lists the backups in a repository. Choosing a
-//! backup to restore and applying a [`RetentionPolicy`] are pure functions of the inventory.
+//! [`Repository`] stores checksummed and optionally encrypted objects. An [`Inventory`] lists the backups in a
+//! repository. Choosing a backup to restore and applying a [`RetentionPolicy`] are pure functions of the inventory.
 
 mod archive;
 mod backends;

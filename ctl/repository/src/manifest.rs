@@ -79,8 +79,8 @@ pub struct BackupManifest {
     /// The [`quorate_backup::KeyHash`] of the keys that were backed up.
     pub key_hash: String,
     pub encrypted: bool,
-    /// If this backup is part of a consistent cut of several clusters, the names of those clusters. Each has a backup with the same
-    /// name.
+    /// If this backup is part of a consistent cut of several clusters, the names of those clusters. Each has a backup
+    /// with the same name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cut: Vec<String>,
     pub data: StoredParts,

@@ -7,8 +7,8 @@ use crate::error::{RepositoryError, Result};
 
 const HEADING: &str = "Repository";
 
-// The values are validated by `open` and not by the argument parser, so that an invalid value is reported in the result file of a
-// Kubernetes Job.
+// The values are validated by `open` and not by the argument parser, so that an invalid value is reported in the result
+// file of a Kubernetes Job.
 #[derive(clap::Args, Clone, Default, Debug)]
 pub struct RepositoryOptions {
     /// s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or an existing directory

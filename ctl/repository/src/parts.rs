@@ -1,6 +1,7 @@
 //! Streams of any length, stored as numbered objects in one folder.
 //!
-//! Multipart uploads are not used, because the unfinished uploads of a killed process take space but appear in no listing.
+//! Multipart uploads are not used, because the unfinished uploads of a killed process take space but appear in no
+//! listing.
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -11,8 +12,8 @@ use crate::store::Repository;
 
 const PART_BYTES: usize = 8 << 20;
 
-/// Describes a completely uploaded stream. The stream counts as committed once this description is stored in another object. The
-/// description also lets a reader detect a truncated stream.
+/// Describes a completely uploaded stream. The stream counts as committed once this description is stored in another
+/// object. The description also lets a reader detect a truncated stream.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct StoredParts {
     pub folder: String,

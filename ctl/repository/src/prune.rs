@@ -34,9 +34,9 @@ pub struct PruneOutcome {
 }
 
 impl Repository {
-    /// Applies the retention policy to one backup history and its predecessors, and removes abandoned uploads. A locked backup does not
-    /// prevent the removal of other backups. An unreadable backup is always kept, because it is unknown whether another backup can
-    /// replace it.
+    /// Applies the retention policy to one backup history and its predecessors, and removes abandoned uploads. A locked
+    /// backup does not prevent the removal of other backups. An unreadable backup is always kept, because it is unknown
+    /// whether another backup can replace it.
     pub async fn prune(
         &self,
         inventory: &Inventory,
@@ -74,8 +74,8 @@ impl Repository {
         outcome
     }
 
-    /// Applies the retention policy after `backup` was stored or reused. That backup is never removed, because the caller reports it as
-    /// its result.
+    /// Applies the retention policy after `backup` was stored or reused. That backup is never removed, because the
+    /// caller reports it as its result.
     pub async fn prune_after(
         &self,
         backup: &StoredBackup,
@@ -89,8 +89,8 @@ impl Repository {
         self.prune(&inventory, history, policy, false).await
     }
 
-    /// Returns the expired backups that may be removed. The latest consistent cuts that all participating clusters can restore are
-    /// kept.
+    /// Returns the expired backups that may be removed. The latest consistent cuts that all participating clusters can
+    /// restore are kept.
     async fn removable<'a>(
         &self,
         inventory: &'a Inventory,
@@ -100,8 +100,8 @@ impl Repository {
     ) -> Vec<&'a StoredBackup> {
         let (now, cautious) = (Timestamp::now(), inventory.with_incomplete_failed());
         let mut expired = policy.expired(inventory, history, now);
-        // Remove a backup only if it also expires when incomplete backups count as failed. An incomplete backup then cannot cause
-        // another backup to expire. It does not expire early itself either, in case the listing is wrong.
+        // Remove a backup only if it also expires when incomplete backups count as failed. An incomplete backup then
+        // cannot cause another backup to expire. It does not expire early itself either, in case the listing is wrong.
         let dispensable = policy.expired(&cautious, history, now);
         expired.retain(|backup| dispensable.iter().any(|other| other.manifest == backup.manifest));
         if expired.iter().all(|backup| backup.manifest.cut.is_empty()) {
@@ -109,8 +109,8 @@ impl Repository {
         }
         match self.cut_members(inventory, history).await {
             Ok(members) => {
-                // Keep a consistent cut if a partner cluster's backup from that cut is currently unreadable, because it may be the last
-                // complete cut.
+                // Keep a consistent cut if a partner cluster's backup from that cut is currently unreadable, because it
+                // may be the last complete cut.
                 let unreadable: Vec<_> = members.iter().flat_map(|(_, theirs)| &theirs.unreadable).collect();
                 expired.retain(|StoredBackup { manifest, .. }| {
                     manifest.cut.is_empty() || unreadable.iter().all(|(folder, _)| folder.name != manifest.name)
@@ -133,8 +133,8 @@ impl Repository {
         expired
     }
 
-    /// Uploads a backup. If the storage is full and the expired backups together are at least as large as the new backup, they are
-    /// removed and the upload is retried.
+    /// Uploads a backup. If the storage is full and the expired backups together are at least as large as the new
+    /// backup, they are removed and the upload is retried.
     pub async fn upload_or_prune(
         &self,
         file: &Path,
@@ -159,8 +159,8 @@ impl Repository {
         self.upload(file, manifest, progress).await.map_err(|error| error.about(notice))
     }
 
-    /// Deletes a backup by name, and returns the folders of its uploads. `force` is required to delete the last verified backup, or a
-    /// backup that is unreadable but may be intact.
+    /// Deletes a backup by name, and returns the folders of its uploads. `force` is required to delete the last
+    /// verified backup, or a backup that is unreadable but may be intact.
     pub async fn delete_backup(&self, name: &str, history: Option<HistoryId>, force: bool) -> Result<Vec<String>> {
         let inventory = self.inventory().await?;
         let (mut history, mut folders) = (history, Vec::new());
@@ -199,7 +199,8 @@ impl Repository {
         Ok(folders)
     }
 
-    /// Removes one upload. The manifest is deleted first, so that an interruption never leaves a listed backup without its data.
+    /// Removes one upload. The manifest is deleted first, so that an interruption never leaves a listed backup without
+    /// its data.
     pub(crate) async fn remove_upload(&self, folder: &str) -> Result<()> {
         self.delete(&format!("{folder}/{MANIFEST}")).await?;
         self.delete_folder(folder).await

@@ -19,8 +19,8 @@ use crate::store::Repository;
 
 #[derive(clap::Args, Clone, Default, Debug)]
 pub struct RestoreSelector {
-    /// Use this backup, or `latest` for the newest backup, without replaying the log archive. The default is the newest state in the
-    /// backups and the log archive
+    /// Use this backup, or `latest` for the newest backup, without replaying the log archive. The default is the newest
+    /// state in the backups and the log archive
     #[arg(long, value_name = "NAME", conflicts_with_all = ["to_revision", "to_time"])]
     pub backup: Option<String>,
     /// The state at this revision
@@ -72,8 +72,8 @@ impl RestorePoints {
         self.inventory.ends().into_iter().chain(archived).collect()
     }
 
-    /// Returns the backup history `chosen`, or the newest history if none is chosen. Returns `None` if the repository has nothing to
-    /// restore.
+    /// Returns the backup history `chosen`, or the newest history if none is chosen. Returns `None` if the repository
+    /// has nothing to restore.
     pub fn history(&self, chosen: Option<HistoryId>) -> Result<Option<HistoryId>> {
         let ends = self.ends();
         match chosen {
@@ -90,14 +90,15 @@ impl RestorePoints {
         self.listings.iter().flat_map(|(history, listing)| windows_of(*history, &listing.intact())).collect()
     }
 
-    /// Returns the newest intact restore window of the log archive. If there is none, returns a window that contains only the newest
-    /// backup.
+    /// Returns the newest intact restore window of the log archive. If there is none, returns a window that contains
+    /// only the newest backup.
     pub fn window(&self, history: HistoryId) -> Option<HistoryWindow> {
         let intact = self.intact_windows().into_iter().rfind(|window| window.history == history);
         intact.or_else(|| self.inventory.newest(history).ok().map(StoredBackup::window))
     }
 
-    /// Returns the warnings for restoring a backup. A warning is given if the backup is not verified, or if newer data was skipped.
+    /// Returns the warnings for restoring a backup. A warning is given if the backup is not verified, or if newer data
+    /// was skipped.
     pub fn warnings(
         &self,
         StoredBackup { manifest, health }: &StoredBackup,
@@ -136,8 +137,8 @@ impl RestorePoints {
         ))
     }
 
-    /// Fails if the log archive has writes that are later than this backup but cannot be restored because of a gap. Restoring the
-    /// backup would otherwise lose those writes silently.
+    /// Fails if the log archive has writes that are later than this backup but cannot be restored because of a gap.
+    /// Restoring the backup would otherwise lose those writes silently.
     fn ensure_no_gap_hides_writes(&self, manifest: &BackupManifest) -> Result<()> {
         let has_gap =
             |listing: &ArchiveListing| matches!(listing.plans(RestoreTarget::Latest), Err(ArchiveError::Gap { .. }));
@@ -158,8 +159,8 @@ impl RestorePoints {
             return self.inventory.ensure_readable_since(Timestamp::MIN, None).map(|()| None);
         };
         let backup = self.inventory.newest(history);
-        // Prefer a backup from a consistent cut to the log archive, because the archives of clusters that share transactions end at
-        // different points.
+        // Prefer a backup from a consistent cut to the log archive, because the archives of clusters that share
+        // transactions end at different points.
         let is_better = |window: &HistoryWindow| {
             backup.as_ref().ok().is_none_or(|StoredBackup { manifest, .. }| {
                 manifest.cut.is_empty()
@@ -185,16 +186,16 @@ impl RestorePoints {
     }
 
     fn at(&self, selector: &RestoreSelector, target: RestoreTarget) -> Result<RestorePoint<'_>> {
-        // Choose the backup history first, which fails if the repository contains unrelated clusters. A cluster must not be chosen
-        // merely because its history covers the restore target.
+        // Choose the backup history first, which fails if the repository contains unrelated clusters. A cluster must
+        // not be chosen merely because its history covers the restore target.
         let newest = self.history(selector.history)?;
         let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
         let backups = backups.map(|backup| (backup.window(), RestorePoint::Backup(backup)));
         let archived = self.windows.iter().map(|window| (*window, RestorePoint::Archive(window.history, target)));
         let mut matching = backups.chain(archived).filter(|(window, _)| selector.is_within(window));
         let Some((best, point)) = matching.next_back() else {
-            // No restore point covers the target. If there is a log archive, select it anyway, because the replay then reports whether
-            // the target is in a gap or outside the archive.
+            // No restore point covers the target. If there is a log archive, select it anyway, because the replay then
+            // reports whether the target is in a gap or outside the archive.
             let history = newest.filter(|history| self.archived(*history).is_some());
             return history.map(|history| RestorePoint::Archive(history, target)).ok_or_else(|| {
                 TargetOutsideWindow
@@ -233,8 +234,8 @@ impl Repository {
         Ok(ArchiveListing::new(objects.iter().map(|object| object.path.as_str())))
     }
 
-    /// Selects the backup or the point in the log archive to restore. If the selector names a backup, a history or a target, this never
-    /// fails with `NoBackup`.
+    /// Selects the backup or the point in the log archive to restore. If the selector names a backup, a history or a
+    /// target, this never fails with `NoBackup`.
     pub async fn select<'a>(&self, points: &'a RestorePoints, selector: &RestoreSelector) -> Result<RestorePoint<'a>> {
         if let Some(name) = selector.backup.as_deref().filter(|name| *name != BackupName::LATEST) {
             return points.inventory.named(name, selector.history).map(RestorePoint::Backup);

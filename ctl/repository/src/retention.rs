@@ -25,8 +25,9 @@ use crate::inventory::{BackupFolder, Inventory, StoredBackup};
 
 /// An upload that has added no part for this long is abandoned. A running upload adds parts far more often.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
-/// The largest assumed error of the local clock. After this additional time, the local clock alone decides that an upload is abandoned.
-/// This is needed because a full bucket gets no new objects whose timestamps would show the storage's current time.
+/// The largest assumed error of the local clock. After this additional time, the local clock alone decides that an
+/// upload is abandoned. This is needed because a full bucket gets no new objects whose timestamps would show the
+/// storage's current time.
 const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_hours(23);
 /// A shorter pause between backups is part of a normal schedule.
 const PAUSE_MIN: SignedDuration = SignedDuration::from_hours(8 * 24);
@@ -34,7 +35,8 @@ const PAUSE_MIN: SignedDuration = SignedDuration::from_hours(8 * 24);
 /// differences also arise when the volumes are rolled back.
 const RESET_MIN: SignedDuration = SignedDuration::from_hours(365 * 24);
 
-// The retention policy. A backup is kept if either `--keep` or `--keep-for` retains it. Without these flags, all backups are kept.
+// The retention policy. A backup is kept if either `--keep` or `--keep-for` retains it. Without these flags, all
+// backups are kept.
 #[derive(clap::Args, Clone, Copy, Default, Debug)]
 pub struct RetentionPolicy {
     /// Keep this many of the newest backups of the history
@@ -43,8 +45,8 @@ pub struct RetentionPolicy {
     /// Keep the backups that are at most this old, such as 30d. The last verified backup is always kept
     #[arg(long, value_name = "DURATION", value_parser = quorate_units::duration::parse)]
     pub keep_for: Option<Duration>,
-    /// Keep the backups and log archive from before a restore for this long, then remove them. The period begins when a command with
-    /// this flag first finds a verified backup that supersedes them [default: keep all histories]
+    /// Keep the backups and log archive from before a restore for this long, then remove them. The period begins when a
+    /// command with this flag first finds a verified backup that supersedes them [default: keep all histories]
     #[arg(long, value_name = "DURATION", value_parser = quorate_units::duration::parse)]
     pub keep_histories_for: Option<Duration>,
 }
@@ -56,14 +58,14 @@ impl RetentionPolicy {
             return Vec::new();
         }
         let all: Vec<_> = inventory.of_history(history).collect();
-        // Consider only the backups since the last decrease in revision. Below cluster version 0.2, such a decrease is the only sign
-        // that the cluster was replaced.
+        // Consider only the backups since the last decrease in revision. Below cluster version 0.2, such a decrease is
+        // the only sign that the cluster was replaced.
         let backups = all.chunk_by(|a, b| a.manifest.revision <= b.manifest.revision).next_back().unwrap_or_default();
         let newest = |count, matches: fn(&StoredBackup) -> bool| {
             (0..backups.len()).rev().filter(move |index| matches(backups[*index])).take(count)
         };
-        // Also find the latest backup by its time. After the cluster's volumes are rolled back, the latest backup does not have the
-        // highest revision.
+        // Also find the latest backup by its time. After the cluster's volumes are rolled back, the latest backup does
+        // not have the highest revision.
         let last_taken = |matches: fn(&StoredBackup) -> bool| {
             let time = |index: &usize| backups[*index].manifest.created_at;
             (0..backups.len()).filter(|index| matches(backups[*index]) && time(index) <= now).max_by_key(time)
@@ -128,8 +130,9 @@ mod tests {
         Timestamp::from_second(number * 3_600).unwrap()
     }
 
-    /// Builds one backup per hour from the characters of `kinds`: `v` verified, `u` unverified, `f` failed, `e` empty, `r` registers
-    /// only, `c` part of a consistent cut, and `o` from another backup history. A capital letter is an unverified backup of that kind.
+    /// Builds one backup per hour from the characters of `kinds`: `v` verified, `u` unverified, `f` failed, `e` empty,
+    /// `r` registers only, `c` part of a consistent cut, and `o` from another backup history. A capital letter is an
+    /// unverified backup of that kind.
     fn hourly(kinds: &str) -> Inventory {
         let backup = |(revision, kind): (i64, char)| StoredBackup {
             manifest: BackupManifest {
@@ -215,7 +218,8 @@ mod tests {
 
     #[test]
     fn an_upload_counts_as_abandoned_once_an_hour_has_passed_on_both_local_and_storage_clocks() {
-        // The upload last changed in hour 0. Each case gives the current hour on the storage service's clock and on the local clock.
+        // The upload last changed in hour 0. Each case gives the current hour on the storage service's clock and on the
+        // local clock.
         for (storage, local, is_abandoned) in [
             (2, 2, true),
             (1, 1, false),

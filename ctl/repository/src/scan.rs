@@ -1,8 +1,8 @@
 //! Finds missing and damaged backups from a listing, without downloading them.
 //!
-//! A manifest gives the number and the total size of its parts. The parts are written before the manifest and never change. A part that
-//! is newer than its manifest was therefore overwritten or copied, and the scan reads it. Damage that changes neither a size nor a time
-//! is found only by verification.
+//! A manifest gives the number and the total size of its parts. The parts are written before the manifest and never
+//! change. A part that is newer than its manifest was therefore overwritten or copied, and the scan reads it. Damage
+//! that changes neither a size nor a time is found only by verification.
 //!
 //! An unreadable object is not damaged. Cold storage, a lost key and a denied read can all end, so
 //! they are never recorded in the repository.
@@ -19,7 +19,8 @@ use crate::history::HistoryId;
 use crate::inventory::{BackupFolder, folders};
 use crate::store::{CONCURRENCY, Repository, StoredObject};
 
-/// The maximum number of parts newer than their manifest that a scan reads. In a copied repository, every part can be newer.
+/// The maximum number of parts newer than their manifest that a scan reads. In a copied repository, every part can be
+/// newer.
 const REWRITTEN_PARTS_READ_MAX: usize = 2;
 /// An unreadable backup can become readable without a change in the listing, so it is read again after this time.
 const UNREADABLE_RETRY: Duration = Duration::from_hours(1);
@@ -41,7 +42,8 @@ pub struct BackupScanner {
 }
 
 impl BackupScanner {
-    /// Returns the state of each backup among `objects`, by name. Fails if no backup can be read with the key file and the credentials.
+    /// Returns the state of each backup among `objects`, by name. Fails if no backup can be read with the key file and
+    /// the credentials.
     pub async fn scan(
         &mut self,
         repository: &Repository,
@@ -49,8 +51,8 @@ impl BackupScanner {
         objects: &[StoredObject],
     ) -> Result<BTreeMap<String, BackupState>> {
         let mut uploads: Vec<_> = folders(history, objects).into_iter().filter(|f| f.manifest().is_some()).collect();
-        // If several uploads have the same name, report the upload with the best verification result, because a restore would select
-        // it. That upload sorts last.
+        // If several uploads have the same name, report the upload with the best verification result, because a restore
+        // would select it. That upload sorts last.
         uploads.sort_by_key(|upload| (upload.health.is_verified(), !upload.health.is_failed()));
         let known = &self.known;
         let examined = stream::iter(uploads).map(|upload| async move {
@@ -84,7 +86,8 @@ impl BackupScanner {
 }
 
 impl Repository {
-    /// Returns the states of the backups in `names`, in the same order. This takes one listing, and one read of each manifest.
+    /// Returns the states of the backups in `names`, in the same order. This takes one listing, and one read of each
+    /// manifest.
     pub async fn scan_backups(&self, history: HistoryId, names: &[&str]) -> Result<Vec<BackupState>> {
         let mut objects = self.list(&history.backups_prefix()).await?;
         objects.retain(|object| object.path.split('/').nth(2).is_some_and(|name| names.contains(&name)));

@@ -1,4 +1,5 @@
-//! Private temporary directories. They hold unencrypted data, so each run removes the directories that killed runs left behind.
+//! Private temporary directories. They hold unencrypted data, so each run removes the directories that killed runs left
+//! behind.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -42,8 +43,8 @@ impl Scratch {
             tempfile::Builder::new().prefix(PREFIX).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)?;
         let unlocked = dir.path().join("lock.new");
         let lock = File::create(&unlocked)?;
-        // Give the lock file its final name only after locking it, so that other processes never find it unlocked while this directory
-        // is in use. On a file system without locks, the file keeps its temporary name.
+        // Give the lock file its final name only after locking it, so that other processes never find it unlocked while
+        // this directory is in use. On a file system without locks, the file keeps its temporary name.
         if lock.try_lock().is_ok() {
             fs::rename(unlocked, dir.path().join(LOCK))?;
         }

@@ -19,7 +19,8 @@ pub(crate) struct HistoryEnd {
     /// [`UNKNOWN_REVISION`] for a backup that cannot be read.
     pub revision: i64,
     pub time: Timestamp,
-    /// Whether the cluster had any quorum registers. This is tracked separately because register writes do not raise the revision.
+    /// Whether the cluster had any quorum registers. This is tracked separately because register writes do not raise
+    /// the revision.
     pub has_registers: bool,
 }
 
@@ -43,10 +44,11 @@ impl HistoryEnd {
     }
 }
 
-/// Returns the most recently active backup history. Fails unless it descends from every other history that contains data.
+/// Returns the most recently active backup history. Fails unless it descends from every other history that contains
+/// data.
 pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
-    // If a cluster loses its data and is recreated empty, backups of the empty cluster must not take precedence over those of the
-    // original.
+    // If a cluster loses its data and is recreated empty, backups of the empty cluster must not take precedence over
+    // those of the original.
     let is_written = |end: &HistoryEnd| end.revision > 1 || end.revision == UNKNOWN_REVISION || end.has_registers;
     let Some(newest) = ends.iter().max_by_key(|end| (is_written(end), end.time)) else { return Ok(None) };
     match ends.iter().find(|other| is_written(other) && !newest.continues(other)) {
@@ -57,8 +59,8 @@ pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     }
 }
 
-/// Fails if the cluster's volumes appear to have been rolled back. After a rollback, the state with the highest revision does not
-/// contain the latest writes.
+/// Fails if the cluster's volumes appear to have been rolled back. After a rollback, the state with the highest
+/// revision does not contain the latest writes.
 pub(crate) fn ensure_not_rolled_back(source: &str, chosen: HistoryWindow, ends: &[HistoryEnd]) -> Result<()> {
     let later = ends.iter().rfind(|end| {
         end.history == chosen.history
@@ -86,7 +88,8 @@ impl Inventory {
             time: manifest.created_at,
             has_registers: manifest.registers > 0,
         });
-        // A backup history is a candidate even if all its backups are unreadable, because it may hold the data that the user wants.
+        // A backup history is a candidate even if all its backups are unreadable, because it may hold the data that the
+        // user wants.
         let hidden = self.unreadable.iter().filter(|(folder, _)| self.of_history(folder.history).next().is_none());
         let hidden = hidden.map(|(folder, _)| HistoryEnd {
             history: folder.history,
@@ -103,8 +106,8 @@ impl Inventory {
 
     /// The newest backup of a history that has not failed verification.
     pub fn newest(&self, history: HistoryId) -> Result<&StoredBackup> {
-        // Prefer backups that contain writes. Below cluster version 0.2, a cluster that was recreated empty has the same backup history
-        // ID as the original cluster.
+        // Prefer backups that contain writes. Below cluster version 0.2, a cluster that was recreated empty has the
+        // same backup history ID as the original cluster.
         let is_written = |backup: &StoredBackup| backup.manifest.revision > 1;
         let unreadable = self.unreadable.iter().filter(|(folder, _)| folder.history == history);
         let unreadable = unreadable.max_by_key(|(folder, _)| folder.stored_at());
@@ -130,8 +133,8 @@ impl Inventory {
         })
     }
 
-    /// Finds a backup by name. A retried upload can leave several backups with the same name, in which case a verified backup is
-    /// preferred.
+    /// Finds a backup by name. A retried upload can leave several backups with the same name, in which case a verified
+    /// backup is preferred.
     pub fn named(&self, name: &str, history: Option<HistoryId>) -> Result<&StoredBackup> {
         let matches = |other: &str, id| other == name && history.is_none_or(|history| history == id);
         let found = self.backups.iter().filter(|backup| matches(&backup.manifest.name, backup.manifest.history));

@@ -1,5 +1,5 @@
-//! Reads and writes whole objects. Writes are atomic, objects are checksummed and optionally encrypted, and every request has a time
-//! limit.
+//! Reads and writes whole objects. Writes are atomic, objects are checksummed and optionally encrypted, and every
+//! request has a time limit.
 
 mod deletion;
 mod directory;
@@ -29,8 +29,8 @@ pub use pages::LISTING_PAGE;
 
 /// The maximum number of concurrent requests for small objects.
 pub(crate) const CONCURRENCY: usize = 8;
-/// The size limit for reading one object, which bounds the memory that an unexpectedly large object can use. Larger data is stored in
-/// [parts](crate::PartWriter).
+/// The size limit for reading one object, which bounds the memory that an unexpectedly large object can use. Larger
+/// data is stored in [parts](crate::PartWriter).
 const OBJECT_BYTES_MAX: u64 = 256 << 20;
 
 /// The backups and the archived log of one cluster. All paths are relative to its prefix.
@@ -123,7 +123,8 @@ impl Repository {
         &self.keys
     }
 
-    /// Whether the object is known to be encrypted with an older key, or to be unencrypted although a key is configured.
+    /// Whether the object is known to be encrypted with an older key, or to be unencrypted although a key is
+    /// configured.
     pub async fn has_older_key(&self, path: &str) -> bool {
         let current = Repository { keys: Arc::new(self.keys.current_key_only()), ..self.clone() };
         current.get(path).await.is_err_and(|error| error.reason == WrongKey)
@@ -140,8 +141,8 @@ impl Repository {
             return Err(InvalidConfiguration.error(format!("{path} exceeds {OBJECT_BYTES_MAX} bytes")));
         }
         let Err(error) = self.put_sealed(&self.locate(path)?, object.into()).await else { return Ok(()) };
-        // Treat a denied upload as successful if the object already has this payload. A write-once bucket refuses the retry of an
-        // upload that succeeded but whose response was late or lost.
+        // Treat a denied upload as successful if the object already has this payload. A write-once bucket refuses the
+        // retry of an upload that succeeded but whose response was late or lost.
         let is_stored = error.reason == AccessDenied && self.find(path).await == Ok(Some(payload));
         if is_stored { Ok(()) } else { Err(error) }
     }
@@ -204,8 +205,8 @@ impl Repository {
         read.map(drop).or_else(|error| if error.is_unreadable_object() { Err(error) } else { Ok(()) })
     }
 
-    /// Classifies a failed read. Returns `Ok(error)` if only that object is affected, and an error if the whole storage service is
-    /// failing.
+    /// Classifies a failed read. Returns `Ok(error)` if only that object is affected, and an error if the whole storage
+    /// service is failing.
     pub(crate) async fn isolate(&self, error: RepositoryError) -> Result<RepositoryError> {
         if !error.is_unreadable_object() && error.reason != UnsupportedFormat {
             self.histories().await?;
@@ -223,8 +224,8 @@ impl Repository {
         Ok(objects)
     }
 
-    /// Returns the first matching path below `folder`, including deleted objects of which the bucket retains versions. Returns `None`
-    /// if the storage cannot list versions or the credentials do not permit it.
+    /// Returns the first matching path below `folder`, including deleted objects of which the bucket retains versions.
+    /// Returns `None` if the storage cannot list versions or the credentials do not permit it.
     pub(crate) async fn find_version(&self, folder: &str, matches: fn(&str) -> bool) -> Result<Option<String>> {
         let Some(service) = &self.extras.service else { return Ok(None) };
         let (prefix, mut cursor) = (format!("{}/", self.locate(folder)?), Vec::new());
@@ -288,8 +289,8 @@ impl Repository {
     ) -> Result<T> {
         self.limited(async {
             let result = request.await.map_err(|error| RepositoryError::of_storage(&error));
-            // Check whether the real cause is a failure to obtain credentials. `object_store` reports an identity provider's response
-            // as if the storage had sent it.
+            // Check whether the real cause is a failure to obtain credentials. `object_store` reports an identity
+            // provider's response as if the storage had sent it.
             if let (Err(error), Some(service)) = (&result, &self.extras.service)
                 && matches!(error.reason, AccessDenied | BucketNotFound | InvalidConfiguration)
             {

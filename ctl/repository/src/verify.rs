@@ -1,8 +1,8 @@
-//! Verifies a backup by downloading it, restoring it into the data directory of a temporary ("scratch") member, and comparing that
-//! member's data with the backup.
+//! Verifies a backup by downloading it, restoring it into the data directory of a temporary ("scratch") member, and
+//! comparing that member's data with the backup.
 //!
-//! The scratch member never starts serving and opens no socket. A running member would expire leases, and would contact the real
-//! participants of the transactions that were open at the time of the backup.
+//! The scratch member never starts serving and opens no socket. A running member would expire leases, and would contact
+//! the real participants of the transactions that were open at the time of the backup.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -63,8 +63,8 @@ impl Verifier {
     ) -> Result<()> {
         let checked = self.check(repository, &backup.manifest, progress).await;
         let checked = checked.map_err(|error| error.about(format!("cannot verify backup {}", backup.manifest.name)));
-        // Give the new result a later time than the previous result, even if that result was written by a machine whose clock was
-        // ahead.
+        // Give the new result a later time than the previous result, even if that result was written by a machine whose
+        // clock was ahead.
         let previous = backup.health.checked_at().unwrap_or_default().as_millisecond();
         let now =
             Timestamp::from_millisecond(Timestamp::now().as_millisecond().max(previous + 1)).unwrap_or(Timestamp::MAX);
@@ -107,8 +107,8 @@ impl Verifier {
             // Skip the restore of an empty backup, because a member refuses to restore it.
             return check_file(manifest, &file).await.map(drop);
         }
-        // A restore verifies the file's checksum, and its result is compared with the manifest. The file is therefore checked
-        // separately only after a failure, to find out whether the backup caused it.
+        // A restore verifies the file's checksum, and its result is compared with the manifest. The file is therefore
+        // checked separately only after a failure, to find out whether the backup caused it.
         let restored = self.restore_and_compare(manifest, &file, member).await;
         if restored.is_err() {
             check_file(manifest, &file).await?;
@@ -137,8 +137,8 @@ impl Verifier {
 async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<()> {
     let program = command.as_std().get_program().display().to_string();
     let failed = |why: String| VerificationFailed.error(format!("{program} {why}; {REQUIREMENTS}"));
-    // Keep the transaction participant settings, so that they are compared too. This is safe because the scratch member opens no
-    // socket.
+    // Keep the transaction participant settings, so that they are compared too. This is safe because the scratch member
+    // opens no socket.
     command.arg("--data-dir").arg(data_dir).arg("--confirm-participants");
     // Clear the environment, because variables such as ETCD_NAME would configure the scratch member.
     let output = command.env_clear().stdin(Stdio::null()).kill_on_drop(true).output();

@@ -13,11 +13,13 @@ use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-/// The lowest assumed rate at which a member prepares a snapshot. A member hashes and sorts its keys before it responds.
+/// The lowest assumed rate at which a member prepares a snapshot. A member hashes and sorts its keys before it
+/// responds.
 const PREPARED_BYTES_PER_SECOND: u64 = 16 << 20;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Saves all keys to a temporary file, verifies it, and renames it to `path`. An existing file is replaced only after verification.
+/// Saves all keys to a temporary file, verifies it, and renames it to `path`. An existing file is replaced only after
+/// verification.
 ///
 /// `consistency` is a read level: `linearizable`, or `eventual` for the member's local state.
 ///

@@ -37,8 +37,8 @@ pub struct DuArgs {
     /// The text that ends a level. With '', keys are grouped by the prefixes that they share
     #[arg(long, value_name = "TEXT", default_value = "/", allow_hyphen_values = true)]
     separator: String,
-    /// Group the objects of a Kubernetes API server by resource or by namespace. With --depth 2, the second level uses the other of the
-    /// two
+    /// Group the objects of a Kubernetes API server by resource or by namespace. With --depth 2, the second level uses
+    /// the other of the two
     #[arg(long, value_name = "BY", conflicts_with = "separator")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "resource")]
     kubernetes: Option<KubernetesGrouping>,
@@ -185,7 +185,8 @@ impl DuArgs {
             Some(KubernetesGrouping::Namespace) => ("NAMESPACE", "(cluster-scoped and others)"),
         };
         let mut rows = vec![Vec::from(["SIZE", "LIVE", "HISTORY", "KEYS", "SHARE", heading].map(str::to_owned))];
-        // Each entry can have a summary row for its children that are not listed. That row follows the entry's last descendant.
+        // Each entry can have a summary row for its children that are not listed. That row follows the entry's last
+        // descendant.
         let mut open = vec![(1, response.unlisted.unwrap_or_default())];
         for entry in response.entries.iter().map(Some).chain([None]) {
             let depth = entry.map_or(0, |entry| entry.depth);
@@ -242,8 +243,8 @@ impl DuArgs {
     }
 }
 
-/// Returns the summary lines that compare the store's size with its quota. The listed components, including the internal tables, add up
-/// to the size of the store.
+/// Returns the summary lines that compare the store's size with its quota. The listed components, including the
+/// internal tables, add up to the size of the store.
 fn store_lines(prefix: &[u8], response: &SizesResponse) -> Vec<String> {
     let (store, quota, total) = (response.store_bytes, response.quota_bytes, response.total.unwrap_or_default());
     let mut lines = vec![String::new()];
@@ -288,8 +289,8 @@ mod tests {
         Some(KeySizes { keys, live_bytes: keys * 300, history_bytes: 0 })
     }
 
-    /// Renders the table and returns its last column, which holds the names. Each entry is given as its key, its depth and its number
-    /// of unlisted keys.
+    /// Renders the table and returns its last column, which holds the names. Each entry is given as its key, its depth
+    /// and its number of unlisted keys.
     fn names(flags: &[&str], entries: &[(&'static [u8], u32, Option<u64>)]) -> Vec<String> {
         let args = DuCommand::parse_from([&["du"][..], flags].concat()).args;
         let entry = |(key, depth, unlisted): &(&'static [u8], u32, Option<u64>)| SizesEntry {

@@ -11,7 +11,8 @@ const RENAMED: [(&str, &str); 5] = [
     ("ingress", "ingresses"),
 ];
 
-/// Returns the name that `kubectl` uses for a resource. `path` is the resource's storage path, `RESOURCE` or `GROUP/RESOURCE`.
+/// Returns the name that `kubectl` uses for a resource. `path` is the resource's storage path, `RESOURCE` or
+/// `GROUP/RESOURCE`.
 pub(super) fn resource_name(path: &[u8]) -> String {
     let path = printable(path);
     match (RENAMED.iter().find(|(stored, _)| *stored == path), path.split_once('/')) {

@@ -121,8 +121,8 @@ impl TopArgs {
         };
         let (load, total) = (load.unwrap_or_default(), response.total.unwrap_or_default());
         let rate = load.requests as f64 * 1_000.0 / response.window_ms.max(1) as f64;
-        // Omit the percentage for a user with restricted permissions. That user's total excludes other users' requests, but the rows
-        // for keys include them, so the percentage would be wrong.
+        // Omit the percentage for a user with restricted permissions. That user's total excludes other users' requests,
+        // but the rows for keys include them, so the percentage would be wrong.
         let share = if response.is_restricted { "-".to_owned() } else { share(measure(load), measure(total)) };
         vec![
             load.requests.to_string(),

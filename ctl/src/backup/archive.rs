@@ -30,8 +30,8 @@ pub struct ArchiveLogArgs {
 
 impl ArchiveLogArgs {
     pub async fn run(&self, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
-        // Run the archiver outside `job.run`, which would cancel it on a signal. The archiver must upload its last segment before it
-        // exits.
+        // Run the archiver outside `job.run`, which would cancel it on a signal. The archiver must upload its last
+        // segment before it exits.
         let result = Box::pin(self.archive(connection)).await;
         self.job.run(format, async { result }).await
     }

@@ -24,8 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub struct CreateBackupArgs {
-    /// Name of the backup. If the cluster's history already has a backup of this name, that backup is reused [default: the current
-    /// time]
+    /// Name of the backup. If the cluster's history already has a backup of this name, that backup is reused [default:
+    /// the current time]
     #[arg(long)]
     name: Option<BackupName>,
     /// Skip verification, which restores the backup into a temporary member
@@ -44,8 +44,8 @@ impl CreateBackupArgs {
         let verifier = (!self.no_verify).then(|| Verifier::new(self.job.scratch_dir())).transpose()?;
         let inventory = repository.inventory_for_upload().await?;
 
-        // Write the snapshot to a local file first. The member retains old state during the download, so the download must not wait for
-        // slow object storage.
+        // Write the snapshot to a local file first. The member retains old state during the download, so the download
+        // must not wait for slow object storage.
         let scratch = Scratch::create(&self.job.scratch_dir())?;
         let (file, started) = (scratch.join("backup.db"), Timestamp::now());
         let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));

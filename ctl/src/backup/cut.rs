@@ -1,5 +1,5 @@
-//! The `backup cut` command, which takes mutually consistent backups of several clusters. Such a set of backups is called a consistent
-//! cut.
+//! The `backup cut` command, which takes mutually consistent backups of several clusters. Such a set of backups is
+//! called a consistent cut.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -17,17 +17,19 @@ use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};
 use crate::ConnectionArgs;
 
-/// The number of attempts to read a consistent cut. The pauses between them add up to 15 seconds, which outlasts an election in each
-/// cluster.
+/// The number of attempts to read a consistent cut. The pauses between them add up to 15 seconds, which outlasts an
+/// election in each cluster.
 const CUT_ATTEMPTS: u64 = 6;
 
 #[derive(clap::Args, Debug)]
 pub struct CutBackupArgs {
-    /// A cluster, as name=NAME,endpoints=URL,URL. Its backup goes to the folder NAME. The optional keys secret-dir, cacert,
-    /// cert, key, tls-server-name, user and password-file override the connection flags. Repeat for each cluster
+    /// A cluster, as name=NAME,endpoints=URL,URL. Its backup goes to the folder NAME. The optional keys secret-dir,
+    /// cacert, cert, key, tls-server-name, user and password-file override the connection flags. Repeat for each
+    /// cluster
     #[arg(long, required = true, value_name = "KEY=VALUE,...")]
     source: Vec<CutSourceArg>,
-    /// Name of the backups. If all clusters already have a cut of this name, that cut is reused [default: the current time]
+    /// Name of the backups. If all clusters already have a cut of this name, that cut is reused [default: the current
+    /// time]
     #[arg(long)]
     name: Option<BackupName>,
     /// Skip verification, which restores each backup into a temporary member
@@ -197,8 +199,8 @@ impl CutBackupArgs {
             ));
             return Ok(existing.into_iter().flatten().cloned().collect());
         }
-        // An interrupted attempt may have left backups with this name, which must not be restored together with the new backups. Fail
-        // if any of them is verified, and otherwise delete them.
+        // An interrupted attempt may have left backups with this name, which must not be restored together with the new
+        // backups. Fail if any of them is verified, and otherwise delete them.
         if existing.iter().flatten().any(|old| old.health.is_verified()) {
             let message = format!(
                 "--name {} belongs to a consistent cut that is only partly usable: choose another name",
@@ -215,8 +217,8 @@ impl CutBackupArgs {
             let repository = root.child(&cluster.name);
             // Remove abandoned uploads first, because they may occupy the space that these backups need.
             repository.prune(inventory, manifest.history, RetentionPolicy::default(), false).await;
-            // Record the partner clusters before uploading. Otherwise, if the uploads are interrupted, this cluster's empty folder
-            // would be mistaken for that of a new cluster.
+            // Record the partner clusters before uploading. Otherwise, if the uploads are interrupted, this cluster's
+            // empty folder would be mistaken for that of a new cluster.
             if inventory.backups.is_empty() {
                 repository.announce_cut(&cut).await?;
             }

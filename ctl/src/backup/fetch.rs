@@ -94,8 +94,9 @@ impl RestoreBackupArgs {
         Ok(CommandReport { text, keys: Some(restored.keys), revision, changes: restored.changes, ..report })
     }
 
-    /// Fails if the file has a prepared transaction that would change keys after the requested revision. The target cluster would
-    /// complete that transaction after the restore. Such a transaction can come from a backup or from the end of the log archive.
+    /// Fails if the file has a prepared transaction that would change keys after the requested revision. The target
+    /// cluster would complete that transaction after the restore. Such a transaction can come from a backup or from the
+    /// end of the log archive.
     fn ensure_ends_at_revision(&self, backup: &BackupFile) -> Result<()> {
         let prepared = prepared_transactions(&backup.extension().transactions);
         if let Some((revision, id)) = self.selector.to_revision.zip(prepared.first()).filter(|_| self.options.overwrite)
@@ -136,8 +137,8 @@ async fn download(
         }
         RestorePoint::Archive(history, target) => {
             note("replaying the log archive");
-            // Use the registers of the last backup only when restoring the latest state. A backup can include register writes made
-            // after it started, which a restore to a specific revision or time must exclude.
+            // Use the registers of the last backup only when restoring the latest state. A backup can include register
+            // writes made after it started, which a restore to a specific revision or time must exclude.
             let is_latest = selector.to_revision.is_none() && selector.to_time.is_none();
             let last_backup = points.inventory.newest(history).ok().filter(|_| is_latest).map(|last| &last.manifest);
             let replayed = repository.replay(history, target, last_backup, path).await?;

@@ -16,8 +16,8 @@ use super::job::warn;
 use crate::usage::UsageError;
 use crate::{ConnectionArgs, OutputFormat};
 
-/// The size limit for the file that `inspect` writes as a termination message. The kubelet divides 12 KiB of termination messages among
-/// the containers of a pod.
+/// The size limit for the file that `inspect` writes as a termination message. The kubelet divides 12 KiB of
+/// termination messages among the containers of a pod.
 const OUTPUT_FILE_BYTES: usize = 2_000;
 
 #[derive(Args, Debug)]
@@ -28,8 +28,8 @@ pub struct SaveArgs {
     /// When saving to a directory, keep this many backups of this cluster there and remove the older backups
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// `linearizable` includes every acknowledged write and needs a quorum. `eventual` falls back to everything that the
-    /// member has in its log
+    /// `linearizable` includes every acknowledged write and needs a quorum. `eventual` falls back to everything that
+    /// the member has in its log
     #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
     consistency: String,
     /// Read the data directory of a stopped member instead of connecting to a cluster
@@ -60,7 +60,8 @@ pub struct InspectArgs {
     /// Also write the output to this file, shortened to fit a container's termination message
     #[arg(long, value_name = "FILE")]
     output_file: Option<PathBuf>,
-    /// If the data directory is damaged, show the state before the damage, and list the keys that writes after the damage changed
+    /// If the data directory is damaged, show the state before the damage, and list the keys that writes after the
+    /// damage changed
     #[arg(long)]
     accept_data_loss: bool,
 }

@@ -24,7 +24,8 @@ pub struct BackupJobArgs {
     /// Print the result as one JSON object
     #[arg(long)]
     json: bool,
-    /// Also write the result or the failure to this file, as JSON that is shortened to fit a container's termination message
+    /// Also write the result or the failure to this file, as JSON that is shortened to fit a container's termination
+    /// message
     #[arg(long, value_name = "FILE")]
     result_file: Option<PathBuf>,
 }
@@ -74,8 +75,8 @@ pub fn warn(warnings: &[String]) {
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }
 
-/// Returns a callback that prints the bytes transferred and the total to standard error. It prints on the first call, then
-/// periodically, and at the end.
+/// Returns a callback that prints the bytes transferred and the total to standard error. It prints on the first call,
+/// then periodically, and at the end.
 pub fn progress(activity: &'static str) -> impl FnMut(u64, u64) {
     let mut due = Some(Instant::now());
     move |done, total| {

@@ -56,7 +56,8 @@ pub struct DeleteBackupArgs {
     /// Consider only this history
     #[arg(long)]
     history: Option<HistoryId>,
-    /// Allow removing an unreadable backup, the last verified backup of a history, or a history that no later history supersedes
+    /// Allow removing an unreadable backup, the last verified backup of a history, or a history that no later history
+    /// supersedes
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -130,7 +131,8 @@ impl VerifyBackupArgs {
             let Some(history) = points.history(self.history)? else {
                 return Err(repository.explain_absence().await.into());
             };
-            // Choose the newest backup even if it has failed an earlier verification. A restore would skip such a backup.
+            // Choose the newest backup even if it has failed an earlier verification. A restore would skip such a
+            // backup.
             let newest = points
                 .inventory
                 .of_history(history)

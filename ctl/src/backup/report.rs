@@ -10,11 +10,11 @@ use quorate_repository::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The size limit for the JSON result in a termination message. The kubelet divides 12 KiB among the termination messages of a pod's
-/// containers, so this size fits with up to six containers.
+/// The size limit for the JSON result in a termination message. The kubelet divides 12 KiB among the termination
+/// messages of a pod's containers, so this size fits with up to six containers.
 const COMPACT_BYTES: usize = 2_000;
-/// The size limit for the list of backups in a result. The result of `backup cut` must list the backup of every cluster, so it may use
-/// almost all of the kubelet's limit of 4,096 bytes.
+/// The size limit for the list of backups in a result. The result of `backup cut` must list the backup of every
+/// cluster, so it may use almost all of the kubelet's limit of 4,096 bytes.
 const BACKUPS_BYTES: usize = 4_000;
 
 #[derive(Default, Debug, Serialize)]
@@ -30,8 +30,8 @@ pub struct CommandReport {
     pub last_verified: Option<ReportedBackup>,
     pub window: Option<HistoryWindow>,
     pub windows: Option<Vec<HistoryWindow>>,
-    /// The states of the backups, in the order of the command's arguments. The names are omitted so that more than a hundred states fit
-    /// in a termination message.
+    /// The states of the backups, in the order of the command's arguments. The names are omitted so that more than a
+    /// hundred states fit in a termination message.
     pub states: Option<Vec<BackupState>>,
     pub found: Option<bool>,
     pub empty: Option<bool>,

@@ -31,7 +31,8 @@ pub(crate) struct KeySelection {
 
 impl KeySelection {
     fn keys(&self) -> Result<KeySet> {
-        // An empty argument is often an unset shell variable, which must not silently widen a list of prefixes to all keys.
+        // An empty argument is often an unset shell variable, which must not silently widen a list of prefixes to all
+        // keys.
         if self.names.iter().any(|name| name.is_empty()) && (!self.is_prefix || self.names.len() > 1) {
             let remedy = if self.is_prefix { "remove it, or give it alone" } else { "name a key, or add --prefix" };
             return Err(UsageError::new(format!("KEY is empty: {remedy} to select all keys")).into());
@@ -46,14 +47,15 @@ impl KeySelection {
     }
 }
 
-// In the commands that use these flags, `--prefix` selects keys. The repository's `--prefix` flag is therefore renamed to
-// `--repository-prefix`.
+// In the commands that use these flags, `--prefix` selects keys. The repository's `--prefix` flag is therefore renamed
+// to `--repository-prefix`.
 #[derive(Args, Clone, Debug)]
 #[command(mut_arg("prefix", |arg| arg.long("repository-prefix")))]
 pub(crate) struct ArchiveArgs {
     #[command(flatten)]
     repository: RepositoryOptions,
-    /// Read the archive of this history, to see changes from before a restore. `quoratectl backup list` shows the histories
+    /// Read the archive of this history, to see changes from before a restore. `quoratectl backup list` shows the
+    /// histories
     #[arg(long, value_name = "HISTORY", conflicts_with = "no_archive", help_heading = HEADING)]
     pub history: Option<HistoryId>,
     /// Read only the revisions that the cluster has not compacted
@@ -81,8 +83,8 @@ impl ArchiveArgs {
         .await
     }
 
-    /// Chooses where to read the archive. A repository that is set on the command line or in the environment takes precedence over
-    /// `remote`.
+    /// Chooses where to read the archive. A repository that is set on the command line or in the environment takes
+    /// precedence over `remote`.
     fn open<'a>(&self, remote: Option<&'a dyn RemoteArchive>) -> Result<Option<ArchiveAccess<'a>>> {
         if self.no_archive {
             return Ok(None);

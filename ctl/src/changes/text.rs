@@ -65,8 +65,8 @@ pub(crate) fn shell_word(name: &[u8]) -> String {
 
 /// Quotes a value for display. A long value is shortened and followed by its size.
 pub(crate) fn value(bytes: &[u8]) -> String {
-    // Escape only the start of the value. A character has at most four bytes, so this many bytes are enough to show whether the value
-    // exceeds the limit.
+    // Escape only the start of the value. A character has at most four bytes, so this many bytes are enough to show
+    // whether the value exceeds the limit.
     let text = printable(&bytes[..bytes.len().min(4 * (VALUE_CHARS_MAX + 1))]);
     match text.char_indices().nth(VALUE_CHARS_MAX) {
         Some((end, _)) => format!("\"{}...\" ({} bytes)", &text[..end], bytes.len()),

@@ -12,8 +12,8 @@ use tonic::codegen::Service;
 pub struct MemberConnections(Mutex<BTreeMap<String, Connection>>);
 
 impl MemberConnections {
-    /// Sends a request to `url`. If there is no connection to that URL yet, opens one with the other settings of `config`. A failed
-    /// connection is dropped, so that the next request reads the certificates again.
+    /// Sends a request to `url`. If there is no connection to that URL yet, opens one with the other settings of
+    /// `config`. A failed connection is dropped, so that the next request reads the certificates again.
     pub async fn send(
         &self,
         url: &str,

@@ -1,7 +1,7 @@
 //! The console's view of a cluster that is known only by its endpoints.
 //!
-//! Calls and the login go only to the endpoints that the user gave. The console also reads the metrics of the other members at the URLs
-//! that they advertise, so that one endpoint is enough to watch a failover.
+//! Calls and the login go only to the endpoints that the user gave. The console also reads the metrics of the other
+//! members at the URLs that they advertise, so that one endpoint is enough to watch a failover.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -22,8 +22,8 @@ use crate::backup::list_repository;
 const CLUSTER_ID: &str = "cluster";
 /// The time limit for listing the members. After a timeout, the page gets the previous list.
 const LIST_TIME_LIMIT: Duration = Duration::from_secs(1);
-/// The interval between requests for the member list. It is long because, if the user lacks permission, the member writes each refused
-/// request to its audit log.
+/// The interval between requests for the member list. It is long because, if the user lacks permission, the member
+/// writes each refused request to its audit log.
 const LIST_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) struct EndpointSource {
@@ -117,8 +117,8 @@ impl ConsoleSource for EndpointSource {
     }
 }
 
-/// Returns one advertised client URL for each member that has no URL in `given`. If any URL in `given` uses TLS, only advertised URLs
-/// with TLS are returned.
+/// Returns one advertised client URL for each member that has no URL in `given`. If any URL in `given` uses TLS, only
+/// advertised URLs with TLS are returned.
 fn advertised_endpoints(members: &[Member], given: &[String]) -> Vec<ConsoleEndpoint> {
     let scheme = if given.iter().any(|url| url.starts_with("https://")) { "https://" } else { "http://" };
     let others = members.iter().filter(|member| !member.client_ur_ls.iter().any(|url| given.contains(url)));

@@ -1,4 +1,5 @@
-//! `console`: serves the web console for the cluster at `--endpoints`. The kubectl plugin shares [`serve`] and [`MemberConnections`].
+//! `console`: serves the web console for the cluster at `--endpoints`. The kubectl plugin shares [`serve`] and
+//! [`MemberConnections`].
 
 mod connections;
 mod endpoints;
@@ -61,7 +62,8 @@ pub async fn serve(port: Option<u16>, source: Arc<dyn ConsoleSource>, format: Ou
             _ = interrupt.recv() => return Ok(()),
         }
         let link = links.borrow_and_update().clone();
-        // Ignore write errors, so that the console keeps running if standard output was closed after the first link, as `head -1` does.
+        // Ignore write errors, so that the console keeps running if standard output was closed after the first link, as
+        // `head -1` does.
         let _ = format.print(format!("The link was used. For another browser: {link}"), &json!({"link": link}));
     }
 }

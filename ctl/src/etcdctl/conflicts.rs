@@ -21,14 +21,16 @@ const SHARED_COMMANDS: [&str; 15] = [
     "auth",
 ];
 
-/// In etcdctl, `--` after the key of `watch` begins a command that runs for each event. It must not be read as the end of the range.
+/// In etcdctl, `--` after the key of `watch` begins a command that runs for each event. It must not be read as the end
+/// of the range.
 pub(super) fn watch_runs_command(words: &[String], has_range_end: bool) -> bool {
     let after = words.iter().position(|word| word == "--").map(|at| &words[at + 1..]);
     // A word that begins with a dash is not a program, and needs the separator in order to be a key.
     has_range_end && matches!(after, Some([only]) if !only.starts_with('-'))
 }
 
-/// Returns a flag among the arguments of the command that `lock` runs which etcdctl would have applied to the lock itself.
+/// Returns a flag among the arguments of the command that `lock` runs which etcdctl would have applied to the lock
+/// itself.
 pub(super) fn flag_after_lock_command<'a>(
     words: &[String],
     command: &'a [String],

@@ -1,4 +1,5 @@
-//! Parses the command line so that each form of etcdctl either has etcdctl's meaning, or is refused with its equivalent.
+//! Parses the command line so that each form of etcdctl either has etcdctl's meaning, or is refused with its
+//! equivalent.
 
 mod conflicts;
 mod equivalents;
@@ -68,7 +69,8 @@ fn context(error: &Error, kind: ContextKind) -> String {
     error.get(kind).map(ToString::to_string).unwrap_or_default()
 }
 
-/// Rewrites a Boolean flag that was refused for having a value, as in `--prefix=true`. Returns whether there was such a flag.
+/// Rewrites a Boolean flag that was refused for having a value, as in `--prefix=true`. Returns whether there was such a
+/// flag.
 fn rewrite_boolean(error: &Error, args: &mut Vec<OsString>) -> bool {
     let (flag, value) = (context(error, ContextKind::InvalidArg), context(error, ContextKind::InvalidValue));
     let position = args.iter().position(|arg| *arg == *format!("{flag}={value}"));

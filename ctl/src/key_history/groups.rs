@@ -1,7 +1,8 @@
 //! Summarizes changes as the rows of `history`. This module does no I/O.
 //!
-//! Writes of the same kind by the same user are grouped into one row, even if other writes occur in between. A pause in these writes
-//! starts a new row. A busy application therefore occupies only a few rows, and does not push a mass deletion out of the list.
+//! Writes of the same kind by the same user are grouped into one row, even if other writes occur in between. A pause in
+//! these writes starts a new row. A busy application therefore occupies only a few rows, and does not push a mass
+//! deletion out of the list.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -96,7 +97,8 @@ pub(super) struct HistoryRows {
     /// The most recent ungrouped rows. `single_count` counts all ungrouped rows, including those no longer kept.
     single: VecDeque<HistoryRow>,
     single_count: usize,
-    /// The most recent groups, ordered by their last revision. `group_count` counts all groups, including those no longer kept.
+    /// The most recent groups, ordered by their last revision. `group_count` counts all groups, including those no
+    /// longer kept.
     groups: VecDeque<HistoryRow>,
     group_count: usize,
     /// The group that deleted the most keys, not counting expired leases. On a tie, it is the latest group.
@@ -145,8 +147,8 @@ impl HistoryRows {
         push_within(&mut self.groups, group, self.limit.max(OPEN_ROWS));
     }
 
-    /// Removes and returns the group that `write` should be added to, if there is one. If the times are unknown, only the latest group
-    /// qualifies.
+    /// Removes and returns the group that `write` should be added to, if there is one. If the times are unknown, only
+    /// the latest group qualifies.
     fn take_group_for(&mut self, write: &HistoryRow) -> Option<HistoryRow> {
         let age = self.groups.iter().rev().take(OPEN_ROWS).position(|group| group.is_same_kind(write))?;
         let index = self.groups.len() - 1 - age;
@@ -158,8 +160,8 @@ impl HistoryRows {
         if continues { self.groups.remove(index) } else { None }
     }
 
-    /// Returns the rows, newest first, and whether earlier rows were omitted. Writes are grouped only if their number exceeds the row
-    /// limit. Grouped output always includes the largest deletion, as an extra row if necessary.
+    /// Returns the rows, newest first, and whether earlier rows were omitted. Writes are grouped only if their number
+    /// exceeds the row limit. Grouped output always includes the largest deletion, as an extra row if necessary.
     pub fn newest_first(&self) -> (Vec<&HistoryRow>, bool) {
         if self.lists_keys || self.single_count <= self.limit {
             return (self.single.iter().rev().collect(), self.single_count > self.limit);
@@ -177,7 +179,8 @@ mod tests {
 
     use super::*;
 
-    /// Builds a write of `keys` at the time `revision` tenths of a second. With `version` 0, the write deletes the keys.
+    /// Builds a write of `keys` at the time `revision` tenths of a second. With `version` 0, the write deletes the
+    /// keys.
     fn write(
         revision: i64,
         user: &'static str,

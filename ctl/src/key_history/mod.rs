@@ -54,8 +54,8 @@ impl KeyHistoryArgs {
         reader.use_archive_for_details(first).await;
         let lists_keys = self.each || !self.selection.is_prefix;
         let (mut printed, mut largest, mut gaps, mut is_cut) = (0, None::<HistoryRow>, Vec::new(), false);
-        // Print the revisions that the cluster still has before those from the log archive, because a replay of the archive can take
-        // minutes.
+        // Print the revisions that the cluster still has before those from the log archive, because a replay of the
+        // archive can take minutes.
         let split = reader.archived_until().max(first - 1).min(last);
         for (first, last) in [(split + 1, last), (first, split)].into_iter().filter(|(first, last)| first <= last) {
             let limit = (self.limit as usize).saturating_sub(printed);
@@ -95,8 +95,8 @@ impl KeyHistoryArgs {
         Ok(())
     }
 
-    /// Returns the first and the last revision to read. If `--since` or `--until` is a time whose revision is unknown, that flag does
-    /// not narrow the range.
+    /// Returns the first and the last revision to read. If `--since` or `--until` is a time whose revision is unknown,
+    /// that flag does not narrow the range.
     async fn span(&self, reader: &mut ChangeReader<'_>) -> Result<(i64, i64)> {
         let mut bounds = [FIRST_CHANGE, reader.last_revision];
         // The first change after a given time is one revision above the revision that was current at that time.

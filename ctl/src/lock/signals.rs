@@ -51,8 +51,8 @@ impl CaughtSignals {
         Ok(CaughtSignals { handle, caught })
     }
 
-    /// Also catches SIGCHLD, and every signal that would end or suspend this process. An ignored signal stays ignored, as under
-    /// `nohup`, so that the command ignores it too.
+    /// Also catches SIGCHLD, and every signal that would end or suspend this process. An ignored signal stays ignored,
+    /// as under `nohup`, so that the command ignores it too.
     pub fn catch_all(&self) -> Result<()> {
         self.handle.add_signal(Signal::CHILD.as_raw())?;
         let ignored = ignored_signals();
@@ -80,7 +80,8 @@ fn is_ignored(mask: u128, number: i32) -> bool {
 /// Returns the mask of the signals that this process ignores. Its lowest bit is SIGHUP.
 fn ignored_signals() -> u128 {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
-        // macOS has no procfs, so probe SIGHUP with a child process. If it is ignored, the child inherits that and survives the signal.
+        // macOS has no procfs, so probe SIGHUP with a child process. If it is ignored, the child inherits that and
+        // survives the signal.
         let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).output();
         return u128::from(probe.is_ok_and(|probe| probe.status.success()));
     };

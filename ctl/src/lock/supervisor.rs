@@ -61,7 +61,8 @@ pub(super) async fn supervise(mut command: Command, lock: &Lock, signals: &mut C
         running.reap();
         match running.state {
             CommandState::Exited(code) => break code,
-            // A suspended quoratectl does not renew the lease, so it suspends itself only together with the whole command.
+            // A suspended quoratectl does not renew the lease, so it suspends itself only together with the whole
+            // command.
             CommandState::Suspended if std::mem::take(&mut is_suspending) => running.suspend_with(lock)?,
             CommandState::Suspended | CommandState::Running => {}
         }
@@ -101,7 +102,8 @@ impl RunningCommand {
             note(&format!("warning: cannot adopt orphaned processes, so a daemon may outlive the lock: {error}"));
         }
         let earlier = processes::trees(&processes::list(), |process| process.parent == own);
-        // On a terminal, the command stays in this process group, because it would otherwise lose access to the terminal.
+        // On a terminal, the command stays in this process group, because it would otherwise lose access to the
+        // terminal.
         let has_group = !std::io::stdin().is_terminal();
         if has_group {
             command.process_group(0);
@@ -113,7 +115,8 @@ impl RunningCommand {
         Ok(RunningCommand { first, state: CommandState::Running, unrelated })
     }
 
-    /// Returns the command's processes. Those in `known` are included even if they were orphaned and not adopted, as on macOS.
+    /// Returns the command's processes. Those in `known` are included even if they were orphaned and not adopted, as on
+    /// macOS.
     fn processes(&self, known: &[ListedProcess]) -> Vec<ListedProcess> {
         let mut found = processes::trees(&processes::list(), |process| {
             let is_child = process.parent == self.first.parent && !self.unrelated.contains(&process.id);
@@ -126,8 +129,8 @@ impl RunningCommand {
         found
     }
 
-    /// Sends the signal to the command's process group, except to processes that the terminal has signalled already. Many programs skip
-    /// their cleanup after a second Ctrl-C.
+    /// Sends the signal to the command's process group, except to processes that the terminal has signalled already.
+    /// Many programs skip their cleanup after a second Ctrl-C.
     fn forward(&self, caught: CaughtSignal) {
         let signalled_group = caught.is_from_terminal.then(|| getpgrp().as_raw_pid());
         let mut targets = self.processes(&[]);

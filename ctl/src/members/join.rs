@@ -28,8 +28,8 @@ fn split_url(url: &str) -> Option<(&str, &str, u16)> {
     Some((scheme, host, port.parse().ok()?)).filter(|_| is_host)
 }
 
-/// Returns the URLs to listen on in order to be reachable at `advertised`. A host name becomes the wildcard address, because on the
-/// member's own machine it may resolve to a loopback address, to a load balancer, or not at all.
+/// Returns the URLs to listen on in order to be reachable at `advertised`. A host name becomes the wildcard address,
+/// because on the member's own machine it may resolve to a loopback address, to a load balancer, or not at all.
 fn listen_urls(advertised: &[String]) -> String {
     let parts: Vec<_> = advertised.iter().filter_map(|url| split_url(url)).collect();
     let is_name = |host: &str| host != "localhost" && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err();

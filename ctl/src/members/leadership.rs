@@ -13,7 +13,8 @@ use crate::endpoint_status::{ask, is_leader};
 use crate::invocation::Invocation;
 use crate::output::hex;
 
-/// How often the search follows a member's report of the leader. More than one step is needed only if the leader changes meanwhile.
+/// How often the search follows a member's report of the leader. More than one step is needed only if the leader
+/// changes meanwhile.
 const REDIRECTS_MAX: usize = 3;
 
 pub(crate) async fn move_leader(invocation: &Invocation, target: &str) -> Result<()> {
@@ -63,7 +64,8 @@ async fn find_leader(config: &ClientConfig, cluster: &pb::MemberListResponse) ->
     )
 }
 
-/// If every endpoint uses TLS, leaves out the URLs that do not, so that a password is never sent in plain text unexpectedly.
+/// If every endpoint uses TLS, leaves out the URLs that do not, so that a password is never sent in plain text
+/// unexpectedly.
 fn usable_urls(advertised: &[String], endpoints: &[String]) -> Vec<String> {
     let uses_tls = |url: &String| url.starts_with("https://") || url.starts_with("unixs://");
     let requires_tls = endpoints.iter().all(uses_tls);

@@ -35,7 +35,8 @@ or after this command. The command needs a quorum, so in a cluster of two voters
 pub(crate) enum MemberCommand {
     /// Print each member's ID, name, role and URLs. Works without a quorum
     List {
-        /// linearizable (l) fails without a quorum, and eventual (s) prints one member's list [default: linearizable if possible]
+        /// linearizable (l) fails without a quorum, and eventual (s) prints one member's list [default: linearizable if
+        /// possible]
         #[arg(long, value_name = "LEVEL", value_parser = ["l", "linearizable", "s", "eventual"], hide_possible_values = true)]
         consistency: Option<String>,
     },

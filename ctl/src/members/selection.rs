@@ -15,7 +15,8 @@ pub(crate) async fn list(client: &Client, linearizable: bool) -> Result<pb::Memb
 
 /// Returns the ID of the member with this name or ID.
 pub(super) async fn resolve(client: &Client, target: &str) -> Result<u64> {
-    // An ID is never reused, so a possibly outdated list can confirm it. That list is available from any member in any state.
+    // An ID is never reused, so a possibly outdated list can confirm it. That list is available from any member in any
+    // state.
     if let Ok(id) = hex_id(target)
         && select(&list(client, false).await?.members, target).is_ok_and(|member| member.id == id)
     {

@@ -52,8 +52,8 @@ impl ReplicaSourceArgs {
             || self.source_endpoints.iter().chain(&self.source_secret_dir).any(|text| !text.is_empty())
     }
 
-    /// Validates the `--source-*` flags and reads the files that they name. Unlike the ordinary connection flags, these flags have no
-    /// default endpoint.
+    /// Validates the `--source-*` flags and reads the files that they name. Unlike the ordinary connection flags, these
+    /// flags have no default endpoint.
     pub fn config(&self) -> Result<ClientConfig> {
         if !self.is_given() {
             return Err(UsageError::new("the source is missing: set --source-endpoints or --source-secret-dir").into());
@@ -69,8 +69,8 @@ impl ReplicaSourceArgs {
             password: self.source_password.clone(),
             ..ConnectionArgs::default()
         });
-        // Use only the endpoints given for the source. `ConnectionArgs::config` would fall back to QUORATE_ENDPOINTS, which names the
-        // replica cluster.
+        // Use only the endpoints given for the source. `ConnectionArgs::config` would fall back to QUORATE_ENDPOINTS,
+        // which names the replica cluster.
         let endpoints = connection.endpoints.iter().filter(|url| !url.is_empty()).cloned().collect();
         let config = ClientConfig { endpoints, ..connection.config()? };
         config.urls().map_err(|error| UsageError::new(format!("source: {error}")))?;
@@ -78,8 +78,8 @@ impl ReplicaSourceArgs {
     }
 }
 
-/// Returns the configuration of the replica cluster that follows `source`. If no credentials are given for the replica, the source's
-/// user name and password are used, because a replica has the same users as its source.
+/// Returns the configuration of the replica cluster that follows `source`. If no credentials are given for the replica,
+/// the source's user name and password are used, because a replica has the same users as its source.
 pub(crate) fn replica_config(connection: &ConnectionArgs, source: Option<&ClientConfig>) -> Result<ClientConfig> {
     let mut config = connection.config()?;
     config.urls().map_err(UsageError::new)?;

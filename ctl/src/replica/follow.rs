@@ -31,8 +31,8 @@ pub struct FollowArgs {
     /// Apply each write this long after the source has committed it
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_units::duration::parse)]
     delay: Duration,
-    /// Wait while the target cluster is a primary, even an empty one, instead of making it a replica. Use this on the primary's site,
-    /// to be ready for a switchover
+    /// Wait while the target cluster is a primary, even an empty one, instead of making it a replica. Use this on the
+    /// primary's site, to be ready for a switchover
     #[arg(long)]
     standby: bool,
     /// Take a new copy of the source's data if the source has discarded changes that the replica still needs
@@ -47,7 +47,8 @@ pub struct FollowArgs {
     /// The kind of server at --source-endpoints
     #[arg(long, value_name = "KIND", default_value = "quorate", ignore_case = true)]
     source_kind: SourceKind,
-    /// Follow this backup history in the repository [default: the history that the replica already follows, or else the newest]
+    /// Follow this backup history in the repository [default: the history that the replica already follows, or else the
+    /// newest]
     #[arg(long)]
     history: Option<HistoryId>,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! The commands that change the role of a single cluster. They are for cases in which the two sites cannot reach each other.
+//! The commands that change the role of a single cluster. They are for cases in which the two sites cannot reach each
+//! other.
 
 use std::time::Duration;
 

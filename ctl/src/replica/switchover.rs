@@ -18,7 +18,8 @@ pub struct SwitchoverArgs {
     /// Switch over even if the source has registers, which are not replicated
     #[arg(long)]
     pub leave_registers: bool,
-    /// Cancel the switchover if the replica takes longer than this to catch up, or if writes are paused for longer than this
+    /// Cancel the switchover if the replica takes longer than this to catch up, or if writes are paused for longer than
+    /// this
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quorate_units::duration::parse)]
     pub timeout: Duration,
     /// Cancel an interrupted switchover, so that the source is the primary again

@@ -18,7 +18,8 @@ type StateStream = (Streaming<pb::Transaction>, Isolation);
 
 const RESUME_DELAY: Duration = Duration::from_millis(200);
 
-/// Prints each state of the transaction `id` until it finishes. If `id` is empty, prints the states of all transactions indefinitely.
+/// Prints each state of the transaction `id` until it finishes. If `id` is empty, prints the states of all transactions
+/// indefinitely.
 pub(super) async fn run(client: &Client, id: String, format: OutputFormat) -> Result<()> {
     let request = pb::WatchTransactionsRequest { id };
     let (mut states, mut isolation) = open(client, &request).await?;
@@ -59,8 +60,8 @@ fn is_interruption(status: &Status) -> bool {
     match status.code() {
         // tonic reports a stream that ends inside a message as an internal error.
         Code::Internal => true,
-        // `Aborted` means that the member installed a snapshot or that this client fell behind, so the watch can resume. The exception
-        // is a restore, after which the same transaction IDs refer to different transactions.
+        // `Aborted` means that the member installed a snapshot or that this client fell behind, so the watch can
+        // resume. The exception is a restore, after which the same transaction IDs refer to different transactions.
         Code::Aborted => Error::from(status.clone()).reason() != Reason::Restored,
         _ => Error::from(status.clone()).is_transient(),
     }

@@ -144,7 +144,8 @@ impl TxCommand {
     }
 }
 
-/// Watches transactions for `quorate-tx`, without resuming after an interruption. Returns the outcome of the last transaction printed.
+/// Watches transactions for `quorate-tx`, without resuming after an interruption. Returns the outcome of the last
+/// transaction printed.
 async fn watch(connection: Connection, id: String, format: OutputFormat) -> Result<Option<Outcome>> {
     let mut states =
         stub(connection).watch(pb::WatchTransactionsRequest { id }).await.map_err(Error::from)?.into_inner();

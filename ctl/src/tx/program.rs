@@ -56,7 +56,8 @@ pub struct QuorateTx {
     /// A version 7 UUID that makes retries of this transaction idempotent.
     #[arg(long, default_value = "")]
     client_id: String,
-    /// Commit only while this lock is held in the coordinating cluster. Pass the value of the lock's quorate-fence trailer.
+    /// Commit only while this lock is held in the coordinating cluster. Pass the value of the lock's quorate-fence
+    /// trailer.
     #[arg(long, value_name = "FENCE")]
     fence: Option<AsciiMetadataValue>,
     /// Wait, without a time limit, until every participant has applied the commit.

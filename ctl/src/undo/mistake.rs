@@ -23,8 +23,8 @@ pub(super) struct MistakeArgs {
     /// Undo the changes of this revision or range of revisions, as `history` lists them
     #[arg(long, value_name = "FIRST[-LAST]", value_parser = text::parse_revisions)]
     revision: Option<RangeInclusive<i64>>,
-    /// The last good revision. With --until or --by-user, all later changes that they select are undone. Otherwise either the next
-    /// write or the later deletions are undone, whichever affects more keys
+    /// The last good revision. With --until or --by-user, all later changes that they select are undone. Otherwise
+    /// either the next write or the later deletions are undone, whichever affects more keys
     #[arg(long, value_name = "REVISION", value_parser = text::parse_revision)]
     to_revision: Option<i64>,
     /// Like --to-revision, for a time such as 2027-01-31T12:00:00Z, or a duration before now, such as 10m
@@ -128,7 +128,8 @@ impl MistakeArgs {
         }
     }
 
-    /// Fails unless the flags have selected a definite set of writes. `hint` is added to the error if no key was changed at all.
+    /// Fails unless the flags have selected a definite set of writes. `hint` is added to the error if no key was
+    /// changed at all.
     pub fn check_selection(&self, ledger: &UndoLedger, hint: &str) -> Result<()> {
         if let Some(revisions) = &ledger.unattributed_revisions {
             bail!(

@@ -32,8 +32,8 @@ pub struct UndoArgs {
     selection: KeySelection,
     #[command(flatten)]
     mistake: MistakeArgs,
-    /// Also overwrite keys that changed after the mistake, if they changed no later than this revision [default: now, or the start of
-    /// an earlier attempt]
+    /// Also overwrite keys that changed after the mistake, if they changed no later than this revision [default: now,
+    /// or the start of an earlier attempt]
     #[arg(long, value_name = "REVISION", num_args = 0..=1, require_equals = true, value_parser = text::parse_revision)]
     overwrite: Option<Option<i64>>,
     /// Restore keys whose lease has ended, as permanent keys
@@ -51,7 +51,8 @@ pub struct UndoArgs {
     /// Write at most this many keys in one transaction
     #[arg(long, value_name = "COUNT", default_value_t = 16_384, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     batch_keys: u32,
-    /// Save the changes to this file, so that the undo can resume after a compaction. If the file exists, read the changes from it
+    /// Save the changes to this file, so that the undo can resume after a compaction. If the file exists, read the
+    /// changes from it
     #[arg(long, value_name = "FILE")]
     changes_file: Option<PathBuf>,
     #[command(flatten)]
@@ -207,7 +208,8 @@ impl UndoArgs {
         Ok(())
     }
 
-    /// Returns the flags that select the same keys in a repeated command, independently of times and of the current revision.
+    /// Returns the flags that select the same keys in a repeated command, independently of times and of the current
+    /// revision.
     fn resume_hint(&self, run: &UndoRun) -> String {
         let mut flags = match &run.ledger.mistake {
             Mistake::Revisions { revisions, .. } => format!("--revision {}", text::revisions(revisions)),
@@ -232,8 +234,8 @@ impl UndoArgs {
         let failed_call = result.as_ref().err().and_then(|error| error.downcast_ref::<quorate_client::Error>());
         let (outcome, reason) =
             (failed_call.map(quorate_client::Error::outcome), failed_call.map(quorate_client::Error::reason));
-        // A transaction that waits for a locked key can time out with an unknown outcome. That case does not count as unknown here,
-        // because the change history has since shown whether the transaction was applied.
+        // A transaction that waits for a locked key can time out with an unknown outcome. That case does not count as
+        // unknown here, because the change history has since shown whether the transaction was applied.
         let is_unknown = outcome == Some(Outcome::Unknown) && reason != Some(Reason::KeyLocked);
         let mut printed = Ok(());
         if !is_unknown && !run.has_uncounted_writes {

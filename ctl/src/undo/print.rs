@@ -10,7 +10,8 @@ use crate::output::{base64, hex};
 /// Without `--all`, the text lists this many keys of each kind.
 const LISTED_KEYS: usize = 10;
 
-/// The decisions for which the undo does not restore a key. Each entry also has the decision's JSON field name and its text heading.
+/// The decisions for which the undo does not restore a key. Each entry also has the decision's JSON field name and its
+/// text heading.
 const KEPT: [(Decision, &str, &str); 4] = [
     (Decision::Conflict, "conflicts", "Conflicts, kept because a write outside the mistake changed them"),
     (Decision::Lock, "locks", "Skipped because they belong to a lock or an election"),
@@ -77,7 +78,8 @@ fn kept_json(plan: &[PlannedKey]) -> Value {
     json
 }
 
-/// Returns a sentence about the keys that were not restored, with a leading space. The result is empty if every key was restored.
+/// Returns a sentence about the keys that were not restored, with a leading space. The result is empty if every key was
+/// restored.
 fn kept_summary(plan: &[PlannedKey]) -> String {
     match KEPT.iter().map(|(decision, ..)| with_decision(plan, *decision).count()).sum() {
         0 => String::new(),
@@ -194,8 +196,8 @@ pub(super) fn preview_json(run: &UndoRun, plan: &[PlannedKey], needs_all_users: 
     json
 }
 
-/// Formats the result of an undo. `previewed` holds the decision for each key before the writes, and `plan` holds the decisions for the
-/// same keys afterwards.
+/// Formats the result of an undo. `previewed` holds the decision for each key before the writes, and `plan` holds the
+/// decisions for the same keys afterwards.
 pub(super) fn result(
     run: &UndoRun,
     previewed: &[PlannedKey],

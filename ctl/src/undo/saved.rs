@@ -1,7 +1,8 @@
-//! The file written by `undo --changes-file`, which lets an undo continue after the cluster has compacted the revisions to undo.
+//! The file written by `undo --changes-file`, which lets an undo continue after the cluster has compacted the revisions
+//! to undo.
 //!
-//! The file has two lines. The first has a change query for each selected range of keys, and the second is a single page with all changes
-//! that match the queries.
+//! The file has two lines. The first has a change query for each selected range of keys, and the second is a single
+//! page with all changes that match the queries.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -17,8 +18,8 @@ use crate::usage::UsageError;
 
 /// The first line of the file for the changes from `first_revision` on.
 pub(super) fn heading(reader: &ChangeReader<'_>, first_revision: i64) -> String {
-    // Omit the dataset ID from the backup history's name. The first backup assigns that ID, so it can change between two attempts of
-    // the undo.
+    // Omit the dataset ID from the backup history's name. The first backup assigns that ID, so it can change between
+    // two attempts of the undo.
     let history = format!("{:x}-{}", reader.history.cluster_id, reader.history.incarnation);
     let query = |KeyRange { key, range_end }| {
         encode_line(&ChangeQuery { history: history.clone(), key, range_end, first_revision, ..ChangeQuery::default() })
@@ -42,8 +43,8 @@ pub(super) fn load(path: &Path, heading: &str) -> Result<Option<ChangePage>> {
     page.map(Some).ok_or_else(|| UsageError::new(message).into())
 }
 
-/// Writes the changes file. The file appears at `path` only when it is complete and durable. It contains the keys' values, so only its
-/// owner may read it.
+/// Writes the changes file. The file appears at `path` only when it is complete and durable. It contains the keys'
+/// values, so only its owner may read it.
 pub(super) fn store(path: &Path, heading: &str, page: &ChangePage) -> Result<()> {
     let write = || {
         let path = std::path::absolute(path)?;

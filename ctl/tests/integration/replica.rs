@@ -112,7 +112,8 @@ impl Site {
     }
 }
 
-/// A test application that has the endpoints of both sites. It increments a counter key under a lock, and watches that key.
+/// A test application that has the endpoints of both sites. It increments a counter key under a lock, and watches that
+/// key.
 struct Application {
     client: Client,
     watcher: Watcher,
@@ -290,7 +291,8 @@ async fn a_replica_fills_a_log_gap_from_the_archive_and_can_then_fail_over() {
     b.fail("replica failover", "at least 50 revisions");
     drop((follower, archiver));
 
-    // After a restart, the source member retains only its most recent log entries, so the replica cannot catch up from it.
+    // After a restart, the source member retains only its most recent log entries, so the replica cannot catch up from
+    // it.
     a.cluster.members[0].kill();
     a.cluster.members[0].start();
     a.cluster.members[0].wait_ready();
@@ -326,8 +328,8 @@ async fn ten_switchovers_lose_nothing_while_commands_followers_and_members_are_k
         let (watched, role) = [(old, "fenced"), (new, "primary"), (old, "replica")][round % 3];
         let command = sites[new].spawn(&format!("replica switchover --timeout=90s {}", sites[old].as_source()));
         wait_for("a step of the switchover", || {
-            // Read the successor's role first and the source's role second. If both reads return "primary", the two clusters accepted
-            // writes at the same time.
+            // Read the successor's role first and the source's role second. If both reads return "primary", the two
+            // clusters accepted writes at the same time.
             let roles = [new, old].map(|site| sites[site].status()["role"].clone());
             assert_ne!(roles, ["primary", "primary"]);
             (roles[usize::from(watched == old)] == role || roles == ["primary", "replica"]).then_some(())

@@ -11,7 +11,8 @@ use quorate_archive::{ChangePage, ChangeQuery};
 use quorate_repository::{Repository, RepositoryOptions};
 use tokio::sync::mpsc::{self, Sender};
 
-/// Runs `quoratectl read-archive` remotely, in an environment that has the volume, network access and credentials for the archive.
+/// Runs `quoratectl read-archive` remotely, in an environment that has the volume, network access and credentials for
+/// the archive.
 pub trait RemoteArchive: Debug {
     /// Sends each line that the command prints to `lines`. Returns false if the cluster has no archive.
     fn run<'a>(&'a self, command: &'a ArchiveCommand, lines: Sender<String>) -> LocalBoxFuture<'a, Result<bool>>;
@@ -22,8 +23,8 @@ pub trait RemoteArchive: Debug {
 pub struct ArchiveCommand(String);
 
 impl ArchiveCommand {
-    /// Returns the command line: the program and its arguments. The repository flags are copied from the archiver's arguments, which
-    /// have the form `--FLAG=VALUE`.
+    /// Returns the command line: the program and its arguments. The repository flags are copied from the archiver's
+    /// arguments, which have the form `--FLAG=VALUE`.
     pub fn words(&self, archiver_args: &[String]) -> Vec<String> {
         let flags = RepositoryOptions::augment_args(clap::Command::new("repository"));
         let is_repository_flag = |arg: &&String| {

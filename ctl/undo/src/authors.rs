@@ -109,8 +109,8 @@ impl WriteOrigins {
         self.0.keys().filter(|origin| **origin != WriteOrigin::LeaseExpiry)
     }
 
-    /// Whether the writes may come from more than one user. With authentication, each write whose user is not recorded may come from
-    /// another user. Without it, such writes count as one user's.
+    /// Whether the writes may come from more than one user. With authentication, each write whose user is not recorded
+    /// may come from another user. Without it, such writes count as one user's.
     pub fn may_have_several_users(&self, has_authentication: bool) -> bool {
         let (mut users, mut has_nameless) = (0, false);
         for (origin, (first, last)) in &self.0 {

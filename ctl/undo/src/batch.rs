@@ -44,8 +44,8 @@ pub fn encoded_bytes(write: &PlannedKey) -> usize {
     2 * write.key.len() + write.target.as_ref().map_or(0, |target| target.value.len()) + WRITE_OVERHEAD_BYTES
 }
 
-/// Returns the writes of `plan` in execution order. The puts that restore keys changed by the mistaken write come first. If the undo is
-/// interrupted and run again, those puts let it recognize the earlier attempt.
+/// Returns the writes of `plan` in execution order. The puts that restore keys changed by the mistaken write come
+/// first. If the undo is interrupted and run again, those puts let it recognize the earlier attempt.
 pub fn write_queue(plan: &[PlannedKey]) -> VecDeque<PlannedKey> {
     let mut writes: Vec<_> = plan.iter().filter(|planned| planned.decision == Decision::Write).cloned().collect();
     writes.sort_by_key(|write| (!write.is_mistaken, write.target.is_none()));
@@ -60,9 +60,9 @@ pub fn shrink_first(queue: &mut VecDeque<PlannedKey>) {
 
 /// Builds one transaction that applies each write only if its key is unchanged since the undo was planned.
 ///
-/// Each key has its own nested transaction, so a concurrent write makes the undo skip only that key and never forces a retry.
-/// `--max-txn-ops` limits the sum of the operation list lengths along each nesting path, not the total number of operations. Three
-/// levels of nesting can therefore hold thousands of keys.
+/// Each key has its own nested transaction, so a concurrent write makes the undo skip only that key and never forces a
+/// retry. `--max-txn-ops` limits the sum of the operation list lengths along each nesting path, not the total number of
+/// operations. Three levels of nesting can therefore hold thousands of keys.
 pub fn transaction(batch: &[PlannedKey]) -> TxnRequest {
     let fanout = (2..).find(|fanout: &usize| fanout.pow(3) >= batch.len()).expect("the range is unbounded");
     nest(batch, fanout).into()

@@ -23,11 +23,11 @@ use crate::members::{OtherMembers, UNCERTAINTY_WARNING_US, WriteDetail, call_his
 
 /// The revision of the first possible change. An empty store is at revision 1.
 pub const FIRST_CHANGE: i64 = 2;
-/// If the earliest and latest possible time of a write are further apart than this, its time is treated as unknown. A point-in-time
-/// restore uses the same limit.
+/// If the earliest and latest possible time of a write are further apart than this, its time is treated as unknown. A
+/// point-in-time restore uses the same limit.
 pub const UNCERTAINTY_MAX_US: u64 = 10_000_000;
-/// The number of members to try before concluding that the History service is unsupported. During an upgrade, only some members have
-/// it.
+/// The number of members to try before concluding that the History service is unsupported. During an upgrade, only some
+/// members have it.
 const MEMBERS_TRIED_MAX: usize = 7;
 
 /// The state of one pass over a span of revisions.
@@ -64,7 +64,8 @@ pub struct LiveChanges {
     pub keys: KeySet,
     others: OtherMembers,
     is_on_replica: bool,
-    /// The cluster's position at the last [`LiveChanges::refresh`]. Its compact revision is updated from later responses too.
+    /// The cluster's position at the last [`LiveChanges::refresh`]. Its compact revision is updated from later
+    /// responses too.
     pub head: ChangesResponse,
 }
 
@@ -165,7 +166,8 @@ impl LiveChanges {
         let first_page =
             |range| ChangesRequest { start_revision, end_revision: last, with_values, ..request_for(range) };
         let mut requests: Vec<_> = self.keys.ranges().iter().map(first_page).collect();
-        // The revisions that some range has not been read beyond. Reading the range that is furthest behind keeps them few.
+        // The revisions that some range has not been read beyond. Reading the range that is furthest behind keeps them
+        // few.
         let mut incomplete = BTreeMap::<i64, RevisionChanges>::new();
         while scan.next <= last && scan.next > self.head.compact_revision {
             let request =
@@ -213,9 +215,9 @@ pub struct ChangeReader<'a> {
 }
 
 impl<'a> ChangeReader<'a> {
-    /// Opens the reader. It queries the cluster first, so that the archive is read only if the caller has permission to read the keys.
-    /// `config` is the configuration of `client`, which is also used for other members. With `accepts_replica`, a replica is read if no
-    /// primary is reachable.
+    /// Opens the reader. It queries the cluster first, so that the archive is read only if the caller has permission to
+    /// read the keys. `config` is the configuration of `client`, which is also used for other members. With
+    /// `accepts_replica`, a replica is read if no primary is reachable.
     pub async fn open(
         client: Client,
         config: ClientConfig,
@@ -260,8 +262,8 @@ impl<'a> ChangeReader<'a> {
         Ok(reader)
     }
 
-    /// Returns a query for the selected history, with no revision range. Its one key range spans all selected keys, so that the archive
-    /// is replayed only once.
+    /// Returns a query for the selected history, with no revision range. Its one key range spans all selected keys, so
+    /// that the archive is replayed only once.
     fn query(&self) -> ChangeQuery {
         let KeyRange { key, range_end } = self.live.keys.span();
         ChangeQuery { history: self.history.to_string(), key, range_end, ..ChangeQuery::default() }
@@ -292,8 +294,8 @@ impl<'a> ChangeReader<'a> {
         Ok(known.map(|at| RevisionAtTime { revision: at.revision.min(self.last_revision), ..at }))
     }
 
-    /// Makes later reads use the log archive also for the revisions from `first` on whose times and users no member retains. Returns
-    /// whether there are such revisions.
+    /// Makes later reads use the log archive also for the revisions from `first` on whose times and users no member
+    /// retains. Returns whether there are such revisions.
     pub async fn use_archive_for_details(&mut self, first: i64) -> bool {
         let first = first.max(FIRST_CHANGE).max(self.archived_until() + 1);
         let LiveChanges { keys, others, head, .. } = &mut self.live;
@@ -315,9 +317,11 @@ impl<'a> ChangeReader<'a> {
         }
     }
 
-    /// Continues `scan` up to `last`. It uses the archive up to [`ChangeReader::archived_until`], and the cluster for the rest.
+    /// Continues `scan` up to `last`. It uses the archive up to [`ChangeReader::archived_until`], and the cluster for
+    /// the rest.
     pub async fn read(&mut self, scan: &mut Scan<impl FnMut(RevisionChanges)>, last: i64) -> Result<()> {
-        // Recompute the boundary between the archive and the cluster in each iteration, because a compaction can overtake the scan.
+        // Recompute the boundary between the archive and the cluster in each iteration, because a compaction can
+        // overtake the scan.
         while scan.next <= last {
             let until = self.archived_until().min(last);
             if scan.next <= until {

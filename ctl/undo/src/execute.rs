@@ -121,11 +121,11 @@ impl UndoRun {
         Ok(())
     }
 
-    /// Executes the planned writes through `writer`. If the cluster refuses individual keys, the other keys are still written, and the
-    /// error is returned at the end.
+    /// Executes the planned writes through `writer`. If the cluster refuses individual keys, the other keys are still
+    /// written, and the error is returned at the end.
     pub async fn execute(&mut self, writer: &Client) -> Result<()> {
-        // Read the latest change history before every batch. A transaction's compare cannot detect that a missing key was created and
-        // then deleted again.
+        // Read the latest change history before every batch. A transaction's compare cannot detect that a missing key
+        // was created and then deleted again.
         self.catch_up().await?;
         let mut queue = batch::write_queue(&self.plan());
         let (total, mut written, mut progress_due, mut rates_due) = (queue.len(), 0, Instant::now(), Instant::now());
@@ -178,8 +178,8 @@ impl UndoRun {
         first_refusal.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Sends one transaction, and reads the change history to find out which of its writes took effect. Returns the result of the
-    /// transaction, and the earliest time for the next one.
+    /// Sends one transaction, and reads the change history to find out which of its writes took effect. Returns the
+    /// result of the transaction, and the earliest time for the next one.
     async fn send(&mut self, writer: &Client, writes: &[PlannedKey]) -> Result<(quorate_client::Result<()>, Instant)> {
         writes.iter().for_each(|write| self.ledger.expect(write));
         let sent_at = Instant::now();
@@ -190,8 +190,8 @@ impl UndoRun {
                 }
                 Ok(())
             }
-            // Treat a lost response as success. The transaction was executed, even if the error does not report its nested writes as
-            // applied.
+            // Treat a lost response as success. The transaction was executed, even if the error does not report its
+            // nested writes as applied.
             Err(error) if error.reason() == Reason::ResponseLost => Ok(()),
             Err(error) => Err(error),
         };
@@ -216,14 +216,15 @@ impl UndoRun {
         let bytes: usize = writes.iter().map(batch::encoded_bytes).sum();
         Ok(match error.reason() {
             Reason::LeaseNotFound => self.check_leases().await?.then(Vec::new),
-            // Skip the keys that a prepared transaction has locked. The client has already waited for that transaction until the
-            // client's timeout.
+            // Skip the keys that a prepared transaction has locked. The client has already waited for that transaction
+            // until the client's timeout.
             Reason::KeyLocked => {
                 let locked: BTreeSet<_> = self.live.head.locked_keys.iter().collect();
                 let keys = writes.iter().chain(queue).map(|write| &write.key).filter(|key| locked.contains(key));
                 Some(keys.cloned().collect::<Vec<_>>()).filter(|keys| !keys.is_empty())
             }
-            // Retry with smaller batches, because the members' limits on request size and operation count are not known in advance.
+            // Retry with smaller batches, because the members' limits on request size and operation count are not known
+            // in advance.
             Reason::InvalidArgument if writes.len() > 1 => {
                 self.pace.limit.bytes = bytes / 2;
                 Some(Vec::new())

@@ -1,8 +1,8 @@
 //! Decides what an undo does with each key. This module does no I/O.
 //!
-//! The ledger tracks the changes of each key from the mistaken write up to the present. The ledger is derived only from the change
-//! history, so a repeated command reaches the same decisions. The only difference is that the repeated command skips the keys that the
-//! earlier attempt has restored.
+//! The ledger tracks the changes of each key from the mistaken write up to the present. The ledger is derived only from
+//! the change history, so a repeated command reaches the same decisions. The only difference is that the repeated
+//! command skips the keys that the earlier attempt has restored.
 
 #[cfg(test)]
 mod tests;
@@ -24,10 +24,10 @@ pub enum Mistake {
     Revisions { revisions: RangeInclusive<i64>, only_deletions: bool },
     /// The first write after this revision. Keys that were changed only by later writes count as conflicts.
     NextWrite { after: i64 },
-    /// The deletions after revision `after`. A write is selected if it deleted a key that existed without a lease at `after`, and all
-    /// deletions in that write are undone. The search stops at the first write that restores a deleted key, because that write may be
-    /// the start of an earlier undo. With `keeps_newer_values`, a key is restored to the value that it had when it was deleted, instead
-    /// of its value at `after`.
+    /// The deletions after revision `after`. A write is selected if it deleted a key that existed without a lease at
+    /// `after`, and all deletions in that write are undone. The search stops at the first write that restores a deleted
+    /// key, because that write may be the start of an earlier undo. With `keeps_newer_values`, a key is restored to the
+    /// value that it had when it was deleted, instead of its value at `after`.
     Deletions { after: i64, keeps_newer_values: bool },
 }
 
@@ -52,7 +52,8 @@ impl Mistake {
     }
 }
 
-/// The parts of a key that an undo can restore. The revisions and the version cannot be restored, because every write changes them.
+/// The parts of a key that an undo can restore. The revisions and the version cannot be restored, because every write
+/// changes them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Contents {
     pub value: Bytes,
@@ -95,8 +96,8 @@ struct KeyRecord {
     is_mistaken: bool,
     /// Whether the key's last change came from a write other than the write that is being undone.
     changed_later: bool,
-    /// The contents that this command has tried to write to the key. They are kept until the key's next change shows whether that write
-    /// took effect.
+    /// The contents that this command has tried to write to the key. They are kept until the key's next change shows
+    /// whether that write took effect.
     sent: Option<Option<Contents>>,
     written_at: Option<i64>,
 }
@@ -111,7 +112,8 @@ impl KeyRecord {
         self.is_mistaken |= is_mistake;
     }
 
-    /// Whether changing the key to `contents` restores its state from before the mistake, with or without its lease, as an undo would.
+    /// Whether changing the key to `contents` restores its state from before the mistake, with or without its lease, as
+    /// an undo would.
     fn is_put_back_by(&self, contents: &Option<Contents>) -> bool {
         let without_lease = self.before.clone().map(|before| Contents { lease: 0, ..before });
         *contents != self.current && (*contents == self.before || *contents == without_lease)
@@ -150,9 +152,9 @@ impl KeyRecord {
         }
     }
 
-    /// Whether the key is now attached to a different lease than before the mistake. Writing the key would take it from that lease's
-    /// owner, who may be using it as a lock or a registration. Returns false if the mistaken write itself attached a permanent key to
-    /// the lease, because the key would otherwise be deleted when the lease ends.
+    /// Whether the key is now attached to a different lease than before the mistake. Writing the key would take it from
+    /// that lease's owner, who may be using it as a lock or a registration. Returns false if the mistaken write itself
+    /// attached a permanent key to the lease, because the key would otherwise be deleted when the lease ends.
     fn belongs_to_other_lease(&self) -> bool {
         let Some(current) = self.current.as_ref().filter(|current| current.lease != 0) else { return false };
         self.before
@@ -164,7 +166,8 @@ impl KeyRecord {
 /// The options and lease states that, together with the history, determine the action for each key.
 #[derive(Clone, Default, Debug)]
 pub struct UndoChoices {
-    /// Changes after the mistaken write are overwritten if they were made at or before this revision. With 0, none are overwritten.
+    /// Changes after the mistaken write are overwritten if they were made at or before this revision. With 0, none are
+    /// overwritten.
     pub overwrite_until: i64,
     /// Whether keys whose lease has ended are restored without a lease.
     pub without_lease: bool,
@@ -182,8 +185,8 @@ pub enum Decision {
     Unchanged,
     /// The key was changed by a write that is not part of the mistake.
     Conflict,
-    /// The key represents a holder or waiter of a lock or an election. Writing the key would take the lock from its holder or block the
-    /// next holder.
+    /// The key represents a holder or waiter of a lock or an election. Writing the key would take the lock from its
+    /// holder or block the next holder.
     Lock,
     /// The key now belongs to another lease.
     Leased,
@@ -209,12 +212,13 @@ pub struct UndoLedger {
     /// Unless this is empty, only the writes of these users can be part of the mistake.
     pub users: Vec<Bytes>,
     keys: BTreeMap<Bytes, KeyRecord>,
-    /// The first and the last revision that contain a change to undo. `mistaken_writes` counts the revisions that contain such a
-    /// change.
+    /// The first and the last revision that contain a change to undo. `mistaken_writes` counts the revisions that
+    /// contain such a change.
     pub mistaken_revisions: Option<RangeInclusive<i64>>,
     pub mistaken_writes: usize,
     pub mistaken_changes: ChangesByOrigin,
-    /// The changes in the mistake's range of revisions, or after its start if it has no end, that are not part of the mistake.
+    /// The changes in the mistake's range of revisions, or after its start if it has no end, that are not part of the
+    /// mistake.
     pub other_changes: ChangesByOrigin,
     /// The origins of the mistaken writes, except those that changed only lock keys, which an undo never writes.
     origins: WriteOrigins,
@@ -222,13 +226,13 @@ pub struct UndoLedger {
     pub unattributed_revisions: Option<RangeInclusive<i64>>,
     /// The number of deleted keys that are restored with a value that was written after the last good revision.
     pub newer_values: usize,
-    /// The first revision that restored a key changed by the mistaken write. An earlier attempt at this undo may have begun at that
-    /// revision.
+    /// The first revision that restored a key changed by the mistaken write. An earlier attempt at this undo may have
+    /// begun at that revision.
     pub undo_began_at: Option<i64>,
     /// Like `undo_began_at`, but it is kept if the mistake continues afterwards.
     first_put_back: Option<i64>,
-    /// The value of `first_put_back`, if the mistake continues after that revision. A range without an end is then ambiguous, because
-    /// the later writes may be valid ones that followed an earlier undo.
+    /// The value of `first_put_back`, if the mistake continues after that revision. A range without an end is then
+    /// ambiguous, because the later writes may be valid ones that followed an earlier undo.
     pub continues_after: Option<i64>,
     is_sealed: bool,
 }
@@ -296,8 +300,8 @@ impl UndoLedger {
     /// Records one change of a key, and returns whether it is one of the changes to undo.
     fn apply_change(&mut self, write: &ObservedWrite, kv: &KeyValue, previous: Option<Contents>) -> bool {
         let (revision, contents, known) = (write.revision, Contents::of(kv), self.keys.get(&kv.key));
-        // Skip a change that the ledger already reflects. `observe` reads the current keys, so it can move the ledger ahead of the
-        // change history.
+        // Skip a change that the ledger already reflects. `observe` reads the current keys, so it can move the ledger
+        // ahead of the change history.
         if known.is_some_and(|record| revision <= record.changed_at) {
             return false;
         }
@@ -308,7 +312,8 @@ impl UndoLedger {
                 (contents.is_none() && known.is_none_or(|record| !record.is_mistaken), keeps_newer_values)
             }
         };
-        // If a key expires in the state that the mistake gave it, the expiry is not another writer's decision about the key.
+        // If a key expires in the state that the mistake gave it, the expiry is not another writer's decision about the
+        // key.
         let is_expiry = write.origin == WriteOrigin::LeaseExpiry;
         let is_consequence = is_expiry && known.is_some_and(|record| record.is_mistaken && !record.changed_later);
         let is_candidate = write.is_suspect && is_eligible;
@@ -344,8 +349,8 @@ impl UndoLedger {
             self.newer_values += usize::from(is_open_ended && record.before != previous);
             record.before = previous;
         }
-        // If the undo has no end revision, a deletion is not evidence of an earlier undo attempt. The mistaken write may have created
-        // the key, and an application may have consumed and deleted it.
+        // If the undo has no end revision, a deletion is not evidence of an earlier undo attempt. The mistaken write
+        // may have created the key, and an application may have consumed and deleted it.
         let is_put_back = record.is_put_back_by(&contents) && (contents.is_some() || !is_open_ended);
         if is_mistake {
             self.undo_began_at = None;
@@ -360,8 +365,8 @@ impl UndoLedger {
         self.keys.values().filter(|record| record.is_mistaken).count()
     }
 
-    /// The origins of the writes that `plan` reverts. They include the last writer of each key that the plan overwrites although the
-    /// mistake did not change it.
+    /// The origins of the writes that `plan` reverts. They include the last writer of each key that the plan overwrites
+    /// although the mistake did not change it.
     pub fn reverted_origins(&self, plan: &[PlannedKey]) -> WriteOrigins {
         let mut origins = self.origins.clone();
         for planned in plan.iter().filter(|planned| planned.decision == Decision::Write && !planned.is_mistaken) {
@@ -374,8 +379,8 @@ impl UndoLedger {
         self.keys.contains_key(key)
     }
 
-    /// Updates the ledger from the current keys when part of the change history is unavailable. `existing` contains the tracked keys
-    /// that were found by reads at `revision` or later.
+    /// Updates the ledger from the current keys when part of the change history is unavailable. `existing` contains the
+    /// tracked keys that were found by reads at `revision` or later.
     pub fn observe(&mut self, existing: &BTreeMap<Bytes, KeyValue>, revision: i64) {
         for (key, record) in &mut self.keys {
             let found = existing.get(key);
@@ -383,16 +388,16 @@ impl UndoLedger {
             if contents != record.current || found.is_some_and(|kv| kv.mod_revision != record.changed_at) {
                 record.change(found.map_or(revision, |kv| kv.mod_revision), &WriteOrigin::Unknown, contents, false);
             } else if found.is_none() {
-                // Cap the recorded revision. A deletion that happened before a restore can have a revision that the restored cluster
-                // has not reached yet.
+                // Cap the recorded revision. A deletion that happened before a restore can have a revision that the
+                // restored cluster has not reached yet.
                 record.changed_at = record.changed_at.min(revision);
             }
         }
     }
 
-    /// Returns the last revision whose changes `--overwrite` replaces when the flag has no value. This is the current revision or, if
-    /// an earlier undo attempt exists, the revision just before that attempt. A repeated command therefore never overwrites a write
-    /// that followed the earlier attempt.
+    /// Returns the last revision whose changes `--overwrite` replaces when the flag has no value. This is the current
+    /// revision or, if an earlier undo attempt exists, the revision just before that attempt. A repeated command
+    /// therefore never overwrites a write that followed the earlier attempt.
     pub fn default_overwrite_limit(&self, current_revision: i64) -> i64 {
         self.undo_began_at.map_or(current_revision, |revision| current_revision.min(revision - 1))
     }
@@ -417,7 +422,8 @@ impl UndoLedger {
         self.keys.get(&planned.key).is_some_and(|record| record.changed_at == planned.changed_at)
     }
 
-    /// Records that a write is about to be sent. The history then shows whether it took effect, even if its response is lost.
+    /// Records that a write is about to be sent. The history then shows whether it took effect, even if its response is
+    /// lost.
     pub fn expect(&mut self, planned: &PlannedKey) {
         if let Some(record) = self.keys.get_mut(&planned.key) {
             record.sent = Some(planned.target.clone());

@@ -1,8 +1,9 @@
-//! Reads the past changes of keys, and undoes mistaken writes with ordinary conditional writes while the cluster stays online.
+//! Reads the past changes of keys, and undoes mistaken writes with ordinary conditional writes while the cluster stays
+//! online.
 //!
-//! `changes` reads the cluster and its log archive, and `members` adds the times and users that only other members have. `search` and
-//! `ledger` decide about each key, `batch` builds the transactions, `pace` fits them to rate limits, and `execute` sends them. An undo
-//! keeps no state of its own, so it is resumed by running it again.
+//! `changes` reads the cluster and its log archive, and `members` adds the times and users that only other members
+//! have. `search` and `ledger` decide about each key, `batch` builds the transactions, `pace` fits them to rate limits,
+//! and `execute` sends them. An undo keeps no state of its own, so it is resumed by running it again.
 //!
 //! Because the writes are ordinary transactions, permissions, replication policies, quotas and
 //! watches apply to them without new rules, and an undo needs no cluster version.

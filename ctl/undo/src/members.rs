@@ -1,6 +1,7 @@
 //! Asks the other members for the times and users that the connected member does not have.
 //!
-//! Each member records them in its own memory, so a member that has restarted or fallen behind knows less than the others.
+//! Each member records them in its own memory, so a member that has restarted or fallen behind knows less than the
+//! others.
 //!
 //! The other members are called with the same credentials. An advertised URL is skipped if it is
 //! plain text while the user's endpoints use TLS, or loopback while they are remote.
@@ -20,8 +21,8 @@ use quorate_proto::quorate::v1::revision_changes::Cause;
 use quorate_proto::quorate::v1::{ChangesRequest, ChangesResponse, RevisionChanges};
 use tonic::metadata::MetadataValue;
 
-/// A time that is more uncertain than this is looked up on the other members, and causes a warning if it selects the writes to undo. A
-/// restore prints the same kind of warning.
+/// A time that is more uncertain than this is looked up on the other members, and causes a warning if it selects the
+/// writes to undo. A restore prints the same kind of warning.
 pub const UNCERTAINTY_WARNING_US: u64 = 2_000_000;
 
 /// What a reader needs to know about each write besides its changes.
@@ -43,7 +44,8 @@ fn uncertainty_us(changes: &RevisionChanges) -> u64 {
     if changes.applied_us == 0 { u64::MAX } else { changes.applied_us.saturating_sub(changes.earliest_us) }
 }
 
-/// Adds what another member knows about the same revision. Both bounds of the time come from one member, because clocks differ.
+/// Adds what another member knows about the same revision. Both bounds of the time come from one member, because clocks
+/// differ.
 fn merge(changes: &mut RevisionChanges, other: &RevisionChanges) {
     if changes.cause() == Cause::Unknown {
         (changes.cause, changes.user) = (other.cause, other.user.clone());
@@ -61,8 +63,8 @@ fn skew_between(main: &ChangesResponse, other: &ChangesResponse, elapsed: Durati
     if main.now_us.min(other.now_us) > 0 && skew_us.unsigned_abs() > UNCERTAINTY_WARNING_US { skew_us } else { 0 }
 }
 
-/// Whether both responses number their revisions alike. The dataset ID is not compared, because the cluster's first backup can assign
-/// it while the command runs.
+/// Whether both responses number their revisions alike. The dataset ID is not compared, because the cluster's first
+/// backup can assign it while the command runs.
 pub(crate) fn is_same_history(a: &ChangesResponse, b: &ChangesResponse) -> bool {
     let identity = |response: &ChangesResponse| response.history.map(|id| (id.cluster_id, id.incarnation));
     identity(a) == identity(b)
@@ -85,8 +87,9 @@ pub(crate) async fn call_history(
     client.call_read(|via| async { stub(via).changes(request()).await }).await
 }
 
-/// Whether the caller's credentials may be sent to a URL that a member advertises. The URL must be as secure as the `endpoints` that
-/// the caller chose. A loopback address of a remote cluster would lead to an unrelated process on this machine.
+/// Whether the caller's credentials may be sent to a URL that a member advertises. The URL must be as secure as the
+/// `endpoints` that the caller chose. A loopback address of a remote cluster would lead to an unrelated process on this
+/// machine.
 fn may_dial(advertised: &str, endpoints: &[String]) -> bool {
     let uses_tls = |url: &str| url.starts_with("https://") || url.starts_with("unixs://");
     let is_local = |url: &str| {
@@ -201,7 +204,8 @@ impl OtherMembers {
                 let request =
                     ChangesRequest { start_revision, end_revision, skip: 0, with_values: false, ..request.clone() };
                 let answer = call_within(client, &request, page).await?;
-                // The first event of a revision is enough, so a revision that continues on the next page is not read to its end.
+                // The first event of a revision is enough, so a revision that continues on the next page is not read to
+                // its end.
                 start_revision = (answer.next_revision + i64::from(answer.next_skip > 0)).max(start_revision + 1);
                 let skew_us = skew_between(page, &answer, began.elapsed());
                 let convert = |time_us: u64| if time_us == 0 { 0 } else { time_us.saturating_add_signed(-skew_us) };

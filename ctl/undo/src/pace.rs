@@ -1,8 +1,9 @@
-//! Sizes and spaces the transactions of an undo so that it shares a rate limit with the application. This module does no I/O.
+//! Sizes and spaces the transactions of an undo so that it shares a rate limit with the application. This module does
+//! no I/O.
 //!
-//! A member admits a transaction of any size if the quota's burst is unused, and then refuses all other writes until the excess is paid
-//! off. The undo therefore has to know the limits before its first transaction. The *cost* of a write is the time that a limit needs to
-//! earn it.
+//! A member admits a transaction of any size if the quota's burst is unused, and then refuses all other writes until
+//! the excess is paid off. The undo therefore has to know the limits before its first transaction. The *cost* of a
+//! write is the time that a limit needs to earn it.
 //!
 //! An undo is not exempt from rate limits. A member would have to trust a client's claim that a
 //! write is an undo, and other tenants would lose their protection.
@@ -19,8 +20,8 @@ use crate::ledger::PlannedKey;
 
 /// The cost that a member admits at once. An undo that costs no more than this stays one transaction.
 const BURST: Duration = Duration::from_secs(1);
-/// The cost of one transaction of a larger undo. It is below [`DELAY_MAX`], so a member that is at its limit delays the transaction and
-/// does not refuse it.
+/// The cost of one transaction of a larger undo. It is below [`DELAY_MAX`], so a member that is at its limit delays the
+/// transaction and does not refuse it.
 const BATCH_COST: Duration = Duration::from_millis(200);
 const BATCH_COST_MIN: Duration = Duration::from_millis(1);
 const DELAY_MAX: Duration = Duration::from_micros(QUEUE_US);
@@ -132,7 +133,8 @@ impl UndoPace {
         }
         self.scale_batches(2.0);
         self.lowest_latency = self.lowest_latency.min(latency);
-        // A member delays writes before it refuses them. A slow response therefore shows that the application needs more of the limit.
+        // A member delays writes before it refuses them. A slow response therefore shows that the application needs
+        // more of the limit.
         let delay = latency.saturating_sub(self.lowest_latency).min(DELAY_MAX);
         cost.div_f64(SHARE).saturating_sub(latency).max(delay * 2)
     }
@@ -142,8 +144,8 @@ impl UndoPace {
         self.batch_cost = Some(cost.clamp(BATCH_COST_MIN, BATCH_COST));
     }
 
-    /// Returns how long to wait after a member has refused `writes` because of `rate`. The next transactions are smaller, because a
-    /// member that is at its limit admits small writes first.
+    /// Returns how long to wait after a member has refused `writes` because of `rate`. The next transactions are
+    /// smaller, because a member that is at its limit admits small writes first.
     pub(crate) fn refused(&mut self, writes: &[PlannedKey], rate: Option<WriteRate>) -> Duration {
         self.scale_batches(0.5);
         if let Some(rate) = rate {
@@ -152,8 +154,8 @@ impl UndoPace {
                 None => self.learned.push(rate),
             }
         }
-        // A single key competes on equal terms with the other clients. A long pause would starve the undo beside a client that never
-        // slows down.
+        // A single key competes on equal terms with the other clients. A long pause would starve the undo beside a
+        // client that never slows down.
         if writes.len() > 1 { BURST } else { self.cost(writes).min(BURST) }
     }
 

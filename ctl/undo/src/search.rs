@@ -1,8 +1,9 @@
 //! Chooses the changes to undo if the user knows only the last good revision or time. This module does no I/O.
 //!
-//! The mistake may be the first write after that point. Alternatively, that write may be ordinary traffic, and the mistake is a later
-//! deletion. Each possibility is tracked in its own ledger (a record of the affected keys), and the ledger that covers more keys is
-//! chosen. On a tie the deletions are chosen, because undoing them replaces no existing value.
+//! The mistake may be the first write after that point. Alternatively, that write may be ordinary traffic, and the
+//! mistake is a later deletion. Each possibility is tracked in its own ledger (a record of the affected keys), and the
+//! ledger that covers more keys is chosen. On a tie the deletions are chosen, because undoing them replaces no existing
+//! value.
 
 use bytes::Bytes;
 use quorate_proto::quorate::v1::RevisionChanges;
@@ -16,8 +17,8 @@ pub struct MistakeSearch {
 }
 
 impl MistakeSearch {
-    /// Creates the search. Only [`Mistake::NextWrite`] needs a second ledger, which tracks deletions. `overwrites` is true if the user
-    /// asked to overwrite conflicts. Unless `users` is empty, only their writes can be the mistake.
+    /// Creates the search. Only [`Mistake::NextWrite`] needs a second ledger, which tracks deletions. `overwrites` is
+    /// true if the user asked to overwrite conflicts. Unless `users` is empty, only their writes can be the mistake.
     pub fn new(mistake: &Mistake, users: &[Bytes], overwrites: bool) -> MistakeSearch {
         let deletions = match *mistake {
             Mistake::NextWrite { after } => Some(Mistake::Deletions { after, keeps_newer_values: !overwrites }),
@@ -37,9 +38,9 @@ impl MistakeSearch {
     /// Returns the final ledger for the changes that were chosen to be undone.
     pub fn finish(self) -> UndoLedger {
         let next_write = &self.ledger;
-        // Find the start of any earlier undo attempt, because a repeated command must not select deletions made after that attempt. A
-        // mistake that changed only one key gives no evidence of an attempt, because ordinary traffic can also return a key to its
-        // earlier value.
+        // Find the start of any earlier undo attempt, because a repeated command must not select deletions made after
+        // that attempt. A mistake that changed only one key gives no evidence of an attempt, because ordinary traffic
+        // can also return a key to its earlier value.
         let attempted_at = next_write.undo_began_at.filter(|_| next_write.mistaken_keys() > 1);
         let deletions = self.deletions.filter(|deletions| {
             let first = deletions.mistaken_revisions.as_ref().map(|revisions| *revisions.start());

@@ -1,5 +1,5 @@
-//! The corpus archive of a fuzz target. It is a single file with one line of hexadecimal digits per input, sorted and without
-//! duplicates.
+//! The corpus archive of a fuzz target. It is a single file with one line of hexadecimal digits per input, sorted and
+//! without duplicates.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,5 +1,5 @@
-//! The libFuzzer program. libFuzzer parses the command line itself, so `cargo xtask fuzz` controls the program through environment
-//! variables.
+//! The libFuzzer program. libFuzzer parses the command line itself, so `cargo xtask fuzz` controls the program through
+//! environment variables.
 //!
 //! | `QUORATE_FUZZ_ACTION` | Effect |
 //! |---|---|
@@ -48,7 +48,8 @@ fn act(action: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs the command that the environment selects. Returns only if the command is to fuzz a target; other commands exit the process.
+/// Runs the command that the environment selects. Returns only if the command is to fuzz a target; other commands exit
+/// the process.
 fn start() {
     let started = match std::env::var("QUORATE_FUZZ_ACTION") {
         Ok(action) => act(&action).map(|()| std::process::exit(0)),

@@ -65,8 +65,8 @@ impl Disk for MemDisk {
         Ok(())
     }
     fn close(&mut self, _: FileId) {}
-    /// Renames a file. Handles refer to files by name, so the names in open handles are updated too. The log renames an open file only
-    /// when it creates a segment.
+    /// Renames a file. Handles refer to files by name, so the names in open handles are updated too. The log renames an
+    /// open file only when it creates a segment.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let content = self.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         self.files.insert(to.to_owned(), content);

@@ -309,7 +309,8 @@ fn encoded(command: &Command) -> Vec<u8> {
     out.to_vec()
 }
 
-/// Encodes a small state in three ways: as length-prefixed chunks, as length-prefixed chunk bodies, and as a checkpoint file.
+/// Encodes a small state in three ways: as length-prefixed chunks, as length-prefixed chunk bodies, and as a checkpoint
+/// file.
 fn snapshot() -> (Vec<u8>, Vec<u8>, Vec<u8>) {
     let mut machine = Machine::new();
     for (at, command) in commands().iter().enumerate() {

@@ -1,5 +1,5 @@
-//! The fuzz targets and the properties that they check. If a checksum would reject every mutated input, the target first recomputes the
-//! checksum, so that the input reaches the decoder.
+//! The fuzz targets and the properties that they check. If a checksum would reject every mutated input, the target
+//! first recomputes the checksum, so that the input reaches the decoder.
 
 use std::sync::OnceLock;
 
@@ -121,7 +121,8 @@ thread_local! {
     static BASE: (MemDisk, Recovered) = base();
 }
 
-/// Corrupts a copy of the disk. Every five input bytes select a file, a block, an offset, and bits to flip or bytes to overwrite.
+/// Corrupts a copy of the disk. Every five input bytes select a file, a block, an offset, and bits to flip or bytes to
+/// overwrite.
 fn damaged(disk: &MemDisk, data: &[u8]) -> MemDisk {
     let mut copy = disk.clone();
     let count = copy.files.len();
@@ -172,7 +173,8 @@ fn registers() -> (MemDisk, usize) {
     (MemDisk::of(durable_copy.into_disk().files), count)
 }
 
-/// Corrupts the register file without fixing checksums. If it still opens, it must not contain more registers than before.
+/// Corrupts the register file without fixing checksums. If it still opens, it must not contain more registers than
+/// before.
 fn register_file(data: &[u8]) {
     let (disk, count) = registers();
     if let Ok(durable_copy) = DurableCopy::open(damaged(&disk, data), REGISTER_OWNER, 1 << 20, false) {

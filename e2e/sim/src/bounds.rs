@@ -7,24 +7,25 @@ use crate::world::{World, WorldEvent};
 
 /// Interval between checks of the bounds.
 const CHECK_INTERVAL_US: u64 = 250_000;
-/// The longest allowed gap between acknowledged writes while no fault is active: ten election timeouts plus one client timeout.
+/// The longest allowed gap between acknowledged writes while no fault is active: ten election timeouts plus one client
+/// timeout.
 const OUTAGE_US: u64 = 10 * 300_000 + 1_500_000;
 const OUTAGE_MIXED_US: u64 = 10 * 600_000 + 1_500_000;
-/// The time window over which the number of new terms is measured. With pre-vote, a term starts only if a majority would vote for the
-/// candidate.
+/// The time window over which the number of new terms is measured. With pre-vote, a term starts only if a majority
+/// would vote for the candidate.
 const TERM_WINDOW_US: u64 = 10_000_000;
-/// The maximum number of new terms in one window. The rate is limited because a member cannot start a new term until its vote in the
-/// previous term is durable.
+/// The maximum number of new terms in one window. The rate is limited because a member cannot start a new term until
+/// its vote in the previous term is durable.
 const TERMS_PER_WINDOW: u64 = 60;
 /// Once a log exceeds its size limit, it must be compacted within this many checkpoints.
 const CUTS_MISSED_MAX: u64 = 3;
-/// The number of extra log segments allowed beyond those with live entries. It covers the active segment, a spare, and segments
-/// awaiting deletion.
+/// The number of extra log segments allowed beyond those with live entries. It covers the active segment, a spare, and
+/// segments awaiting deletion.
 const EXTRA_SEGMENTS: u64 = 8;
 /// Every batch occupies at least one block.
 const BLOCK_BYTES: u64 = 4096;
-/// The number of log batches without entries that are allowed between two log compactions. Such batches hold only terms, votes or
-/// markers.
+/// The number of log batches without entries that are allowed between two log compactions. Such batches hold only
+/// terms, votes or markers.
 const OTHER_BATCHES: u64 = 400;
 
 impl World {
@@ -46,8 +47,8 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         let status = process.member.node().status();
-        // Count only the retained entries that the checkpoint covers, which are kept for slow followers. Entries after the checkpoint
-        // must stay in the log, so the limit does not apply to them.
+        // Count only the retained entries that the checkpoint covers, which are kept for slow followers. Entries after
+        // the checkpoint must stay in the log, so the limit does not apply to them.
         let kept = member.storage.engine.0.index.min(status.durable).saturating_sub(status.compacted);
         let limit = shape.keep_entries + shape.keep_entries / 8 + shape.persist_every + 2;
         // A snapshot transfer can start and finish between two checks, and it delays compaction while it runs.
@@ -56,15 +57,16 @@ impl World {
             has_sent || status.progress.iter().any(|peer| peer.is_snapshotting) || process.installing.is_some();
         let persisted = member.storage.engine.0.index;
         let is_over = kept > limit && !is_sending;
-        // Allow the log to stay over the limit for a few checkpoints, because it is compacted only when a checkpoint completes.
+        // Allow the log to stay over the limit for a few checkpoints, because it is compacted only when a checkpoint
+        // completes.
         process.over_since = is_over.then(|| process.over_since.unwrap_or(persisted));
         let due = process.over_since.map(|since| since + CUTS_MISSED_MAX * shape.persist_every);
         hold!(
             due.is_none_or(|due| persisted < due),
             "I17 {id} retains {kept} log entries that its checkpoint covers; the limit is {limit}"
         );
-        // Exclude the entries that this member appended while it was leader, because the limit on uncommitted entries already bounds
-        // them.
+        // Exclude the entries that this member appended while it was leader, because the limit on uncommitted entries
+        // already bounds them.
         let followed = process.to_write.iter().filter(|(seq, _)| *seq > process.led_upto);
         let waiting: usize = followed.map(|(_, record)| record_bytes(record)).sum();
         let largest = process.member.node().entries().map(Entry::size_bytes).max().unwrap_or_default();
@@ -79,7 +81,8 @@ impl World {
     fn disk_is_bounded(&self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let Some(process) = member.process.as_ref() else { return Ok(()) };
-        // The core has already dropped the entries of a compaction, but the disk keeps them until the compaction's record is written.
+        // The core has already dropped the entries of a compaction, but the disk keeps them until the compaction's
+        // record is written.
         let mut unwritten = process.to_write.iter().chain(process.flushing.iter().flatten());
         if unwritten.any(|(_, record)| matches!(record, Record::SnapshotMark(_))) {
             return Ok(());

@@ -1,8 +1,9 @@
-//! Simulated clients. Each has one call in flight at a time, caches the leader's ID, and learns about the cluster only from responses.
+//! Simulated clients. Each has one call in flight at a time, caches the leader's ID, and learns about the cluster only
+//! from responses.
 //!
-//! Every call is recorded in a history that is checked at the end of the run. Each read is also checked against its consistency level
-//! as soon as it returns (see `levels`). A client with a session retries a write whose outcome is unknown, and the write must still be
-//! executed only once.
+//! Every call is recorded in a history that is checked at the end of the run. Each read is also checked against its
+//! consistency level as soon as it returns (see `levels`). A client with a session retries a write whose outcome is
+//! unknown, and the write must still be executed only once.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +46,8 @@ pub(crate) struct Client {
     leader_hint: Option<MemberId>,
     /// The key and mod revision that the client last saw, which its next compare-and-set expects.
     seen: Option<(String, i64)>,
-    /// The log index in the client's session token, which marks the newest state that the client has seen, and the revision at that
-    /// index.
+    /// The log index in the client's session token, which marks the newest state that the client has seen, and the
+    /// revision at that index.
     pub(crate) newest: (Index, i64),
     /// Whether the client's session is open.
     has_session: bool,
@@ -72,7 +73,8 @@ struct OpenCall {
     /// Whether the call has a request ID, so that it may be resent.
     is_repeatable: bool,
     sent_again: u64,
-    /// Whether an attempt got no response. If so, the rejection of a later attempt does not prove that the call was not executed.
+    /// Whether an attempt got no response. If so, the rejection of a later attempt does not prove that the call was not
+    /// executed.
     is_in_doubt: bool,
 }
 
@@ -142,8 +144,8 @@ fn session_of(client: u64) -> i64 {
 }
 
 impl World {
-    /// Marks a command as sent by the system if this run may enable authentication. The command then passes the permission checks
-    /// without a login.
+    /// Marks a command as sent by the system if this run may enable authentication. The command then passes the
+    /// permission checks without a login.
     pub(crate) fn as_system(&self, command: Command) -> Command {
         if self.calls.has_users { command.on_behalf_of(Caller::System) } else { command }
     }
@@ -152,15 +154,16 @@ impl World {
         self.clients.get_mut(usize::try_from(client).ok()?)
     }
 
-    /// Starts a client's next call. The call is sent to the member that the client believes to be the leader, or else to any member.
+    /// Starts a client's next call. The call is sent to the member that the client believes to be the leader, or else
+    /// to any member.
     pub(crate) fn client(&mut self, client: u64) -> Result<(), SimViolation> {
         if self.clients_stopped {
             return Ok(());
         }
         let mut up = self.up();
         if up.iter().any(|id| self.config().contains(*id)) && !self.rng.chance(50) {
-            // Usually choose only among current members. Skipping this filter occasionally simulates service discovery that is out of
-            // date.
+            // Usually choose only among current members. Skipping this filter occasionally simulates service discovery
+            // that is out of date.
             up.retain(|id| self.oracle.config.contains(*id));
         }
         self.values += 1;
@@ -229,7 +232,8 @@ impl World {
         }
         let mut up = self.up();
         if up.iter().any(|id| self.config().contains(*id)) {
-            // Exclude removed members. A member that has not learned of its removal would wait for a leader until the timeout.
+            // Exclude removed members. A member that has not learned of its removal would wait for a leader until the
+            // timeout.
             up.retain(|id| self.oracle.config.contains(*id));
         }
         let target = if is_latest { leader } else { self.rng.pick(&up).copied().unwrap_or(leader) };
@@ -266,8 +270,8 @@ impl World {
         }
     }
 
-    /// Opens a client's session. The cluster refuses the request if its cluster version does not support leases yet, or if the store is
-    /// full.
+    /// Opens a client's session. The cluster refuses the request if its cluster version does not support leases yet, or
+    /// if the store is full.
     fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), SimViolation> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Session(client));
@@ -391,7 +395,8 @@ impl World {
                 self.answered(id, ticket, answer);
                 Ok(())
             }
-            // Record a rolled-back write as refused in the call history, so that the history check fails if any read returns its value.
+            // Record a rolled-back write as refused in the call history, so that the history check fails if any read
+            // returns its value.
             Err(StateError::RolledBack) => {
                 self.check_rolled_back(id, &call, revision)?;
                 self.count("writes rolled back");
@@ -402,8 +407,8 @@ impl World {
         }
     }
 
-    /// Checks invariant I10: if a put is reported as rolled back at `revision`, no attempt of that put took effect up to that revision.
-    /// Each put has a unique value, which identifies its attempts in the store.
+    /// Checks invariant I10: if a put is reported as rolled back at `revision`, no attempt of that put took effect up
+    /// to that revision. Each put has a unique value, which identifies its attempts in the store.
     fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), SimViolation> {
         let (Call::Put { key, value }, Some(process)) = (call, self.process(id)) else { return Ok(()) };
         let versions = process.machine.view().versions();
@@ -448,7 +453,8 @@ impl World {
         if error.is_certain() { self.not_executed(ticket) } else { self.client_unknown(ticket) }
     }
 
-    /// Handles an attempt that was rejected without being executed. An earlier attempt of the same call may still have been executed.
+    /// Handles an attempt that was rejected without being executed. An earlier attempt of the same call may still have
+    /// been executed.
     fn not_executed(&mut self, ticket: Ticket) {
         if self.calls.open.get(&ticket).is_some_and(|open| !open.is_in_doubt) {
             self.end_call(ticket, Outcome::Refused, None);
@@ -471,7 +477,8 @@ impl World {
         self.end_call(ticket, Outcome::Unknown, None);
     }
 
-    /// Handles a client timeout. If the member is running, it is notified of the cancellation, as it would be by a closed connection.
+    /// Handles a client timeout. If the member is running, it is notified of the cancellation, as it would be by a
+    /// closed connection.
     pub(crate) fn client_gives_up(&mut self, ticket: Ticket) -> Result<(), SimViolation> {
         if self.calls.call(ticket).is_none() {
             return Ok(());

@@ -15,7 +15,8 @@ use crate::world::{Shape, World, WorldEvent};
 
 /// Maximum number of entries by which a learner may lag when it is promoted.
 const LAG_MAX: u64 = 500;
-/// Range of clock rates, in parts per thousand, when lease reads are enabled. The slowest clock is at most 5% slower than the fastest.
+/// Range of clock rates, in parts per thousand, when lease reads are enabled. The slowest clock is at most 5% slower
+/// than the fastest.
 const LEASE_RATES: [u64; 2] = [975, 1026];
 /// Maximum number of members created in one run.
 const MEMBERS_MAX: usize = 12;
@@ -125,8 +126,8 @@ enum Fault {
     Lie,
     CopyVolume,
     OldCopy,
-    /// Removes the tail of a member's log but keeps the data directory's identity. The peers' identity check therefore cannot detect
-    /// the loss.
+    /// Removes the tail of a member's log but keeps the data directory's identity. The peers' identity check therefore
+    /// cannot detect the loss.
     ForgetTail,
     LostVolume,
     Twin,
@@ -441,9 +442,9 @@ impl Faults {
         let Some(one) = rng.pick(&up).copied() else { return Ok(()) };
         // Bias faults toward the leader.
         let target = world.leader().filter(|_| rng.chance(400)).unwrap_or(one);
-        // Do not shrink the voter set while a voter has a corrupt disk, because that voter will never restart. If the leader removed
-        // another voter before detecting the failure, every quorum could require the failed voter. The cluster would then be unable to
-        // elect a leader, which is correct behavior.
+        // Do not shrink the voter set while a voter has a corrupt disk, because that voter will never restart. If the
+        // leader removed another voter before detecting the failure, every quorum could require the failed voter. The
+        // cluster would then be unable to elect a leader, which is correct behavior.
         let shrinks = matches!(
             fault,
             Fault::Demote | Fault::Remove | Fault::Swap | Fault::JointCut | Fault::BadChange | Fault::LostChange
@@ -649,8 +650,8 @@ impl Faults {
                 }
             }
             Fault::Twin => {
-                // `start_twin` needs a copy of the volume from the member's previous boot. If there is none, copy the volume and
-                // restart the original member before starting the duplicate.
+                // `start_twin` needs a copy of the volume from the member's previous boot. If there is none, copy the
+                // volume and restart the original member before starting the duplicate.
                 if !world.start_twin(target)? {
                     world.copy_volume(target);
                     world.crash(target, false)?;
@@ -821,8 +822,8 @@ fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), 
         2 => {
             let members: Vec<MemberId> = config.members.keys().copied().collect();
             let Some(id) = rng.pick(&members) else { return Ok(()) };
-            // Try to add a member ID that is already in use. If an uncommitted entry removes this ID, the leader may no longer list it
-            // as a member, but the leader must still refuse to reuse it.
+            // Try to add a member ID that is already in use. If an uncommitted entry removes this ID, the leader may no
+            // longer list it as a member, but the leader must still refuse to reuse it.
             world.change_wrongly(leader, None, World::add_learner(*id))
         }
         3 => {
@@ -841,8 +842,8 @@ fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), 
 }
 
 impl World {
-    /// Cuts a leader off before it has sent its joint configuration, and asks it for another change. The learners may then complete a
-    /// quorum of the new voters, which must neither commit an entry nor extend the lease.
+    /// Cuts a leader off before it has sent its joint configuration, and asks it for another change. The learners may
+    /// then complete a quorum of the new voters, which must neither commit an entry nor extend the lease.
     pub(crate) fn cut_from_outgoing_voters(&mut self, leader: MemberId, joint: &Membership) {
         self.count("joint and cut");
         for peer in joint.voters_outgoing.iter().copied().filter(|peer| *peer != leader) {
@@ -852,7 +853,8 @@ impl World {
     }
 }
 
-/// Cuts the link between a leader and a voter for a second. Their clocks drift so that the voter's promise expires as early as possible.
+/// Cuts the link between a leader and a voter for a second. Their clocks drift so that the voter's promise expires as
+/// early as possible.
 fn cut_while_leased(world: &mut World, leader: MemberId, voter: MemberId) {
     for (from, to) in [(leader, voter), (voter, leader)] {
         world.net.cut(from, to);
@@ -864,7 +866,8 @@ fn cut_while_leased(world: &mut World, leader: MemberId, voter: MemberId) {
     }
 }
 
-/// Restarts the followers at once and cuts them off from the leader, so that they campaign while their earlier promises may still last.
+/// Restarts the followers at once and cuts them off from the leader, so that they campaign while their earlier promises
+/// may still last.
 fn restart_in_lease(world: &mut World, rng: &mut Rng) -> Result<(), SimViolation> {
     let Some(leader) = world.leader().filter(|_| world.shape.leases.is_some()) else { return Ok(()) };
     world.count("restart during a lease");

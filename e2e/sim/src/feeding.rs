@@ -1,4 +1,5 @@
-//! Checks replication while no fault is active: entries are not resent, and lagging members catch up promptly (I17, I18).
+//! Checks replication while no fault is active: entries are not resent, and lagging members catch up promptly (I17,
+//! I18).
 
 use std::collections::BTreeSet;
 
@@ -8,14 +9,15 @@ use quorate_raft::wire::Msg;
 use crate::oracle::{SimViolation, hold};
 use crate::world::World;
 
-/// Maximum number of appends that may resend entries in one fault-free period. Some resends are normal, because messages that were in
-/// flight when the last fault ended may have been lost.
+/// Maximum number of appends that may resend entries in one fault-free period. Some resends are normal, because
+/// messages that were in flight when the last fault ended may have been lost.
 const REPEATS_MAX: u32 = 8;
 /// A lagging member must catch up within this fault-free time, even under load.
 const LEVEL_US: u64 = 3_000_000;
 /// A member counts as caught up if it lags by at most this many entries, which allows for entries in flight.
 const LAG_MAX: u64 = 100;
-/// If the leader retains fewer log entries than this, members catch up by snapshot and the catch-up time limit does not apply.
+/// If the leader retains fewer log entries than this, members catch up by snapshot and the catch-up time limit does not
+/// apply.
 const KEPT_MIN: u64 = 2_000;
 
 /// The entries that a leader has sent to one follower since the last fault.
@@ -28,7 +30,8 @@ pub(crate) struct Fed {
 }
 
 impl World {
-    /// Checks whether an outgoing append resends entries, and fails if the leader has resent entries to this follower too often.
+    /// Checks whether an outgoing append resends entries, and fails if the leader has resent entries to this follower
+    /// too often.
     pub(crate) fn check_fed(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), SimViolation> {
         let Msg::Append { term, entries, .. } = msg else { return Ok(()) };
         let (Some(calm_since), false) = (self.calm_since, entries.is_empty()) else { return Ok(()) };

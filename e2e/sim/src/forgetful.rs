@@ -1,10 +1,11 @@
-//! Simulates a log that loses acknowledged entries while the data directory keeps its identity, so that the peers' identity check
-//! cannot detect the loss.
+//! Simulates a log that loses acknowledged entries while the data directory keeps its identity, so that the peers'
+//! identity check cannot detect the loss.
 //!
-//! The volume is rolled back to a copy taken since the member last started. The leader detects from the member's responses that the log
-//! is too short, and notifies the member. The member then halts permanently before it can vote. Quorate guarantees nothing beyond this
-//! sequence, so no other fault than a replayed message is injected until the member is notified. If an election starts before the
-//! notification, or a replayed append may restore the lost entries, the simulator treats the member as replaced.
+//! The volume is rolled back to a copy taken since the member last started. The leader detects from the member's
+//! responses that the log is too short, and notifies the member. The member then halts permanently before it can vote.
+//! Quorate guarantees nothing beyond this sequence, so no other fault than a replayed message is injected until the
+//! member is notified. If an election starts before the notification, or a replayed append may restore the lost
+//! entries, the simulator treats the member as replaced.
 
 use quorate_raft::types::{Index, MemberId};
 use quorate_raft::wire::Msg;
@@ -16,8 +17,8 @@ use crate::world::{Forgot, World, WorldEvent};
 const NOTIFIED_WITHIN_US: u64 = 3_000_000;
 
 impl World {
-    /// Restarts a member with a truncated log, if no other fault is active and the leader can detect the loss. Returns whether the fault
-    /// was injected.
+    /// Restarts a member with a truncated log, if no other fault is active and the leader can detect the loss. Returns
+    /// whether the fault was injected.
     pub fn forget_tail(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(leader) = self.leader().filter(|leader| *leader != id) else { return Ok(false) };
         let is_awake = self.members.values().all(|member| !member.paused);
@@ -56,12 +57,14 @@ impl World {
         Ok(true)
     }
 
-    /// Whether a member has lost acknowledged entries and has not been notified yet. No other fault is injected during that time.
+    /// Whether a member has lost acknowledged entries and has not been notified yet. No other fault is injected during
+    /// that time.
     pub fn has_forgetful(&self) -> bool {
         self.members.values().any(|member| member.forgot.is_some() && !member.is_dead)
     }
 
-    /// Halts the member that lost log entries. This is called when an election starts, because a new leader cannot detect the loss.
+    /// Halts the member that lost log entries. This is called when an election starts, because a new leader cannot
+    /// detect the loss.
     pub(crate) fn give_up_forgetful(&mut self) {
         let forgetful = self.members.iter().find(|(_, member)| member.forgot.is_some() && !member.is_dead);
         if let Some(id) = forgetful.map(|(id, _)| *id) {
@@ -70,8 +73,8 @@ impl World {
         }
     }
 
-    /// Schedules the replacement of a member that lost entries if a replayed append can restore them, after which no loss is left to
-    /// detect. The member runs until then, so its acknowledgements are still checked.
+    /// Schedules the replacement of a member that lost entries if a replayed append can restore them, after which no
+    /// loss is left to detect. The member runs until then, so its acknowledgements are still checked.
     pub(crate) fn note_replay(&mut self, to: MemberId, msg: &Msg) {
         let Msg::Append { term, prev, entries, .. } = msg else { return };
         let Some(member) = self.members.get(&to).filter(|member| !member.is_dead) else { return };

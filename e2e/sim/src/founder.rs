@@ -1,6 +1,7 @@
 //! Grows a cluster from one member, as kubeadm and the operator do, and then takes that member's data away.
 //!
-//! The random faults rarely produce this history. The member then restarts in a loop while its peers are paused or cut off.
+//! The random faults rarely produce this history. The member then restarts in a loop while its peers are paused or cut
+//! off.
 
 use std::collections::BTreeMap;
 

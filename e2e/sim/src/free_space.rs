@@ -1,8 +1,8 @@
-//! Checks that the leader rejects writes that grow the store unless a majority of members has free disk space, and that no
-//! member fills a volume by itself.
+//! Checks that the leader rejects writes that grow the store unless a majority of members has free disk space, and that
+//! no member fills a volume by itself.
 //!
-//! The production code in `quorate_member::disk_space` makes the decision. Each member measures its simulated volume, and the oracle
-//! inspects the disks independently.
+//! The production code in `quorate_member::disk_space` makes the decision. Each member measures its simulated volume,
+//! and the oracle inspects the disks independently.
 
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
 use quorate_member::{MemberInput, OwnSpace, PeerVersions};
@@ -13,7 +13,8 @@ use crate::machine;
 use crate::oracle::{SimViolation, hold};
 use crate::world::{World, WorldEvent};
 
-/// Members report every second, so a leader that is connected to all of them learns of a nearly full volume within this time.
+/// Members report every second, so a leader that is connected to all of them learns of a nearly full volume within this
+/// time.
 const KNOWN_US: u64 = 3 * DISK_SPACE_REPORT_EVERY_US;
 
 impl World {
@@ -24,13 +25,13 @@ impl World {
         storage.limit_log();
         let (sizing, is_filled) = (storage.sizing(), storage.is_filled);
         let Some(process) = self.alive(id, life) else { return Ok(()) };
-        // Measuring fails if the machine crashed during a write. The failure of that write terminates the process, so there is nothing
-        // to do here.
+        // Measuring fails if the machine crashed during a write. The failure of that write terminates the process, so
+        // there is nothing to do here.
         let Ok(space) = process.log.space() else { return Ok(()) };
         hold!(is_filled || !space.is_low, "I17 {id} has filled its own volume: {space:?}");
         if !space.is_low {
-            // Restart the low-space timer. Small segments are created and deleted often, so a volume near the threshold can cross it
-            // repeatedly.
+            // Restart the low-space timer. Small segments are created and deleted often, so a volume near the threshold
+            // can cross it repeatedly.
             process.low_since = None;
         }
         let mut versions = PeerVersions::default();
@@ -46,8 +47,9 @@ impl World {
         self.check_lease_expiry(id)
     }
 
-    /// Checks the entries that a leader appends. An entry must not grow the store if the leader's own volume is nearly full, or if no
-    /// majority has free space. The check applies only once the leader has had time to learn of the shortage.
+    /// Checks the entries that a leader appends. An entry must not grow the store if the leader's own volume is nearly
+    /// full, or if no majority has free space. The check applies only once the leader has had time to learn of the
+    /// shortage.
     pub(crate) fn check_growth(&mut self, id: MemberId, entries: &[Entry]) -> Result<(), SimViolation> {
         let now = self.now;
         let is_known = |since: Option<u64>| since.is_some_and(|since| since + KNOWN_US <= now);

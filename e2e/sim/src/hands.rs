@@ -1,4 +1,5 @@
-//! Methods to control and inspect members from outside. Tests use them to run the operator's planner against real Raft nodes.
+//! Methods to control and inspect members from outside. Tests use them to run the operator's planner against real Raft
+//! nodes.
 
 use quorate_raft::Status;
 use quorate_raft::io::Change;

@@ -1,5 +1,5 @@
-//! Checks that no request hangs (I18). The check runs periodically and before every crash, because a crash ends a hanging request and
-//! would hide it.
+//! Checks that no request hangs (I18). The check runs periodically and before every crash, because a crash ends a
+//! hanging request and would hide it.
 
 use quorate_raft::types::MemberId;
 
@@ -7,8 +7,8 @@ use crate::oracle::SimViolation;
 use crate::process::TokenPurpose;
 use crate::world::World;
 
-/// A request counts as lost if a running process has not answered it for this long. This is well above the request timeout, even on
-/// the slowest clock.
+/// A request counts as lost if a running process has not answered it for this long. This is well above the request
+/// timeout, even on the slowest clock.
 const ANSWER_US: u64 = 3_000_000;
 /// A read that accepts stale data can also wait this long for a log entry.
 const ENTRY_WITHIN_US: u64 = 5_000_000;

@@ -1,7 +1,8 @@
 //! Checks member identity against stale, cloned, empty and swapped data directories (I14).
 //!
-//! The check under test is the production function `quorate_member::check_identity`. A member is restarted on a copy of its volume only
-//! if every other member can detect the copy. Quorate makes no guarantee about a copy that is indistinguishable from the original.
+//! The check under test is the production function `quorate_member::check_identity`. A member is restarted on a copy of
+//! its volume only if every other member can detect the copy. Quorate makes no guarantee about a copy that is
+//! indistinguishable from the original.
 
 use quorate_log::Boot;
 use quorate_member::check_identity;
@@ -16,8 +17,8 @@ const COPIES_MAX: usize = 3;
 impl World {
     /// Whether `to` accepts messages from this boot of `from`.
     pub(crate) fn admits(&mut self, to: MemberId, from: MemberId, boot: Boot) -> Result<bool, SimViolation> {
-        // Fetch the sender's boot lineage only if `boot` is its current boot. A connection from an earlier boot is rejected by its
-        // generation number alone, so it needs no lineage.
+        // Fetch the sender's boot lineage only if `boot` is its current boot. A connection from an earlier boot is
+        // rejected by its generation number alone, so it needs no lineage.
         let before = self.members.get(&from).and_then(|member| member.process.as_ref());
         let before = before.filter(|process| process.boot == boot).map(|process| *process.log.lineage());
         let before = before.unwrap_or_default();
@@ -74,7 +75,8 @@ impl World {
         let seed = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return };
         let Some(process) = member.process.as_ref() else { return };
-        // The copy may include writes that are not durable yet, so use the higher of the durable and in-memory last indexes.
+        // The copy may include writes that are not durable yet, so use the higher of the durable and in-memory last
+        // indexes.
         let status = process.member.node().status();
         let last_index = member.durable.last_index().max(status.last_index);
         let needs_others = status.committed_config.config.voters.iter().any(|voter| *voter != id)
@@ -87,8 +89,8 @@ impl World {
         }
     }
 
-    /// Whether every other live member has seen `id` start with at least this generation (boot count), and would therefore reject a new
-    /// start with this generation.
+    /// Whether every other live member has seen `id` start with at least this generation (boot count), and would
+    /// therefore reject a new start with this generation.
     fn all_know_better(&self, id: MemberId, generation: u64) -> bool {
         let knows = |seen: Option<&Boot>| seen.is_some_and(|seen| seen.generation >= generation);
         let others = self.members.iter().filter(|(other, member)| **other != id && !member.is_dead);
@@ -134,8 +136,8 @@ impl World {
         self.schedule_restart(id, back);
     }
 
-    /// Starts a duplicate of a running member from a volume copy taken during that member's previous boot. Every peer must reject the
-    /// duplicate.
+    /// Starts a duplicate of a running member from a volume copy taken during that member's previous boot. Every peer
+    /// must reject the duplicate.
     pub fn start_twin(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let nonce = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return Ok(false) };

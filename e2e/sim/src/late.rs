@@ -1,6 +1,7 @@
 //! Simulates a slow driver: its inputs are queued, and each is handled at a separate instant.
 //!
-//! As in the node, inputs from peers and from the member's own threads come first, then client requests, then clock ticks.
+//! As in the node, inputs from peers and from the member's own threads come first, then client requests, then clock
+//! ticks.
 
 use std::collections::VecDeque;
 

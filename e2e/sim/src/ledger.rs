@@ -1,4 +1,5 @@
-//! The seed ledger, a file that records each range of seeds that was run, the Git commit of the Raft and log code, and the result.
+//! The seed ledger, a file that records each range of seeds that was run, the Git commit of the Raft and log code, and
+//! the result.
 //!
 //! Only rows with the same Git commit are summed, because a seed that passed at one commit may fail at another.
 

@@ -1,8 +1,8 @@
 //! Read consistency levels: draws the level of each read and computes the oldest revision that it may return.
 //!
-//! The member under test decides when to serve a read. The simulator independently computes the oldest revision that the read may
-//! return. That revision depends on the state that the client has already seen, and on the acknowledged writes that are older than the
-//! read's staleness limit.
+//! The member under test decides when to serve a read. The simulator independently computes the oldest revision that
+//! the read may return. That revision depends on the state that the client has already seen, and on the acknowledged
+//! writes that are older than the read's staleness limit.
 
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
 

@@ -1,11 +1,12 @@
 //! Deterministic simulation of whole clusters, running the production Raft and log code.
 //!
-//! A run is single-threaded and takes all randomness from its seed, so equal seeds give equal trace hashes. `quorate_raft::Node` and
-//! `quorate_log::Log`, including its recovery, are the production code. The network, disk, clocks and storage engine are simulated. The
-//! `promises` module lists the invariants, and the `oracle` and `watch` modules check them throughout the run. `refinement` checks
-//! each step of the core against the specification. At the end, faults are
-//! healed and a quorum must serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), one in
-//! ten uses registers (`registers`), and one in twenty moves the primary role between replica clusters (`switchover`).
+//! A run is single-threaded and takes all randomness from its seed, so equal seeds give equal trace hashes.
+//! `quorate_raft::Node` and `quorate_log::Log`, including its recovery, are the production code. The network, disk,
+//! clocks and storage engine are simulated. The `promises` module lists the invariants, and the `oracle` and `watch`
+//! modules check them throughout the run. `refinement` checks each step of the core against the specification. At the
+//! end, faults are healed and a quorum must serve requests and converge. One seed in twenty runs cross-cluster
+//! transactions (`transactions`), one in ten uses registers (`registers`), and one in twenty moves the primary role
+//! between replica clusters (`switchover`).
 //!
 //! Old messages are delivered again at random, and also around elections, truncations, restarts and
 //! reads, when they are most dangerous. A run of 1,000 seeds or more also fails if a fault class

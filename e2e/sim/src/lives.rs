@@ -34,9 +34,9 @@ const REPAIR_ROUNDS_MAX: u32 = 3;
 pub(crate) const TIME_ALLOWED: RequestTimeouts = RequestTimeouts { whole_us: 1_200_000, leaderless_us: 600_000 };
 
 impl SimMember {
-    /// Marks the member as permanently failed if it runs on a stale copy of its volume or on a truncated log. If such a member
-    /// restarted often enough, its peers could no longer distinguish it from the original member. A lone impostor may restart,
-    /// because its peers do not depend on its starts to recognize it.
+    /// Marks the member as permanently failed if it runs on a stale copy of its volume or on a truncated log. If such a
+    /// member restarted often enough, its peers could no longer distinguish it from the original member. A lone
+    /// impostor may restart, because its peers do not depend on its starts to recognize it.
     fn give_up_copy(&mut self) {
         self.is_dead |= (self.lost.is_some() && self.lone_impostor.is_none()) || self.forgot.is_some();
     }
@@ -103,7 +103,8 @@ impl Process {
 }
 
 impl World {
-    /// Rebuilds a corrupt log from its intact parts and from the entries of peers. The member's next start verifies the rebuilt log.
+    /// Rebuilds a corrupt log from its intact parts and from the entries of peers. The member's next start verifies the
+    /// rebuilt log.
     fn repair(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let mut repair = member.storage.repair();
@@ -137,8 +138,8 @@ impl World {
         self.restart(id)
     }
 
-    /// Collects the log entries in a range from all reachable members. Occasionally includes an incorrect entry, to test the repair's
-    /// validation.
+    /// Collects the log entries in a range from all reachable members. Occasionally includes an incorrect entry, to
+    /// test the repair's validation.
     fn others_entries(&mut self, id: MemberId, first: Index, last: Index) -> Vec<Entry> {
         let mut found = Vec::new();
         for peer in self.up() {
@@ -157,8 +158,8 @@ impl World {
         found
     }
 
-    /// Kills a process. If `power` is set, the machine also loses power, and unflushed writes may be lost. Otherwise those writes
-    /// survive in the page cache.
+    /// Kills a process. If `power` is set, the machine also loses power, and unflushed writes may be lost. Otherwise
+    /// those writes survive in the page cache.
     pub fn crash(&mut self, id: MemberId, power: bool) -> Result<(), SimViolation> {
         let now = self.now;
         self.check_answered(id)?;
@@ -172,9 +173,9 @@ impl World {
         member.is_behind = false;
         let was_lying = std::mem::take(&mut member.is_lying);
         if was_lying {
-            // If the disk has been reporting flushes as complete without performing them, persist that data before the crash. Recovery
-            // can detect a dropped flush only if the log's newest metadata slot records the flush as durable, which is not guaranteed
-            // here.
+            // If the disk has been reporting flushes as complete without performing them, persist that data before the
+            // crash. Recovery can detect a dropped flush only if the log's newest metadata slot records the flush as
+            // durable, which is not guaranteed here.
             member.storage.disk.persist_false_flushes();
         }
         member.storage.disk.fake_flushes_of(None);
@@ -224,7 +225,8 @@ impl World {
         let adopted = recovered.entries.is_empty() && recovered.snapshot == member.storage.engine.0;
         let is_impostor = member.lost.is_some() || member.forgot.is_some();
         if is_impostor || adopted && member.durable.snapshot != recovered.snapshot {
-            // Reset the expected durable records, because either the checkpoint is ahead of the log or the volume was replaced.
+            // Reset the expected durable records, because either the checkpoint is ahead of the log or the volume was
+            // replaced.
             member.durable = crate::oracle::DurableRecords {
                 hard: recovered.hard,
                 snapshot: recovered.snapshot.clone(),
@@ -243,7 +245,8 @@ impl World {
             ..MemberSettings::of(cfg.election_us.0)
         };
         let starting_point = StartingPoint::of(id, &recovered);
-        // A cluster's first start does not wait, as with `--objection-timeout=0`, so that the run's faults meet a serving cluster.
+        // A cluster's first start does not wait, as with `--objection-timeout=0`, so that the run's faults meet a
+        // serving cluster.
         if starting_point.must_wait() && member.life > 0 {
             cfg.objection_wait_us = LOOPBACK_WAIT_US;
         }
@@ -347,7 +350,8 @@ impl World {
             process.resumed_at = now;
         }
         self.work_off(id);
-        // Reschedule the member's wakeup, because a wakeup time that was computed while the clock was stopped lies far in the future.
+        // Reschedule the member's wakeup, because a wakeup time that was computed while the clock was stopped lies far
+        // in the future.
         self.plan_wake(id);
         Ok(())
     }
@@ -401,8 +405,8 @@ impl World {
         }
     }
 
-    /// Makes a dropped flush detectable. The log records the flush as durable in its newest metadata slot, and the machine then loses
-    /// power. The member must refuse to start.
+    /// Makes a dropped flush detectable. The log records the flush as durable in its newest metadata slot, and the
+    /// machine then loses power. The member must refuse to start.
     pub(crate) fn lie_shows(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
@@ -455,13 +459,13 @@ impl World {
         }
     }
 
-    /// Corrupts durable data on a member's disk and restarts the member. The member must either refuse to start or start with all of
-    /// its data.
+    /// Corrupts durable data on a member's disk and restarts the member. The member must either refuse to start or
+    /// start with all of its data.
     pub fn rot(&mut self, id: MemberId) -> Result<bool, SimViolation> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
         let Some(process) = member.process.as_mut() else { return Ok(false) };
-        // Skip this fault while a flush is in flight. If the last batch is corrupted before it is recorded as durable, recovery treats
-        // it as a torn write and discards it. This is a known limitation.
+        // Skip this fault while a flush is in flight. If the last batch is corrupted before it is recorded as durable,
+        // recovery treats it as a torn write and discards it. This is a known limitation.
         if process.flushing.is_some() {
             return Ok(false);
         }

@@ -1,9 +1,11 @@
-//! Simulates lock clients that sometimes sleep past their lease expiry, and leaders that expire leases with the production lessor.
+//! Simulates lock clients that sometimes sleep past their lease expiry, and leaders that expire leases with the
+//! production lessor.
 //!
-//! Each locker (a simulated lock client) obtains a lease, joins the lock's wait queue with a leased key, and makes fenced writes once
-//! it holds the lock. A locker renews its lease except while it sleeps. A former holder's writes must never follow the next holder's
-//! writes, and no lease may expire early. Some lockers request a shared lock or a semaphore permit in the same queue. Those lockers may
-//! hold the lock at the same time, up to the number of holders that each of them allows.
+//! Each locker (a simulated lock client) obtains a lease, joins the lock's wait queue with a leased key, and makes
+//! fenced writes once it holds the lock. A locker renews its lease except while it sleeps. A former holder's writes
+//! must never follow the next holder's writes, and no lease may expire early. Some lockers request a shared lock or a
+//! semaphore permit in the same queue. Those lockers may hold the lock at the same time, up to the number of holders
+//! that each of them allows.
 
 use quorate_checker::{Answer, Call, Outcome};
 use quorate_member::{MemberInput, ReadLevel, Renewal, encode_proposal};
@@ -18,8 +20,8 @@ use crate::rng::Rng;
 use crate::transactions::FederationAnswer;
 use crate::world::{World, WorldEvent};
 
-/// The client number of the first locker (simulated lock client). In the call history, lease expiries by leaders are recorded under the
-/// client number `EXPIRIES`.
+/// The client number of the first locker (simulated lock client). In the call history, lease expiries by leaders are
+/// recorded under the client number `EXPIRIES`.
 pub(crate) const LOCKERS: u64 = 2_000;
 const EXPIRIES: u64 = LOCKERS + 1_000;
 /// Key prefix of the lock's wait queue.
@@ -60,7 +62,8 @@ pub(crate) struct Locker {
     writes: u64,
 }
 
-/// A lease or lock query that may be answered only after a quorum has confirmed that the member is still the leader of its term.
+/// A lease or lock query that may be answered only after a quorum has confirmed that the member is still the leader of
+/// its term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LeaderQuery {
     /// Asks which locker holds the lock.
@@ -176,8 +179,8 @@ impl World {
             let command = machine::command(&call);
             return self.locker_writes(number, target, call, command);
         }
-        // Keep the key's suffix in the fencing token, because the history checker reads the lock's maximum number of holders from that
-        // suffix.
+        // Keep the key's suffix in the fencing token, because the history checker reads the lock's maximum number of
+        // holders from that suffix.
         let suffix = key.find('.').map_or("", |at| &key[at..]);
         let call = Call::Put { key: STOCK.to_owned(), value: format!("{token}{suffix} {number}.{writes}") };
         let request = locker.rng.chance(500).then_some(RequestId { session: locker.lease, number: writes });
@@ -242,7 +245,8 @@ impl World {
         self.request(id, MemberInput::Read { token, level: ReadLevel::Latest(ReadMode::Index) })
     }
 
-    /// Answers each query for which a quorum has confirmed the leader, once this member has applied the query's read index.
+    /// Answers each query for which a quorum has confirmed the leader, once this member has applied the query's read
+    /// index.
     pub(crate) fn answer_queries(&mut self, id: MemberId) -> Result<(), SimViolation> {
         loop {
             let Some(process) = self.process(id) else { return Ok(()) };
@@ -326,8 +330,8 @@ impl World {
         self.request(id, MemberInput::Write { token, payload: encode_proposal(id, token, &command) })
     }
 
-    /// Handles an applied log entry that records the remaining TTLs of leases. If a lease renewal was waiting for that entry, the
-    /// renewal is acknowledged.
+    /// Handles an applied log entry that records the remaining TTLs of leases. If a lease renewal was waiting for that
+    /// entry, the renewal is acknowledged.
     pub(crate) fn remainders_written(&mut self, id: MemberId, token: Token, is_done: bool) {
         self.count("remainders of leases written");
         let Some((command, promise)) = self.renewals.remove(&token).filter(|_| is_done) else { return };

@@ -1,4 +1,5 @@
-//! The state machine of one simulated member. It wraps the production store and calls it in the same way as a real member.
+//! The state machine of one simulated member. It wraps the production store and calls it in the same way as a real
+//! member.
 
 use std::sync::Arc;
 

@@ -144,7 +144,8 @@ fn main() -> ExitCode {
         println!("RED: {problem}");
         return ExitCode::FAILURE;
     }
-    // The switchover scenario triggers none of the single-cluster fault classes, so skip the check that every class was triggered.
+    // The switchover scenario triggers none of the single-cluster fault classes, so skip the check that every class was
+    // triggered.
     if sum.is_red(if cli.switchovers { 0 } else { count }) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
@@ -311,8 +312,8 @@ fn enter(file: &Path, sum: &Sum, first: u64, count: u64, seconds: f64) -> Result
     Ok(())
 }
 
-/// Returns the last Git commit that changed the Raft or log code. The result is marked if that code has uncommitted changes, because
-/// the run is then not reproducible.
+/// Returns the last Git commit that changed the Raft or log code. The result is marked if that code has uncommitted
+/// changes, because the run is then not reproducible.
 fn core_and_log_commit() -> Result<String, String> {
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).args(["--", "node/raft", "node/log"]).output();

@@ -99,8 +99,8 @@ pub struct Net {
     remembered: VecDeque<Remembered>,
     /// Arrival time of the last message on each link, used to detect reordering.
     arrivals: BTreeMap<(MemberId, MemberId), u64>,
-    /// For each link, the time at which the link finishes transmitting its queued appends, and the time at which the last append
-    /// arrives.
+    /// For each link, the time at which the link finishes transmitting its queued appends, and the time at which the
+    /// last append arrives.
     busy_until: BTreeMap<(MemberId, MemberId), (u64, u64)>,
     /// The members whose connections are slow, and the arrival time of the last message on each such link.
     pub slow: BTreeMap<MemberId, SlowConnections>,
@@ -111,8 +111,8 @@ pub struct Net {
     pub lost: u64,
     pub duplicated: u64,
     pub stragglers: u64,
-    /// Arrival time of the last append sent during a network storm (a period of degraded network conditions). Later appends queue
-    /// behind it.
+    /// Arrival time of the last append sent during a network storm (a period of degraded network conditions). Later
+    /// appends queue behind it.
     storm_ends: u64,
     pub overtaken: u64,
     pub waited: u64,
@@ -177,8 +177,8 @@ impl Net {
         self.links.is_empty() && self.slow.is_empty() && self.weather == CALM && is_over
     }
 
-    /// Returns the delay of each delivered copy of a message, or nothing if it is lost. Delays are independent, so messages can be
-    /// reordered.
+    /// Returns the delay of each delivered copy of a message, or nothing if it is lost. Delays are independent, so
+    /// messages can be reordered.
     pub fn deliveries(&mut self, from: MemberId, to: MemberId, now: u64) -> Vec<u64> {
         if self.is_cut(from, to, now) || self.rng.chance(self.weather.loss_per_mille) {
             self.lost += 1;
@@ -213,8 +213,8 @@ impl Net {
         copies
     }
 
-    /// Returns the arrival time of an append sent now with latency `delay`, or `None` if it is dropped. Appends are reordered only
-    /// while network conditions are degraded.
+    /// Returns the arrival time of an append sent now with latency `delay`, or `None` if it is dropped. Appends are
+    /// reordered only while network conditions are degraded.
     pub fn carry(&mut self, link: (MemberId, MemberId), bytes: u64, now: u64, delay: u64) -> Option<u64> {
         let (busy_until, last_arrival) = self.busy_until.entry(link).or_default();
         let mut left = now;
@@ -265,7 +265,8 @@ impl Net {
         self.weather.corrupt_per_mille > 0 && self.rng.chance(self.weather.corrupt_per_mille)
     }
 
-    /// Encodes a message, corrupts the bytes and decodes them as a peer would. If `trusting` is set, the checksum is not verified.
+    /// Encodes a message, corrupts the bytes and decodes them as a peer would. If `trusting` is set, the checksum is
+    /// not verified.
     pub fn damage(&mut self, msg: &Msg, trusting: bool) -> (Damaged, Option<Msg>) {
         let mut bytes = framed(msg);
         match self.rng.below(4) {

@@ -1,7 +1,8 @@
 //! Simulates the calls that make a member halt before it begins a second history (I14).
 //!
-//! A *lone impostor* runs on an empty or outdated volume that makes it the only voter. The production code decides how long it waits
-//! and which call halts it. If no peer reaches it in time, nothing can detect it, so the simulator stops it.
+//! A *lone impostor* runs on an empty or outdated volume that makes it the only voter. The production code decides how
+//! long it waits and which call halts it. If no peer reaches it in time, nothing can detect it, so the simulator stops
+//! it.
 
 use quorate_log::Boot;
 use quorate_member::objection::{PeerCall, REDIAL_US};

@@ -1,5 +1,5 @@
-//! Delivers old messages again at the moments when a member is most likely to mistake them for current ones. Random replays rarely hit
-//! those moments.
+//! Delivers old messages again at the moments when a member is most likely to mistake them for current ones. Random
+//! replays rarely hit those moments.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;

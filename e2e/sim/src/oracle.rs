@@ -22,7 +22,8 @@ macro_rules! hold {
 
 pub(crate) use hold;
 
-/// The data that is guaranteed to be on a member's disk. It consists of exactly the records whose flush was reported complete.
+/// The data that is guaranteed to be on a member's disk. It consists of exactly the records whose flush was reported
+/// complete.
 #[derive(Clone, Debug, Default)]
 pub struct DurableRecords {
     pub hard: HardState,
@@ -107,8 +108,8 @@ impl DurableRecords {
         self.hard == found.hard && self.snapshot == found.snapshot && self.entries == found.entries
     }
 
-    /// Checks that recovery found all durable records and nothing else, except possibly the entire batch that was in flight (I1, I5,
-    /// I14). Updates `self` to match the recovered state.
+    /// Checks that recovery found all durable records and nothing else, except possibly the entire batch that was in
+    /// flight (I1, I5, I14). Updates `self` to match the recovered state.
     pub fn check_recovered(
         &mut self,
         who: MemberId,
@@ -155,7 +156,8 @@ fn summary(hard: HardState, snapshot: &SnapshotMeta, entries: &[Entry]) -> Strin
     )
 }
 
-/// The cluster-wide record of leaders, votes, log entries and configurations, collected from every member during the run.
+/// The cluster-wide record of leaders, votes, log entries and configurations, collected from every member during the
+/// run.
 #[derive(Debug, Default)]
 pub struct Oracle {
     leaders: BTreeMap<Term, MemberId>,
@@ -164,15 +166,16 @@ pub struct Oracle {
     /// The term in which each committed entry was first seen to be committed.
     committed_in: Vec<Term>,
     hashes: BTreeMap<Index, u64>,
-    /// The fingerprint of every entry ever stored, and the term of the entry before it, keyed by index and term. The log matching check
-    /// uses this map.
+    /// The fingerprint of every entry ever stored, and the term of the entry before it, keyed by index and term. The
+    /// log matching check uses this map.
     stored: BTreeMap<(Index, Term), (u64, Term)>,
     /// Every configuration ever stored, by index and term.
     configs: BTreeMap<(Index, Term), Membership>,
     bootstrap: Membership,
     /// Durable votes: for each term, a map from voter to candidate.
     votes: BTreeMap<Term, BTreeMap<MemberId, MemberId>>,
-    /// Committed commands, by origin and token. `refused` holds the commands that were reported as definitely not executed.
+    /// Committed commands, by origin and token. `refused` holds the commands that were reported as definitely not
+    /// executed.
     executed: BTreeSet<(MemberId, Token)>,
     refused: BTreeSet<(MemberId, Token)>,
     /// The last committed configuration.
@@ -191,12 +194,12 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks invariant I5 for a new leader: its log has every committed entry, and a majority of its newest configuration voted for
-    /// it. Source: Raft thesis §3.6.3, figure 3.2.
+    /// Checks invariant I5 for a new leader: its log has every committed entry, and a majority of its newest
+    /// configuration voted for it. Source: Raft thesis §3.6.3, figure 3.2.
     pub fn elected(&self, node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (node.id(), node.term());
-        // Require only the entries that were committed before this leader's term. Compare the term of the commit, not the entry's own
-        // term, because a stale leader may lack an old entry that was committed in a later term.
+        // Require only the entries that were committed before this leader's term. Compare the term of the commit, not
+        // the entry's own term, because a stale leader may lack an old entry that was committed in a later term.
         let before = self.committed_in.partition_point(|committed_in| *committed_in < term);
         if let Some(last) = self.committed[..before].last() {
             let held = node.term_at(last.index);
@@ -228,7 +231,8 @@ impl Oracle {
         self.configs.iter().rev().find(|(at, _)| in_log(at) && is_valid(at)).map_or(&self.bootstrap, |(_, c)| c)
     }
 
-    /// I5, log matching: entries with the same index and term are equal, and so are their predecessors. Source: Raft thesis, figure 3.2.
+    /// I5, log matching: entries with the same index and term are equal, and so are their predecessors. Source: Raft
+    /// thesis, figure 3.2.
     pub fn stored(&mut self, who: MemberId, entry: &Entry, term_before: Option<Term>) -> Result<(), SimViolation> {
         let print = fingerprint(entry);
         let Some(term_before) = term_before else { return Ok(()) };
@@ -243,7 +247,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Records a configuration that a leader appended. The configuration takes effect immediately, even before it is durable.
+    /// Records a configuration that a leader appended. The configuration takes effect immediately, even before it is
+    /// durable.
     pub fn config_placed(&mut self, at: (Index, Term), config: &Membership) {
         self.configs.entry(at).or_insert_with(|| config.clone());
     }
@@ -269,7 +274,8 @@ impl Oracle {
         self.committed.last().is_some_and(|entry| entry.term >= term)
     }
 
-    /// I5 (state machine safety) and I6: all members commit the same entry at each index. Returns true if the entry is newly committed.
+    /// I5 (state machine safety) and I6: all members commit the same entry at each index. Returns true if the entry is
+    /// newly committed.
     pub fn commit(&mut self, who: MemberId, term: Term, entry: &Entry) -> Result<bool, SimViolation> {
         let at = usize::try_from(entry.index - 1).expect("simulated log indexes fit in usize");
         if let Some(known) = self.committed.get(at) {
@@ -353,8 +359,8 @@ fn fingerprint(entry: &Entry) -> u64 {
     }
 }
 
-/// Checks invariant I6: membership changes happen one at a time, quorums of successive configurations intersect, and a removed ID is
-/// never reused.
+/// Checks invariant I6: membership changes happen one at a time, quorums of successive configurations intersect, and a
+/// removed ID is never reused.
 fn successive(old: &Membership, new: &Membership) -> Result<(), SimViolation> {
     hold!(!new.voters.is_empty(), "I6 a configuration without voters: {new:?}");
     let back: Vec<_> = new.members.keys().filter(|id| old.removed.contains(id)).collect();

@@ -1,8 +1,8 @@
 //! A simulated process, which routes inputs and effects between the production member, its log and its state machine.
 //!
-//! Like the node's driver, it follows the contract of `quorate_member::io`: effects run in order, a message that depends on a write is sent
-//! once the write is durable, at most one flush is in flight, and a failed flush terminates the process. All decisions about requests are
-//! left to the member.
+//! Like the node's driver, it follows the contract of `quorate_member::io`: effects run in order, a message that
+//! depends on a write is sent once the write is durable, at most one flush is in flight, and a failed flush terminates
+//! the process. All decisions about requests are left to the member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,8 +28,8 @@ use crate::storage::SimLog;
 use crate::watch::{self, Watch};
 use crate::world::{World, WorldEvent};
 
-/// A snapshot transfer takes five times the message delay. The first delay counts in full, and each of the other four is capped at this
-/// value, so that the wait for a stalled receiver is counted only once.
+/// A snapshot transfer takes five times the message delay. The first delay counts in full, and each of the other four
+/// is capped at this value, so that the wait for a stalled receiver is counted only once.
 const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 
 /// Delay before a connection retransmits a lost message.
@@ -50,12 +50,13 @@ const CODEC_EVERY: u64 = 8;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TokenPurpose {
     Write(Ticket),
-    /// A read. The index is the cluster-wide commit index at the time of the request, or `None` if the read may return stale data.
+    /// A read. The index is the cluster-wide commit index at the time of the request, or `None` if the read may return
+    /// stale data.
     Read(Ticket, Option<Index>),
     /// The grant of a client's session lease.
     Session(u64),
-    /// The grant of a lock client's lease. The fields are the lease ID and the time before which the lease must not expire if the grant
-    /// succeeds.
+    /// The grant of a lock client's lease. The fields are the lease ID and the time before which the lease must not
+    /// expire if the grant succeeds.
     Lease(i64, u64),
     Leader(LeaderQuery),
     /// A log entry that records the remaining TTLs of leases, or that renews a lease.
@@ -107,7 +108,8 @@ pub(crate) struct Process {
     pub backlog: LogBacklog,
     /// Whether the engine is writing a checkpoint.
     pub(crate) persisting: bool,
-    /// The highest clock reading so far. If the clock jumps back, the process keeps using this value until the clock catches up.
+    /// The highest clock reading so far. If the clock jumps back, the process keeps using this value until the clock
+    /// catches up.
     pub(crate) latest: Time,
     /// When the last pause of this process ended. Requests do not time out during a pause.
     pub(crate) resumed_at: u64,
@@ -121,7 +123,8 @@ pub(crate) struct Process {
     pub(crate) next_wake: Option<u64>,
     /// Outstanding requests, with their start times.
     pub(crate) asked: BTreeMap<Token, (u64, TokenPurpose)>,
-    /// Requests that their senders have abandoned. A slow driver may still answer such a request before it processes the cancellation.
+    /// Requests that their senders have abandoned. A slow driver may still answer such a request before it processes
+    /// the cancellation.
     pub(crate) given_up: BTreeSet<Token>,
     pub(crate) reads_ready: Vec<(Index, Ticket)>,
     /// The index of the first linearizable read of this process.
@@ -164,7 +167,8 @@ impl World {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let clock = member.clock;
         let Some(process) = member.process.as_mut() else { return Ok(()) };
-        // Ignore a superseded wakeup. Handling it would schedule another wakeup, and such duplicates would continue indefinitely.
+        // Ignore a superseded wakeup. Handling it would schedule another wakeup, and such duplicates would continue
+        // indefinitely.
         if process.next_wake.is_some_and(|planned| planned > now) {
             return Ok(());
         }
@@ -203,8 +207,8 @@ impl World {
             process.watch.before(time, latest, &input, process.member.node());
             let is_tick = matches!(input, MemberInput::Tick);
             if is_tick {
-                // Check the leader lease before delivering the tick, because a read that arrives at this instant would be handled
-                // before the tick.
+                // Check the leader lease before delivering the tick, because a read that arrives at this instant would
+                // be handled before the tick.
                 self.check_lease(id)?;
             }
             if matches!(input, MemberInput::Read { .. }) && self.is_deposed(id) {
@@ -391,7 +395,8 @@ impl World {
             };
             let Some(arrival) = arrival else {
                 self.count("append dropped from a full queue");
-                // Reset the resend tracking for this follower, because the leader may legitimately resend the dropped entries.
+                // Reset the resend tracking for this follower, because the leader may legitimately resend the dropped
+                // entries.
                 self.process(from).and_then(|process| process.fed.remove(&to));
                 return Ok(false);
             };
@@ -400,8 +405,8 @@ impl World {
         Ok(true)
     }
 
-    /// Sends a non-Raft message to a peer. The message arrives at most once, after an arbitrary delay. Only some send failures are
-    /// reported to the sender.
+    /// Sends a non-Raft message to a peer. The message arrives at most once, after an arbitrary delay. Only some send
+    /// failures are reported to the sender.
     fn send_peer(&mut self, from: MemberId, to: MemberId, message: PeerMessage, inputs: &mut VecDeque<MemberInput>) {
         let Some(boot) = self.process(from).map(|process| process.boot) else { return };
         let kind = match message {
@@ -533,7 +538,8 @@ impl World {
         member.highest_applied = member.highest_applied.max(applied);
     }
 
-    /// Checks that a committed entry is durable on a quorum. The check runs when the first member reports the entry as committed.
+    /// Checks that a committed entry is durable on a quorum. The check runs when the first member reports the entry as
+    /// committed.
     fn check_quorum(&mut self, id: MemberId, entry: &Entry) -> Result<(), SimViolation> {
         let Some(process) = self.members.get(&id).and_then(|m| m.process.as_ref()) else { return Ok(()) };
         hold!(
@@ -674,8 +680,8 @@ impl World {
         self.crash(id, false)
     }
 
-    /// Starts a checkpoint if one is due and every applied entry is durable in the local log. The member keeps running while the
-    /// checkpoint is written.
+    /// Starts a checkpoint if one is due and every applied entry is durable in the local log. The member keeps running
+    /// while the checkpoint is written.
     fn maybe_persist(&mut self, id: MemberId) -> Result<(), SimViolation> {
         let every = self.shape.persist_every;
         let (low, high) = self.shape.persist_us;
@@ -798,8 +804,8 @@ impl World {
         };
         hold!(machine.applied() == meta.index, "I3 a snapshot at {} holds {}", meta.index, machine.applied());
         let arrived = match self.process(to) {
-            // Stage the received snapshot. If another snapshot is already being installed, that installation keeps its own staged
-            // state, and the Raft node ignores the new snapshot.
+            // Stage the received snapshot. If another snapshot is already being installed, that installation keeps its
+            // own staged state, and the Raft node ignores the new snapshot.
             Some(process) => {
                 process.staged = Some((meta.clone(), machine));
                 true

@@ -1,5 +1,5 @@
-//! The invariants that every run checks. A violation message begins with the invariant's ID. When the minimizer reduces a failing run,
-//! it uses that ID to recognize the same failure. The invariant's name appears only in reports.
+//! The invariants that every run checks. A violation message begins with the invariant's ID. When the minimizer reduces
+//! a failing run, it uses that ID to recognize the same failure. The invariant's name appears only in reports.
 
 /// The ID, name and description of each invariant.
 pub const INVARIANTS: [(&str, &str, &str); 21] = [

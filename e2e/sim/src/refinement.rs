@@ -1,10 +1,11 @@
 //! Trace validation (I25): every step of the shipped core must be a sequence of actions that `quorate_spec` allows.
 //!
-//! This module only translates. It derives the actions from a step's input and effects, and the specification decides whether they are
-//! allowed. Each message must then be one that the specification has sent, and both must agree on the member's state.
+//! This module only translates. It derives the actions from a step's input and effects, and the specification decides
+//! whether they are allowed. Each message must then be one that the specification has sent, and both must agree on the
+//! member's state.
 //!
-//! The scripts of the core are validated too, because they reach situations that are too rare for a seed. The mutants that pass this
-//! check affect only liveness or the use of resources, with these exceptions:
+//! The scripts of the core are validated too, because they reach situations that are too rare for a seed. The mutants
+//! that pass this check affect only liveness or the use of resources, with these exceptions:
 //!
 //! - `log-reversion-accepted`, `reversion-ignored` and `sealed-indexes-unchecked` matter only after
 //!   durable data is lost.
@@ -137,8 +138,8 @@ impl Refinement {
         actions.try_for_each(|action| self.act(id, action)).map_err(|problem| violation(status.id, &problem))
     }
 
-    /// Replaces the disk of a member that starts on an old or empty volume. The specification has no such action, because Raft is not
-    /// safe under it. The member's later steps are still validated.
+    /// Replaces the disk of a member that starts on an old or empty volume. The specification has no such action,
+    /// because Raft is not safe under it. The member's later steps are still validated.
     pub fn lose_data(&mut self, status: &Status, checkpoint: Index) {
         let id = number(status.id);
         let leader = self.spec.sent.leaders.get(&status.last_term);

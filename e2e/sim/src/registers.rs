@@ -1,8 +1,10 @@
-//! Simulates quorum registers alongside Raft. Each member stores its register copy on a separate disk, and clients read and write
-//! through any member. Each register epoch, which defines the set of members with a copy, is an entry in the Raft log.
+//! Simulates quorum registers alongside Raft. Each member stores its register copy on a separate disk, and clients read
+//! and write through any member. Each register epoch, which defines the set of members with a copy, is an entry in the
+//! Raft log.
 //!
-//! The code under test is `quorate_register`. This module drives it as the node's `registers` module does, with a separate random
-//! generator. At the end, the history must be linearizable (I2) and every register must be readable (I18).
+//! The code under test is `quorate_register`. This module drives it as the node's `registers` module does, with a
+//! separate random generator. At the end, the history must be linearizable (I2) and every register must be readable
+//! (I18).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -350,8 +352,8 @@ impl World {
         self.registers.is_none() || self.newest_epoch().1.outlives(&left.map(|(id, _)| *id).collect())
     }
 
-    /// Returns the expected configuration to send with a membership change. Returns `None` if the change must wait, because the
-    /// remaining voters would not include enough copies of the newest register epoch.
+    /// Returns the expected configuration to send with a membership change. Returns `None` if the change must wait,
+    /// because the remaining voters would not include enough copies of the newest register epoch.
     pub(crate) fn after_registers(
         &self,
         leader: MemberId,
@@ -367,8 +369,8 @@ impl World {
         self.newest_epoch().1.outlives(&left).then(|| Some(expect.unwrap_or(committed.at)))
     }
 
-    /// Persists the newest register epoch from the Raft log on a member. If the member is the leader, it also proposes the next epoch
-    /// and copies registers to new members.
+    /// Persists the newest register epoch from the Raft log on a member. If the member is the leader, it also proposes
+    /// the next epoch and copies registers to new members.
     fn follow_epochs(&mut self, id: MemberId, life: u64) -> Result<(), SimViolation> {
         let latest_epoch = self.newest_epoch();
         let Some(process) = self.alive(id, life) else { return Ok(()) };

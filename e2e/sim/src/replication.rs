@@ -18,7 +18,8 @@ use crate::oracle::{SimViolation, hold};
 use crate::process::TokenPurpose;
 use crate::world::{SimMember, World};
 
-/// One write in this many is proposed as a pending write, which takes effect only after the required members acknowledge it.
+/// One write in this many is proposed as a pending write, which takes effect only after the required members
+/// acknowledge it.
 const PENDING_EVERY: u64 = 5;
 /// After applying an entry, a member queries which members have it. This happens for one entry in this many.
 const ASKED_EVERY: u64 = 4;
@@ -39,8 +40,8 @@ fn demand(number: u64) -> ReplicationDemand {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AttemptResult {
     Written,
-    /// The write was a `Txn` whose compare failed. It changed nothing, because the simulated clients put only reads in the failure
-    /// branch.
+    /// The write was a `Txn` whose compare failed. It changed nothing, because the simulated clients put only reads in
+    /// the failure branch.
     OnlyRead,
     RolledBack,
     Refused,
@@ -50,8 +51,8 @@ enum AttemptResult {
 #[derive(Debug, Default)]
 pub(crate) struct UnreportedWrites(BTreeMap<(MemberId, Index), (ExecutedWrite, AttemptResult)>);
 
-/// Checks invariant I10. A client may receive "applied but not replicated" only if its request wrote data. A client may receive success
-/// only if the replication policy is met or the request wrote nothing.
+/// Checks invariant I10. A client may receive "applied but not replicated" only if its request wrote data. A client may
+/// receive success only if the replication policy is met or the request wrote nothing.
 fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) -> Result<(), SimViolation> {
     let is_true = match outcome {
         WriteOutcome::Done { .. } | WriteOutcome::ResponseLost { .. } => {
@@ -80,8 +81,8 @@ impl SimMember {
 }
 
 impl World {
-    /// Proposes a client's write. Once the cluster version allows it, some writes are proposed as pending writes, which can be rolled
-    /// back.
+    /// Proposes a client's write. Once the cluster version allows it, some writes are proposed as pending writes, which
+    /// can be rolled back.
     pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), SimViolation> {
         let can_keep =
             self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SUPPORTED);
@@ -117,7 +118,8 @@ impl World {
         self.request(target, MemberInput::Write { token: kept, payload })
     }
 
-    /// Handles a pending write that never reached the log. No decision to commit or roll back will follow for such a write.
+    /// Handles a pending write that never reached the log. No decision to commit or roll back will follow for such a
+    /// write.
     pub(crate) fn not_kept(&mut self, id: MemberId, token: Token, error: &CallError) {
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
         if let Some((_, TokenPurpose::Write(ticket))) = asked {
@@ -125,8 +127,8 @@ impl World {
         }
     }
 
-    /// Lets the member decide which outcome to report to the client for a newly applied write. Does nothing if the write has no
-    /// replication policy.
+    /// Lets the member decide which outcome to report to the client for a newly applied write. Does nothing if the
+    /// write has no replication policy.
     pub(crate) fn report_outcome(
         &mut self,
         id: MemberId,
@@ -168,8 +170,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks invariant I10: every member named in a replication report has the entry, and has applied it if the request requires
-    /// that. A report that meets the `ALL` policy names every voter.
+    /// Checks invariant I10: every member named in a replication report has the entry, and has applied it if the
+    /// request requires that. A report that meets the `ALL` policy names every voter.
     pub(crate) fn replicated(
         &mut self,
         id: MemberId,

@@ -1,4 +1,5 @@
-//! Runs one seed. The run injects faults for a period and then heals them, after which a quorum must serve requests again.
+//! Runs one seed. The run injects faults for a period and then heals them, after which a quorum must serve requests
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,8 @@ const SERVE_MIXED_US: u64 = 10 * 600_000;
 /// Once the cluster serves requests again, all running members must reach the same state within this time.
 const CONVERGE_US: u64 = 20_000_000;
 
-/// The minimum call rate per simulated second. A run with a lower rate, or with too few faults, is considered idle, and its simulated
-/// time is excluded from the totals.
+/// The minimum call rate per simulated second. A run with a lower rate, or with too few faults, is considered idle, and
+/// its simulated time is excluded from the totals.
 const CALLS_PER_SECOND_MIN: u64 = 20;
 const FAULT_EVERY_US: u64 = 10_000_000;
 
@@ -36,7 +37,8 @@ pub struct RunOutcome {
     pub trace_hash: u64,
     /// The largest number of terms that began within ten seconds.
     pub most_terms: u64,
-    /// In multi-cluster runs, the latency of the slowest read while transactions were running, including reads that timed out.
+    /// In multi-cluster runs, the latency of the slowest read while transactions were running, including reads that
+    /// timed out.
     pub slowest_read_us: u64,
     /// The simulated time at which the run ended.
     pub lasted_us: u64,
@@ -56,7 +58,8 @@ pub struct Options {
     pub faults_until_us: Option<u64>,
     /// The maximum number of clients.
     pub clients_max: Option<u64>,
-    /// Forces the run to simulate transactions across several clusters. Otherwise one seed in [`TRANSACTIONS_EVERY`] simulates them.
+    /// Forces the run to simulate transactions across several clusters. Otherwise one seed in [`TRANSACTIONS_EVERY`]
+    /// simulates them.
     pub transactions: bool,
     /// Forces the run to simulate registers. Otherwise one seed in [`REGISTERS_EVERY`] simulates them.
     pub registers: bool,
@@ -110,7 +113,8 @@ fn run_federation(seed: u64, mut rng: Rng, workload: FederationWorkload, duratio
     }
 }
 
-/// Runs the switchover scenario. Its simulated time is excluded from the totals, because the scenario does not run Raft.
+/// Runs the switchover scenario. Its simulated time is excluded from the totals, because the scenario does not run
+/// Raft.
 fn run_switchovers(seed: u64, trace: bool) -> RunOutcome {
     let mut sites = Sites::new(Rng::new(seed), trace);
     let violation = guarded(|| sites.run()).err().map(|v| v.0);
@@ -178,7 +182,8 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
     }
 }
 
-/// Runs `body` and reports a panic as a violation, because a panic means that the code under test detected a broken invariant.
+/// Runs `body` and reports a panic as a violation, because a panic means that the code under test detected a broken
+/// invariant.
 pub(crate) fn guarded(body: impl FnOnce() -> Result<(), SimViolation>) -> Result<(), SimViolation> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text =
@@ -211,8 +216,9 @@ pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), SimViolation>
     // Pauses and restarts that are already scheduled end within this time.
     let settle = world.now + 3_000_000;
     world.run(settle, &mut |_| Ok(()))?;
-    // Crash a member permanently only after the membership has settled, because a change in flight could make that member necessary for
-    // a quorum. For example, if one of three voters is removed while another fails, no leader can be elected.
+    // Crash a member permanently only after the membership has settled, because a change in flight could make that
+    // member necessary for a quorum. For example, if one of three voters is removed while another fails, no leader can
+    // be elected.
     let config = world.config().clone();
     let dead = config.voters.iter().filter(|id| world.is_dead(**id)).count();
     let may_spare = config.voters.len() >= 3 && !config.is_joint() && dead == 0 && world.is_config_settled();

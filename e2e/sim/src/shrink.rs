@@ -44,7 +44,8 @@ pub fn shrink(seed: u64, options: &Options) -> Option<Shrunk> {
 }
 
 impl ShrinkSearch {
-    /// Runs the seed with these options, and keeps the options if the same invariant is still violated. Returns whether they were kept.
+    /// Runs the seed with these options, and keeps the options if the same invariant is still violated. Returns whether
+    /// they were kept.
     fn tries(&mut self, options: Options) -> bool {
         if self.runs >= RUNS_MAX {
             return false;

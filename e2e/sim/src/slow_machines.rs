@@ -1,4 +1,5 @@
-//! Keeps one member or all members slow for a long time, and checks that writes continue and that leadership moves only if that helps.
+//! Keeps one member or all members slow for a long time, and checks that writes continue and that leadership moves only
+//! if that helps.
 
 use quorate_member::slowness::SlowCause;
 use quorate_raft::types::MemberId;

@@ -9,8 +9,8 @@ use crate::machine::SimMachine;
 use crate::rng::Rng;
 
 const CLUSTER_ID: u64 = 0x51;
-/// The maximum number of disk operations in one log append. It covers writing and flushing the batch and the metadata slot, rotating
-/// the segment, and deleting old segments.
+/// The maximum number of disk operations in one log append. It covers writing and flushing the batch and the metadata
+/// slot, rotating the segment, and deleting old segments.
 const OPS_PER_APPEND: u64 = 9;
 /// Approximate number of disk operations at startup.
 const OPS_PER_START: u64 = 12;
@@ -118,12 +118,13 @@ impl Storage {
     /// Whether a process with the identity `expected` refuses to open this volume.
     pub fn is_refused_as(&self, expected: DirectoryOwner) -> bool {
         let opened = Log::open(self.disk.clone(), Options::new(1), Some(&expected));
-        // A missing log also counts as refused. A member that lost its volume has an empty one until it rejoins, and opening an empty
-        // volume fails too.
+        // A missing log also counts as refused. A member that lost its volume has an empty one until it rejoins, and
+        // opening an empty volume fails too.
         matches!(opened, Err(LogError::ForeignIdentity { .. } | LogError::Missing))
     }
 
-    /// Inspects a corrupt log and reports whether it can be repaired. The caller supplies any missing entries with [`Repair::offer`].
+    /// Inspects a corrupt log and reports whether it can be repaired. The caller supplies any missing entries with
+    /// [`Repair::offer`].
     ///
     /// # Errors
     /// Fails if the log cannot be rebuilt, even with entries from peers.
@@ -178,8 +179,8 @@ impl Storage {
             if !self.disk.is_crashed() {
                 self.disk.crash_at(self.disk.op_count() + 1 + rng.below(OPS_PER_APPEND));
             }
-            // Ignore the result, because the batch was never acknowledged. Recovery at the next start determines whether the batch
-            // survived.
+            // Ignore the result, because the batch was never acknowledged. Recovery at the next start determines
+            // whether the batch survived.
             let _ = log.append(batch);
         }
         drop(log);
@@ -199,7 +200,8 @@ impl Storage {
         self.disk.power_loss(survival);
     }
 
-    /// Corrupts durable data and returns the fault class. The member must be down, and its last log batch must be recorded as durable.
+    /// Corrupts durable data and returns the fault class. The member must be down, and its last log batch must be
+    /// recorded as durable.
     pub fn rot(&self, rng: &mut Rng) -> &'static str {
         if rng.chance(150) {
             let at = usize::try_from(rng.below(2) * BLOCK_BYTES + rng.below(200)).expect("a small number fits");
@@ -211,8 +213,8 @@ impl Storage {
         let Some(bytes) = self.disk.medium(name) else { return "rot" };
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
         let anywhere = rng.below(used + 1);
-        // Usually corrupt a byte near the start of a block. Batches start at block boundaries, and most of the rest of each block is
-        // unused padding.
+        // Usually corrupt a byte near the start of a block. Batches start at block boundaries, and most of the rest of
+        // each block is unused padding.
         let at = if rng.chance(700) { anywhere / BLOCK_BYTES * BLOCK_BYTES + rng.below(300) } else { anywhere };
         let at = usize::try_from(at).expect("simulated file offsets fit in usize");
         match rng.below(10) {

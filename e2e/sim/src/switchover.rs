@@ -1,10 +1,10 @@
 //! Simulates three clusters that pass the primary role between them, under load.
 //!
-//! The other scenarios check that Raft gives each cluster one durable log. This scenario therefore models a cluster as only that log,
-//! with the production state machine, lessor and [`quorate_member::PushPlan`]. Followers (the processes that copy a primary to a
-//! replica) and administrators keep no state between their steps, as if each were killed after every call. Several followers and
-//! administrators act at the same time. Their proposals can be lost, repeated, reordered, or delayed across several switchovers.
-//! Clusters crash, change leaders and truncate their logs.
+//! The other scenarios check that Raft gives each cluster one durable log. This scenario therefore models a cluster as
+//! only that log, with the production state machine, lessor and [`quorate_member::PushPlan`]. Followers (the processes
+//! that copy a primary to a replica) and administrators keep no state between their steps, as if each were killed after
+//! every call. Several followers and administrators act at the same time. Their proposals can be lost, repeated,
+//! reordered, or delayed across several switchovers. Clusters crash, change leaders and truncate their logs.
 //!
 //! After every entry, the scenario checks that at most one cluster is the primary, that each
 //! replica has its source's hash and events, and that no renewed lease expires early. After every
@@ -41,8 +41,8 @@ enum Reaction {
     Ignore,
     /// Record the writer's request with this number as acknowledged.
     Acknowledge(u64),
-    /// Once the target cluster has declined the switchover, send `Resume` with the token to the cluster at this index, so that it
-    /// becomes the primary again.
+    /// Once the target cluster has declined the switchover, send `Resume` with the token to the cluster at this index,
+    /// so that it becomes the primary again.
     Resume(usize, HandoverToken),
 }
 
@@ -156,7 +156,8 @@ impl Sites {
         Ok(())
     }
 
-    /// Sends the commands to the cluster `site` as one request. Faults can duplicate or delay the request, or drop individual commands.
+    /// Sends the commands to the cluster `site` as one request. Faults can duplicate or delay the request, or drop
+    /// individual commands.
     fn send(&mut self, site: usize, commands: Vec<Command>, reaction: &Reaction) {
         let copies = if self.has_faults { 1 + u64::from(self.rng.chance(100)) } else { 1 };
         for _ in 0..copies {

@@ -1,10 +1,11 @@
-//! Simulates transactions across several clusters. Clients transfer money, read balances and change permissions while members crash and
-//! the links between clusters are slow or cut.
+//! Simulates transactions across several clusters. Clients transfer money, read balances and change permissions while
+//! members crash and the links between clusters are slow or cut.
 //!
-//! Each cluster is a [`World`] with its own faults. Its leaders coordinate transactions and resolve in-doubt transactions with the
-//! production code of `quorate_patterns`, in the same order as the member's `transactions` module. Messages between clusters may be
-//! delayed, lost or duplicated. At the end, the total balance must be unchanged and no transaction may be open. Each transaction must
-//! have committed in all of its clusters or in none, and the history of calls must be strictly serializable.
+//! Each cluster is a [`World`] with its own faults. Its leaders coordinate transactions and resolve in-doubt
+//! transactions with the production code of `quorate_patterns`, in the same order as the member's `transactions`
+//! module. Messages between clusters may be delayed, lost or duplicated. At the end, the total balance must be
+//! unchanged and no transaction may be open. Each transaction must have committed in all of its clusters or in none,
+//! and the history of calls must be strictly serializable.
 
 mod calls;
 mod combined;
@@ -57,7 +58,8 @@ const CUT_US: (u64, u64) = (100_000, 14_000_000);
 const SETTLED_US: u64 = 45_000_000;
 const ROUND_MS: u64 = 300;
 const ROUNDS_MAX: u64 = 10;
-/// The possible offsets between the members' wall clocks. The largest offset exceeds the lock wait timeout of transactions.
+/// The possible offsets between the members' wall clocks. The largest offset exceeds the lock wait timeout of
+/// transactions.
 const SKEWS_MS: [u64; 3] = [0, 500, 90_000];
 const PROFILES: [Profile; 6] =
     [Profile::Calm, Profile::Lossy, Profile::Partition, Profile::CrashStorm, Profile::Churn, Profile::Clock];
@@ -135,8 +137,8 @@ struct Federated {
 #[derive(Clone, Debug)]
 enum FederationRequest {
     Write(Box<Command>),
-    /// Asks for the outcome of a transaction. The second field identifies the participant cluster, and its incarnation, that prepared
-    /// the transaction.
+    /// Asks for the outcome of a transaction. The second field identifies the participant cluster, and its incarnation,
+    /// that prepared the transaction.
     Fate(TransactionId, ClusterHistory),
     Inspect(TransactionId),
 }
@@ -201,7 +203,8 @@ pub(crate) struct Federation {
     calls: BTreeMap<u64, FederationCall>,
     /// For each ordered pair of clusters, the time until which messages from the first to the second are dropped.
     cuts: BTreeMap<(usize, usize), u64>,
-    /// The operations of each transaction participant, paired with the time in the call history at which the transaction was invoked.
+    /// The operations of each transaction participant, paired with the time in the call history at which the
+    /// transaction was invoked.
     shares: Vec<(Txn, u64)>,
     skew_ms: u64,
     next_cut: u64,
@@ -369,8 +372,8 @@ impl Federation {
         let opening = Txn { compares, success: (0..ACCOUNTS).map(put).collect(), failure: Vec::new() };
         for cluster in &mut self.clusters {
             let world = &mut cluster.world;
-            // Only the contention workload waits for the cluster version to be raised. Runs with faults do not wait, so that they also
-            // exercise clusters at an older version.
+            // Only the contention workload waits for the cluster version to be raised. Runs with faults do not wait, so
+            // that they also exercise clusters at an older version.
             let is_too_old = |view: &View| self.workload.is_contended && view.require(Feature::VoteHolds).is_err();
             while world.newest_view().is_none_or(|view| balance(&view, 0).is_none() || is_too_old(&view)) {
                 hold!(world.now < self.now + 60_000_000, "I18 no account was opened; {}", world.describe());
@@ -487,7 +490,8 @@ impl Federation {
         self.post.insert((when, self.sequence), letter);
     }
 
-    /// Delivers a request to `target`, or to any running member. The member executes it even if the caller has timed out.
+    /// Delivers a request to `target`, or to any running member. The member executes it even if the caller has timed
+    /// out.
     fn deliver(
         &mut self,
         call: u64,
@@ -569,8 +573,8 @@ impl Federation {
         match call_kind {
             RemoteCallKind::Question { number, ask } => {
                 let word = word_of(answer)?;
-                // Occasionally replace the vote with `Deferred`, to simulate an external database that asks to be prepared last.
-                // Discarding the real vote is harmless, because Prepare can be repeated.
+                // Occasionally replace the vote with `Deferred`, to simulate an external database that asks to be
+                // prepared last. Discarding the real vote is harmless, because Prepare can be repeated.
                 let word = if ask.may_defer && random % 16 == 0 { ParticipantResponse::Deferred } else { word };
                 let Some(driven) = leader.drives.get_mut(&number) else { return Ok(()) };
                 if let Some(victim) = driven.drive.hear(ask, word, &mut leader.waits, now_ms, random) {
@@ -654,7 +658,8 @@ impl Federation {
         for number in numbers {
             let record = view.catalog().transaction(number).map(|(record, _)| record);
             if record.as_ref().is_some_and(|record| record.decision() == Some(true)) {
-                // Record the transaction as complete in the call history, because `Get` reports it as committed from this point on.
+                // Record the transaction as complete in the call history, because `Get` reports it as committed from
+                // this point on.
                 self.history.complete(HistoryCall::Transaction(TransactionId { coordinator: history(at), number }));
             }
             let Some(driven) = leader.drives.get_mut(&number) else { continue };
@@ -741,8 +746,8 @@ impl Federation {
         leader.seen_in_doubt = in_doubt;
     }
 
-    /// Runs one round of a takeover, in which the participants decide a transaction without its coordinator. Returns whether the
-    /// takeover has ended.
+    /// Runs one round of a takeover, in which the participants decide a transaction without its coordinator. Returns
+    /// whether the takeover has ended.
     fn ask_acceptors(&mut self, from: (usize, Leadership), id: TransactionId, deciding: &Deciding) -> bool {
         let Deciding { takeover, acceptors, .. } = deciding;
         let ballot = takeover.ballot;
@@ -769,8 +774,8 @@ impl Federation {
         false
     }
 
-    /// Aborts transactions that have waited too long for locks. This runs far more often than in a real member, to trigger races that
-    /// have only a short time window.
+    /// Aborts transactions that have waited too long for locks. This runs far more often than in a real member, to
+    /// trigger races that have only a short time window.
     fn forget_waiting(&mut self, at: usize, by: Leadership, view: &View) {
         let own = history(at);
         let wall_ms = self.wall_ms(at, by.0);

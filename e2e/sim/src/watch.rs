@@ -1,9 +1,9 @@
-//! Per-member Raft invariants, checked against the member's output. These checks detect bugs that would only rarely cause a
-//! client-visible failure.
+//! Per-member Raft invariants, checked against the member's output. These checks detect bugs that would only rarely
+//! cause a client-visible failure.
 //!
-//! The checks use only what can be observed from outside the member: the delivered messages, their arrival times, and the durable
-//! records. Times are on the member's own clock. The rules come from the module documentation of `quorate_raft` and from Ongaro's
-//! thesis §3.6, §4.2, §6.2.
+//! The checks use only what can be observed from outside the member: the delivered messages, their arrival times, and
+//! the durable records. Times are on the member's own clock. The rules come from the module documentation of
+//! `quorate_raft` and from Ongaro's thesis §3.6, §4.2, §6.2.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,18 +25,19 @@ pub struct Watch {
     honours_hints: bool,
     /// When the last message from a current leader arrived.
     contact: Option<Time>,
-    /// The latest term in which an append or snapshot showed that this member's log matches the leader's, and the highest matching
-    /// index.
+    /// The latest term in which an append or snapshot showed that this member's log matches the leader's, and the
+    /// highest matching index.
     matched: (Term, Index),
     /// If this member is the leader, its term and the time at which each member last responded in that term.
     heard: (Term, BTreeMap<MemberId, Time>),
     leading_since: Option<(Term, Time)>,
-    /// The time of the last input, and the end of the last pause between two inputs. A leader does not count a pause as silence.
+    /// The time of the last input, and the end of the last pause between two inputs. A leader does not count a pause as
+    /// silence.
     stepped: Time,
     resumed: Time,
     pause_us: u64,
-    /// Whether the current input is a vote request for a leadership transfer. The member may grant such a request even if it has a live
-    /// leader.
+    /// Whether the current input is a vote request for a leadership transfer. The member may grant such a request even
+    /// if it has a live leader.
     forced_vote: bool,
     is_change: bool,
     is_tick: bool,
@@ -44,7 +45,8 @@ pub struct Watch {
     asked_with: (Term, Index),
     commit_before: Index,
     voters_before: [BTreeSet<MemberId>; 2],
-    /// A peer that sent an append or heartbeat with a stale term. This member must reply to that peer with the current term.
+    /// A peer that sent an append or heartbeat with a stale term. This member must reply to that peer with the current
+    /// term.
     to_answer: Option<MemberId>,
     /// Whether the member was leader before the current input.
     has_led: bool,
@@ -82,8 +84,8 @@ impl Watch {
 
     /// Records an input before the member processes it.
     ///
-    /// `reading` is the current value of the member's clock, and `now` is the highest value that the clock has shown. After the clock
-    /// jumps backward, the time that the Raft node uses lies between these two values.
+    /// `reading` is the current value of the member's clock, and `now` is the highest value that the clock has shown.
+    /// After the clock jumps backward, the time that the Raft node uses lies between these two values.
     pub fn before(&mut self, reading: Time, now: Time, input: &MemberInput, node: &Node) {
         if reading.since(std::mem::replace(&mut self.stepped, reading)) > self.pause_us {
             self.resumed = now;
@@ -98,8 +100,8 @@ impl Watch {
         }
         self.is_tick = matches!(input, MemberInput::Tick) && node.deadline() <= reading;
         self.commit_before = match input {
-            // These inputs come from the storage engine and not from a leader, so exempt them from the check on how far the commit
-            // index advances.
+            // These inputs come from the storage engine and not from a leader, so exempt them from the check on how far
+            // the commit index advances.
             MemberInput::Persisted { .. } | MemberInput::Installed { .. } => Index::MAX,
             _ => node.commit(),
         };
@@ -213,8 +215,8 @@ impl Watch {
         self.has_led || node.is_leader()
     }
 
-    /// Checks Raft's commit rule: a leader may commit an entry by counting acknowledgements only if the entry is from the leader's own
-    /// term.
+    /// Checks Raft's commit rule: a leader may commit an entry by counting acknowledgements only if the entry is from
+    /// the leader's own term.
     pub fn committed(&self, upto: (Index, Term), node: &Node) -> Result<(), SimViolation> {
         let (id, term) = (self.id, node.term());
         // Skip a former leader that has moved to a later term and now follows another leader.
@@ -251,8 +253,8 @@ impl Watch {
         };
         self.leading_since = Some((node.term(), since));
         if !self.is_tick {
-            // Check the leader's contact with a majority only on ticks. After a pause, the leader may handle other inputs before the
-            // tick that makes it step down, and that delay is harmless.
+            // Check the leader's contact with a majority only on ticks. After a pause, the leader may handle other
+            // inputs before the tick that makes it step down, and that delay is harmless.
             return Ok(());
         }
         let config = node.status().newest_config.config.clone();
@@ -309,8 +311,8 @@ impl Watch {
         }
         let term = node.term();
         let live = |voter: &&MemberId| {
-            // Count a voter as live only if it has responded recently. This is safe for a new leader, which has no responses yet,
-            // because it accepts no membership change until its no-op entry commits.
+            // Count a voter as live only if it has responded recently. This is safe for a new leader, which has no
+            // responses yet, because it accepts no membership change until its no-op entry commits.
             self.silence(now, Time(0), **voter, term) <= 2 * self.election_us
         };
         for voters in [&config.voters, &config.voters_outgoing] {
@@ -353,7 +355,8 @@ pub fn leaves(
                 let hard = durable.hard.term;
                 hold!(hard >= *term, "I5 {id} acknowledges in term {term}, its disk holds term {hard}");
             }
-            // The acknowledgement refers to the leader's entry, so the entry on disk must have the same term as the entry in memory.
+            // The acknowledgement refers to the leader's entry, so the entry on disk must have the same term as the
+            // entry in memory.
             if let (Some(disk), Some(memory)) = (durable.term_at(*index), node.term_at(*index)) {
                 hold!(
                     disk == memory,

@@ -1,7 +1,8 @@
-//! Simulated watchers. Each follows a key range through crashes, reconnects and compactions, and records the events it receives.
+//! Simulated watchers. Each follows a key range through crashes, reconnects and compactions, and records the events it
+//! receives.
 //!
-//! As in the node's watch hub, a watcher that keeps up receives live events, and a lagging watcher reads past events from the store. No
-//! event may be delivered twice. The recorded events are checked at the end of the run (I4).
+//! As in the node's watch hub, a watcher that keeps up receives live events, and a lagging watcher reads past events
+//! from the store. No event may be delivered twice. The recorded events are checked at the end of the run (I4).
 
 use quorate_checker::history::{Batch, in_range};
 use quorate_checker::{KeyChange, history::WatchLog};
@@ -115,8 +116,8 @@ impl World {
             watcher.begin(machine.revision() + 1);
         }
         if watcher.is_live {
-            // Send a progress notification only if this member is at the watcher's last received revision. The member can be behind if
-            // the watcher received later revisions from another member.
+            // Send a progress notification only if this member is at the watcher's last received revision. The member
+            // can be behind if the watcher received later revisions from another member.
             let is_past_start = watcher.next == machine.revision() + 1;
             if is_past_start && watcher.rng.chance(300) {
                 let revision = machine.revision();
@@ -158,7 +159,8 @@ impl World {
         }
     }
 
-    /// Makes a member's watchers read past events from the store, because installing a snapshot produces no live events.
+    /// Makes a member's watchers read past events from the store, because installing a snapshot produces no live
+    /// events.
     pub(crate) fn watchers_jump(&mut self, id: MemberId) {
         for watcher in self.watchers.iter_mut().filter(|watcher| watcher.at.is_some_and(|(at, _)| at == id)) {
             watcher.is_live = false;

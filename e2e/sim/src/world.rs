@@ -295,10 +295,11 @@ pub struct SimMember {
     pub(crate) seen: BTreeMap<MemberId, Boot>,
     /// Copies of the member's volume, oldest first.
     pub(crate) copies: Vec<VolumeCopy>,
-    /// Set if the member runs on a stale copy or an empty disk under its old ID. The value holds the records that were durable before
-    /// the volume was replaced.
+    /// Set if the member runs on a stale copy or an empty disk under its old ID. The value holds the records that were
+    /// durable before the volume was replaced.
     pub(crate) lost: Option<DurableRecords>,
-    /// Set if `lost` is, and the volume makes the member the only voter. The value tells whether a peer has connected since.
+    /// Set if `lost` is, and the volume makes the member the only voter. The value tells whether a peer has connected
+    /// since.
     pub(crate) lone_impostor: Option<bool>,
     /// Set if the log lost acknowledged entries and the member has not been notified yet.
     pub(crate) forgot: Option<Forgot>,
@@ -725,8 +726,8 @@ impl World {
         if let Some(member) = self.members.get_mut(&id).filter(|member| member.lone_impostor.is_none()) {
             member.clock.jump(now, by_us);
             if let Some(process) = member.process.as_mut() {
-                // Restart the timers of the free-space check, because a clock jump can make the disk space reports from peers appear
-                // expired.
+                // Restart the timers of the free-space check, because a clock jump can make the disk space reports from
+                // peers appear expired.
                 (process.low_since, process.led_since) = (None, process.led_since.map(|_| now));
             }
         }
@@ -749,7 +750,8 @@ impl World {
         Token(self.tokens)
     }
 
-    /// Sends a membership change request to member `id`. The request is conditional on that member's committed configuration.
+    /// Sends a membership change request to member `id`. The request is conditional on that member's committed
+    /// configuration.
     pub fn change(&mut self, id: MemberId, change: Change) -> Result<(), SimViolation> {
         let Some(process) = self.process(id) else { return Ok(()) };
         let expect = Some(process.member.node().status().committed_config.at);
@@ -779,7 +781,8 @@ impl World {
         self.ask_change(leader, token, None, change)
     }
 
-    /// Whether all members are running, and the latest configuration in each member's log equals the newest committed configuration.
+    /// Whether all members are running, and the latest configuration in each member's log equals the newest committed
+    /// configuration.
     pub fn is_config_settled(&self) -> bool {
         let same = |member: &SimMember| {
             member.process.as_ref().is_none_or(|p| *p.member.node().status().newest_config.config == self.oracle.config)
@@ -799,7 +802,8 @@ impl World {
             && self.registers_outlive(id)
     }
 
-    /// Whether a membership change awaits its result. While the leader checks the new voters, no log has the new configuration yet.
+    /// Whether a membership change awaits its result. While the leader checks the new voters, no log has the new
+    /// configuration yet.
     fn is_change_requested(&self) -> bool {
         let processes = self.members.values().filter_map(|member| member.process.as_ref());
         processes.flat_map(|process| process.asked.values()).any(|(_, purpose)| matches!(purpose, TokenPurpose::Change))
@@ -894,7 +898,8 @@ impl World {
         format!("[{}], configuration {:?}", lines.join("; "), self.config())
     }
 
-    /// I1, I2 and I4: the client history is linearizable, no acknowledged write is missing, and watchers received the correct events.
+    /// I1, I2 and I4: the client history is linearizable, no acknowledged write is missing, and watchers received the
+    /// correct events.
     pub fn check_history(&mut self) -> Result<(), SimViolation> {
         let mut reference = SimMachine::new();
         let changes = self.oracle.committed.iter().filter_map(|entry| reference.apply(entry));

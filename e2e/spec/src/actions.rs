@@ -1,7 +1,7 @@
 //! The steps that a member may take. Each action states its conditions with `require`, and then changes the state.
 //!
-//! A member reads only its own state and the messages that were sent. No action depends on time, except that a leader must stop
-//! relying on a promise no later than the promise expires.
+//! A member reads only its own state and the messages that were sent. No action depends on time, except that a leader
+//! must stop relying on a promise no later than the promise expires.
 //!
 //! # Departures from the Raft paper
 //!
@@ -115,7 +115,8 @@ impl SpecState {
         Ok(())
     }
 
-    /// Sends the messages that the state on disk justifies. They include a candidate's own vote and a leader's own acknowledgement.
+    /// Sends the messages that the state on disk justifies. They include a candidate's own vote and a leader's own
+    /// acknowledgement.
     fn send_durable(&mut self, id: Id) {
         let member = &self.members[usize::from(id)];
         let (disk, sent) = (member.disk(), &mut self.sent);
@@ -141,7 +142,8 @@ impl SpecState {
         Ok(())
     }
 
-    // Elections. Pre-votes, check-quorum and the reactions to stalled disks and lost connections only choose when these actions occur.
+    // Elections. Pre-votes, check-quorum and the reactions to stalled disks and lost connections only choose when these
+    // actions occur.
 
     fn enter_term(&mut self, id: Id, term: Term) -> Allowed {
         require(term > self.member(id).memory().term, "the term rises")?;
@@ -297,8 +299,8 @@ impl SpecState {
         Ok(())
     }
 
-    /// The index comes from an append, a heartbeat, a `Commit` message, a snapshot or a read index. Only an append has a log check.
-    /// The entries can be applied before they are flushed.
+    /// The index comes from an append, a heartbeat, a `Commit` message, a snapshot or a read index. Only an append has
+    /// a log check. The entries can be applied before they are flushed.
     fn learn_commit(&mut self, id: Id, index: Index) -> Allowed {
         let (member, _, sent) = self.following(id)?;
         require(member.commit < index && index <= sent.commit, "the leader has committed more")?;
@@ -350,8 +352,8 @@ impl SpecState {
         Ok(())
     }
 
-    /// The answer does not wait until the term is durable. The response to a heartbeat of an earlier term names no round, so it is no
-    /// answer, except in 0.3.
+    /// The answer does not wait until the term is durable. The response to a heartbeat of an earlier term names no
+    /// round, so it is no answer, except in 0.3.
     fn answer_heartbeat(&mut self, id: Id, term: Term, round: Round, promises: bool) -> Allowed {
         let (own_term, first) = (self.member(id).memory().term, self.releases.first_round(term));
         let sent =
@@ -418,7 +420,8 @@ impl SpecState {
 
     // Outputs that change no state.
 
-    /// A read index serves the read for which it was requested and all earlier reads of that member, whatever their term.
+    /// A read index serves the read for which it was requested and all earlier reads of that member, whatever their
+    /// term.
     pub fn may_serve(&self, read: ReadId, index: Index) -> bool {
         self.sent.read_indexes.range((read, 0)..((read.0 + 1, 0), 0)).any(|(_, confirmed)| *confirmed == index)
     }

@@ -6,7 +6,8 @@ pub fn one_leader_per_term(state: &SpecState) -> bool {
     !state.has_reused_term
 }
 
-/// Every log is a prefix of the log of the leader that created its last entry. Two logs with the same entry are therefore equal up to it.
+/// Every log is a prefix of the log of the leader that created its last entry. Two logs with the same entry are
+/// therefore equal up to it.
 pub fn logs_match(state: &SpecState) -> bool {
     state.members.iter().flat_map(|member| &member.versions).all(|stored| {
         let (term, index) = stored.log.end();
@@ -22,8 +23,8 @@ pub fn leaders_are_complete(state: &SpecState) -> bool {
     })
 }
 
-/// A member commits only what a leader has committed, now or when it hears from its leader. Because leaders are complete, each
-/// committed index has one entry.
+/// A member commits only what a leader has committed, now or when it hears from its leader. Because leaders are
+/// complete, each committed index has one entry.
 pub fn commits_agree(state: &SpecState) -> bool {
     let leaders = &state.sent.leaders;
     state.members.iter().all(|member| {
@@ -51,8 +52,8 @@ pub fn leases_rest_on_refusals(state: &SpecState) -> bool {
     })
 }
 
-/// No member is halted for lost data. Wherever a crash cuts its writes, its log reaches its sealed index, and also the index that it
-/// has acknowledged to a leader that still leads.
+/// No member is halted for lost data. Wherever a crash cuts its writes, its log reaches its sealed index, and also the
+/// index that it has acknowledged to a leader that still leads.
 pub fn no_false_halt(state: &SpecState) -> bool {
     (0..).zip(&state.members).all(|(id, member)| {
         member.versions.iter().all(|stored| {

@@ -30,7 +30,8 @@ impl SpecConfig {
         is_majority(self.voters) && (self.outgoing == 0 || is_majority(self.outgoing))
     }
 
-    /// Whether `next` changes at most one voter, enters a joint configuration or leaves one. A removed member never returns.
+    /// Whether `next` changes at most one voter, enters a joint configuration or leaves one. A removed member never
+    /// returns.
     pub fn may_become(self, next: SpecConfig) -> bool {
         let is_one_change = match (self.outgoing, next.outgoing) {
             (0, 0) => (self.voters ^ next.voters).count_ones() <= 1,
@@ -52,7 +53,8 @@ pub struct SpecEntry {
 
 /// A log that is never compacted. Index 0 holds the initial configuration.
 ///
-/// Each run of equal entries is stored once, with its last index, so that the long logs of the simulator are cheap to copy.
+/// Each run of equal entries is stored once, with its last index, so that the long logs of the simulator are cheap to
+/// copy.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SpecLog(CopyOnWrite<Vec<(SpecEntry, Index)>>);
 

@@ -33,11 +33,14 @@ impl OlderReleases {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SpecMember {
-    /// The state on disk, followed by the state after each write that is not flushed yet. The last one is the state in memory.
+    /// The state on disk, followed by the state after each write that is not flushed yet. The last one is the state in
+    /// memory.
     pub versions: VecDeque<StoredState>,
-    /// The committed entries that the durable checkpoint covers. It is written apart from the log, and can be ahead of it.
+    /// The committed entries that the durable checkpoint covers. It is written apart from the log, and can be ahead of
+    /// it.
     pub checkpoint: SpecLog,
-    /// The terms to whose leaders this member has promised not to vote. A restart keeps them, because it starts a new refusal.
+    /// The terms to whose leaders this member has promised not to vote. A restart keeps them, because it starts a new
+    /// refusal.
     pub promises: BTreeSet<Term>,
     pub reads_begun: u64,
     // A restart loses the remaining fields.
@@ -45,7 +48,8 @@ pub struct SpecMember {
     pub commit: Index,
     /// The snapshot that is being installed.
     pub installing: Option<SpecLog>,
-    /// The reads that this leader has accepted, each with the first round that can confirm it and the commit index at its arrival.
+    /// The reads that this leader has accepted, each with the first round that can confirm it and the commit index at
+    /// its arrival.
     pub accepted: BTreeMap<ReadId, (Round, Index)>,
 }
 
@@ -66,8 +70,8 @@ pub struct StoredState {
     pub matched: Index,
 }
 
-/// The network never forgets a message, and delivers each any number of times, in any order, or never. A message also stands for the
-/// weaker messages of its kind: an acknowledgement of index 5 acknowledges index 4, too.
+/// The network never forgets a message, and delivers each any number of times, in any order, or never. A message also
+/// stands for the weaker messages of its kind: an acknowledgement of index 5 acknowledges index 4, too.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SentMessages {
     /// The end of each candidate's log.
@@ -77,7 +81,8 @@ pub struct SentMessages {
     pub leaders: CopyOnWrite<BTreeMap<Term, LeaderMessages>>,
     /// The index that each member has acknowledged, in a response to an append or to a heartbeat.
     pub acks: CopyOnWrite<BTreeMap<(Term, Id), Index>>,
-    /// The highest index that each member has acknowledged to a leader that committed it. A member with a shorter log must halt.
+    /// The highest index that each member has acknowledged to a leader that committed it. A member with a shorter log
+    /// must halt.
     pub sealed: CopyOnWrite<BTreeMap<Id, Index>>,
     /// The answered heartbeat round, by term, sender and receiver.
     pub answers: CopyOnWrite<BTreeMap<(Term, Id, Id), Round>>,
@@ -88,8 +93,8 @@ pub struct SentMessages {
     pub read_indexes: CopyOnWrite<BTreeSet<(ReadId, Index)>>,
 }
 
-/// What the leader of a term has sent: an append of any part of `log`, any commit index or snapshot up to `commit`, and a heartbeat
-/// for each round before `next_round`.
+/// What the leader of a term has sent: an append of any part of `log`, any commit index or snapshot up to `commit`, and
+/// a heartbeat for each round before `next_round`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LeaderMessages {
     pub leader: Id,

@@ -20,7 +20,8 @@ pub const HIGH_RATES: [(&str, u64); 2] = [("writes-per-second", 1_000_000), ("wr
 pub struct Administrator(pub Channel);
 
 impl Administrator {
-    /// Waits until the cluster version has been raised far enough for quotas, and therefore also for users and transactions.
+    /// Waits until the cluster version has been raised far enough for quotas, and therefore also for users and
+    /// transactions.
     pub async fn connect(cluster: &BenchCluster) -> Result<Administrator> {
         let admin = Administrator(Endpoint::from_shared(cluster.members[0].admin_url.clone())?.connect_lazy());
         wait_for("cluster version 0.4", async || admin.delete_quota("absent").await).await?;

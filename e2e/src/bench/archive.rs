@@ -15,8 +15,8 @@ use super::table::ResultTable;
 
 const CLIENTS: usize = 64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a member is frozen. This is longer than an election takes, and longer than the archiver's timeout for an unresponsive
-/// member.
+/// How long a member is frozen. This is longer than an election takes, and longer than the archiver's timeout for an
+/// unresponsive member.
 const FREEZE: Duration = Duration::from_secs(4);
 
 #[derive(Default)]

@@ -1,4 +1,5 @@
-//! `cargo xtask bench clients`: the put rate of the client libraries, which send request IDs, relative to clients that send none.
+//! `cargo xtask bench clients`: the put rate of the client libraries, which send request IDs, relative to clients that
+//! send none.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

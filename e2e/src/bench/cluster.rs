@@ -13,7 +13,8 @@ use super::setup::{BenchSetup, output, wait_for};
 
 const ETCD_TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
 
-/// Members named `zone-a`, `zone-b` and so on. Dropping the cluster kills them and deletes their data, but keeps their logs.
+/// Members named `zone-a`, `zone-b` and so on. Dropping the cluster kills them and deletes their data, but keeps their
+/// logs.
 #[derive(Debug)]
 pub struct BenchCluster {
     pub members: Vec<TestbedMember>,
@@ -37,8 +38,8 @@ impl BenchCluster {
         BenchCluster::define(setup, &setup.node(), size)?.launch(flags)
     }
 
-    /// Starts three members of quorate-node or etcd. Their clients and peers must present a certificate signed by `ca`. If `wrapper` is
-    /// not empty, each member runs under that command.
+    /// Starts three members of quorate-node or etcd. Their clients and peers must present a certificate signed by `ca`.
+    /// If `wrapper` is not empty, each member runs under that command.
     pub fn with_mutual_tls(setup: &BenchSetup, program: &Path, ca: &TempCa, wrapper: &str) -> Result<BenchCluster> {
         let mut cluster = BenchCluster::define(setup, program, 3)?;
         for member in &mut cluster.members {

@@ -1,5 +1,5 @@
-//! `cargo xtask bench contention`: measures the commit rate of transactions that all write the same key and the same PostgreSQL row.
-//! The baseline is the same workload with a second Quorate cluster in place of PostgreSQL.
+//! `cargo xtask bench contention`: measures the commit rate of transactions that all write the same key and the same
+//! PostgreSQL row. The baseline is the same workload with a second Quorate cluster in place of PostgreSQL.
 
 use std::fs::File;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! `cargo xtask bench du`: measures the duration of `quoratectl du` on large stores, and compares it with the duration of reading one
-//! key.
+//! `cargo xtask bench du`: measures the duration of `quoratectl du` on large stores, and compares it with the duration
+//! of reading one key.
 
 use std::num::NonZeroUsize;
 use std::time::Instant;

@@ -1,7 +1,8 @@
-//! `cargo xtask bench go-client`: measures load from etcd's Go client over mutual TLS or plain text, and compares the results with etcd or another
-//! Quorate build.
+//! `cargo xtask bench go-client`: measures load from etcd's Go client over mutual TLS or plain text, and compares the
+//! results with etcd or another Quorate build.
 //!
-//! `clients/go/internal/benchload` generates and times the load. This module starts the servers and prints a Markdown table.
+//! `clients/go/internal/benchload` generates and times the load. This module starts the servers and prints a Markdown
+//! table.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -22,9 +23,9 @@ use super::setup::{BenchSetup, output};
 use super::table::ResultTable;
 use crate::kube_apiserver;
 
-/// A wrapper command that adds 2 ms to each flush of a server. The seccomp filter lets all other system calls run at full speed.
-/// strace relies on the filter only after a thread's first traced call, so it also traces `sigaltstack`, which every Rust and Go thread
-/// calls when it starts.
+/// A wrapper command that adds 2 ms to each flush of a server. The seccomp filter lets all other system calls run at
+/// full speed. strace relies on the filter only after a thread's first traced call, so it also traces `sigaltstack`,
+/// which every Rust and Go thread calls when it starts.
 const SLOW_FLUSHES: &str = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace=fdatasync,fsync,sigaltstack \
                             -e inject=fdatasync,fsync:delay_exit=2000";
 
@@ -32,7 +33,8 @@ const SLOW_FLUSHES: &str = "strace -D -f -qq --seccomp-bpf -o /dev/null -e trace
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum BenchDeployment {
     Plain,
-    /// Like `Plain`, but on new servers, so that a compaction does not have to remove the revisions written by earlier rows.
+    /// Like `Plain`, but on new servers, so that a compaction does not have to remove the revisions written by earlier
+    /// rows.
     Empty,
     WithoutTls,
     SlowDisk,

@@ -13,8 +13,8 @@ use super::table::ResultTable;
 /// Long enough for the members to start resting, and to preallocate their log files.
 const SETTLING: Duration = Duration::from_secs(75);
 
-/// The CPU time in nanoseconds and the bytes written, of all members so far. The scheduler's figures are used because clock ticks are
-/// too coarse for an idle process.
+/// The CPU time in nanoseconds and the bytes written, of all members so far. The scheduler's figures are used because
+/// clock ticks are too coarse for an idle process.
 fn totals(cluster: &BenchCluster) -> Result<[f64; 2]> {
     let (mut cpu_ns, mut written) = (0.0, 0.0);
     for member in &cluster.members {

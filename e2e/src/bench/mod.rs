@@ -45,7 +45,8 @@ use setup::BenchSetup;
 pub struct BenchmarkArgs {
     #[command(subcommand)]
     what: Option<Subject>,
-    /// Number of paired rounds; tables show medians. large-store and transactions run once [default: depends on the benchmark]
+    /// Number of paired rounds; tables show medians. large-store and transactions run once [default: depends on the
+    /// benchmark]
     #[arg(long, global = true)]
     rounds: Option<NonZeroUsize>,
     /// Length of one measurement, in benchmarks that run for a fixed time [default: depends on the benchmark]
@@ -71,14 +72,15 @@ fn seconds(text: &str) -> Result<Duration, &'static str> {
 enum Subject {
     /// The cost and lag of log archiving under load, and the speed of replay
     Archive,
-    /// Put latency and member memory during a backup, compared with the same load alone; or snapshots, compared with etcd
+    /// Put latency and member memory during a backup, compared with the same load alone; or snapshots, compared with
+    /// etcd
     Backup(backup::BackupBenchOptions),
     /// Put throughput with and without authentication, and put latency during concurrent logins
     Auth,
     /// The put rate of the Rust and Go clients, compared with a plain stub and with etcd's client
     Clients(clients::ClientBenchOptions),
-    /// The commit rate of transactions that compete for one key and one PostgreSQL row, compared with the same workload on two Quorate
-    /// clusters
+    /// The commit rate of transactions that compete for one key and one PostgreSQL row, compared with the same workload
+    /// on two Quorate clusters
     Contention,
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
@@ -88,18 +90,22 @@ enum Subject {
     GoClient(go_client::GoClientOptions),
     /// The CPU time, memory and disk writes of a cluster without clients, compared with etcd
     Idle(OtherServerArgs),
-    /// API latency, and the CPU time and memory of the store, under a real control plane with simulated nodes, compared with etcd
+    /// API latency, and the CPU time and memory of the store, under a real control plane with simulated nodes, compared
+    /// with etcd
     Kwok(kwok::KwokOptions),
     /// Rate, latency and failures with slow disks, CPU quotas, pauses, packet loss and slow links, compared with etcd
     SlowMachines(slow_machines::SlowMachineOptions),
-    /// Put latency, elections and memory while a store of many gigabytes is checkpointed, restarted, replaced, backed up and restored
+    /// Put latency, elections and memory while a store of many gigabytes is checkpointed, restarted, replaced, backed
+    /// up and restored
     LargeStore(large_store::LargeStoreOptions),
-    /// The put rate with load accounting and limits, and with every write in the audit log, each compared with the rate without that
-    /// feature
+    /// The put rate with load accounting and limits, and with every write in the audit log, each compared with the rate
+    /// without that feature
     RequestRecords,
-    /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold or sends expensive requests
+    /// The cost of quotas, and the latency of one user while another exceeds its limits tenfold or sends expensive
+    /// requests
     Quota(quota::QuotaBenchOptions),
-    /// The lag of a replica behind a slow link, the replica's cost to the primary, and the write pause during a switchover
+    /// The lag of a replica behind a slow link, the replica's cost to the primary, and the write pause during a
+    /// switchover
     Replica,
     /// The latency of range reads while transactions across clusters write to their keys
     Transactions,

@@ -34,7 +34,8 @@ pub async fn run(args: PrepareArgs) -> Result<()> {
     Ok(())
 }
 
-/// Succeeds if all members report the first one as leader. Otherwise requests a transfer and fails, so that the caller retries.
+/// Succeeds if all members report the first one as leader. Otherwise requests a transfer and fails, so that the caller
+/// retries.
 async fn lead(endpoints: &[String]) -> Result<()> {
     let mut ids = Vec::new();
     let mut leaders = Vec::new();

@@ -1,4 +1,5 @@
-//! Sends puts on one connection, through either the Rust client or a plain generated stub. Prints the results as one JSON line.
+//! Sends puts on one connection, through either the Rust client or a plain generated stub. Prints the results as one
+//! JSON line.
 
 use std::time::{Duration, Instant};
 

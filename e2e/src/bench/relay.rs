@@ -1,7 +1,7 @@
 //! A TCP proxy that adds network latency between members on one machine, or cuts their links.
 //!
-//! The proxy sits in front of each member's peer port. It keeps data in order and can delay many chunks at once, so throughput is
-//! unaffected. The kernel's netem would have the same effect, but it is not available everywhere.
+//! The proxy sits in front of each member's peer port. It keeps data in order and can delay many chunks at once, so
+//! throughput is unaffected. The kernel's netem would have the same effect, but it is not available everywhere.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +23,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 
-/// The maximum size of one socket read. `READS_MAX` limits how many chunks read this way can be in flight in each direction.
+/// The maximum size of one socket read. `READS_MAX` limits how many chunks read this way can be in flight in each
+/// direction.
 const READ_BYTES: usize = 64 << 10;
 const READS_MAX: usize = 1024;
 
@@ -64,7 +65,8 @@ impl RelayRoute {
     }
 }
 
-/// The address from which the relay connects to member `to` on behalf of member `from`. A firewall rule can select a link by it.
+/// The address from which the relay connects to member `to` on behalf of member `from`. A firewall rule can select a
+/// link by it.
 pub(super) fn link_address(from: usize, to: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 1, from as u8, 1 + to as u8)
 }
@@ -192,7 +194,8 @@ async fn hand_on(
     Ok(())
 }
 
-/// A timer based on timerfd. Tokio's timers have millisecond resolution, which is too coarse for a delay of one millisecond.
+/// A timer based on timerfd. Tokio's timers have millisecond resolution, which is too coarse for a delay of one
+/// millisecond.
 struct FineAlarm(AsyncFd<OwnedFd>);
 
 impl FineAlarm {

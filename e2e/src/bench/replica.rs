@@ -1,8 +1,8 @@
-//! `cargo xtask bench replica`: measures the lag of a replica behind a slow link, the replica's cost to the primary, and the write
-//! pause during a switchover.
+//! `cargo xtask bench replica`: measures the lag of a replica behind a slow link, the replica's cost to the primary,
+//! and the write pause during a switchover.
 //!
-//! All processes share one machine, so the replica's own work also slows the primary's clients. The primary's CPU time per put is not
-//! affected by this sharing, so it shows the cost that remains when each cluster has its own machines.
+//! All processes share one machine, so the replica's own work also slows the primary's clients. The primary's CPU time
+//! per put is not affected by this sharing, so it shows the cost that remains when each cluster has its own machines.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -38,8 +38,8 @@ pub async fn run(setup: &BenchSetup) -> Result<()> {
     Ok(())
 }
 
-/// Counts the audit log records of all members. Fails if any record was dropped, because the benchmark would then understate the cost
-/// of logging.
+/// Counts the audit log records of all members. Fails if any record was dropped, because the benchmark would then
+/// understate the cost of logging.
 fn count_records(cluster: &BenchCluster) -> Result<usize> {
     let mut count = 0;
     for member in &cluster.members {

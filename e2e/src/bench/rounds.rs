@@ -1,7 +1,7 @@
 //! Runs the paired rounds of a benchmark and computes their statistics.
 //!
-//! The speed of a shared machine drifts. Each round therefore measures every side of a comparison, every other round reverses the
-//! order, and a ratio is the median of the ratios within the rounds.
+//! The speed of a shared machine drifts. Each round therefore measures every side of a comparison, every other round
+//! reverses the order, and a ratio is the median of the ratios within the rounds.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -61,7 +61,8 @@ impl<T> PairedRounds<T> {
     }
 }
 
-/// Returns the given nearest-rank percentiles of `durations` in milliseconds. The results are NaN if `durations` is empty.
+/// Returns the given nearest-rank percentiles of `durations` in milliseconds. The results are NaN if `durations` is
+/// empty.
 pub fn percentiles_ms<const N: usize>(durations: impl IntoIterator<Item = Duration>, percents: [usize; N]) -> [f64; N] {
     let mut sorted: Vec<_> = durations.into_iter().collect();
     sorted.sort_unstable();

@@ -24,7 +24,8 @@ impl ResultTable {
     }
 }
 
-/// Formats a figure with about three significant digits. Counts have no decimals, and NaN means that there is no figure.
+/// Formats a figure with about three significant digits. Counts have no decimals, and NaN means that there is no
+/// figure.
 fn cell(figure: f64) -> String {
     let decimals = match figure.abs() {
         size if size.is_nan() => return "-".to_owned(),

@@ -20,8 +20,8 @@ use super::table::ResultTable;
 use crate::transfers::put;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// The number of keys that transactions write in rotation. It exceeds the number of transactions that are open at any time, so
-/// transactions do not conflict.
+/// The number of keys that transactions write in rotation. It exceeds the number of transactions that are open at any
+/// time, so transactions do not conflict.
 const KEYS: usize = 200;
 const OPEN_MAX: usize = KEYS / 2;
 const READER_PAUSE: Duration = Duration::from_millis(20);

@@ -1,8 +1,8 @@
 //! Flips bits in the files of a stopped member.
 //!
-//! After a restart, the member must either serve correct data (unaffected or repaired) or refuse to start with a clear error. If it
-//! refuses, the test restores a copy of its data directory that was taken before the flip. Restoring that copy is safe, because the
-//! member has sent no messages since the copy was taken.
+//! After a restart, the member must either serve correct data (unaffected or repaired) or refuse to start with a clear
+//! error. If it refuses, the test restores a copy of its data directory that was taken before the flip. Restoring that
+//! copy is safe, because the member has sent no messages since the copy was taken.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -23,8 +23,8 @@ use crate::writer::read_all;
 const ROUNDS: u32 = 50;
 /// The log message of a member that has halted and must be replaced.
 const SILENCED: &str = "this member has halted permanently";
-/// Number of rounds after which the cluster is replaced by a new one. This limits the accumulation of undetected damage and the length
-/// of the client history.
+/// Number of rounds after which the cluster is replaced by a new one. This limits the accumulation of undetected damage
+/// and the length of the client history.
 const ROUNDS_PER_CLUSTER: u32 = 50;
 const BITS_MAX: u64 = 3;
 /// Timeout for a member to exit after a signal or after rejecting its data.
@@ -151,7 +151,8 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
             eprintln!("      refused: {}", reason.unwrap_or_default().chars().take(220).collect::<String>());
             return Ok(FlipOutcome::Refused);
         }
-        // Check the log for a halt, because a halted member does not exit. It keeps running only to report that it must be replaced.
+        // Check the log for a halt, because a halted member does not exit. It keeps running only to report that it must
+        // be replaced.
         if let Some(reason) = member.log_since(log_from).lines().find(|line| line.contains(SILENCED)) {
             eprintln!("      refused: {}", reason.chars().take(220).collect::<String>());
             member.signal(Signal::KILL)?;

@@ -1,7 +1,7 @@
 //! Injects failing and hanging flushes.
 //!
-//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A flush that hangs on one
-//! member must not delay clients, and a leader must also transfer leadership.
+//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A flush that
+//! hangs on one member must not delay clients, and a leader must also transfer leadership.
 
 use std::path::Path;
 use std::time::Duration;
@@ -111,7 +111,8 @@ async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
         ensure!(tamper.lines().iter().any(|l| l.contains("sync(")), "no flush was called");
         Ok(())
     });
-    // The hanging flush is already visible in the trace, because strace starts a call's trace line as soon as the call begins.
+    // The hanging flush is already visible in the trace, because strace starts a call's trace line as soon as the call
+    // begins.
     seen.await?;
     campaign.recorder().forget_gap();
     tokio::time::sleep(HANG * 5 / 6).await;

@@ -1,6 +1,6 @@
-//! Fills members' disks and checks the result. A follower with a full disk waits for space while the other members continue. A leader
-//! with a full disk either rejects writes that add data or transfers leadership. A member that exits must log the reason. Reads must
-//! continue, and the cluster must recover once space is freed.
+//! Fills members' disks and checks the result. A follower with a full disk waits for space while the other members
+//! continue. A leader with a full disk either rejects writes that add data or transfers leadership. A member that exits
+//! must log the reason. Reads must continue, and the cluster must recover once space is freed.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use crate::diagnosis::oracle::KnownFault;
 use crate::poll;
 
 const ROUNDS: u32 = 2;
-/// Size of each disk image, which is enough for a whole run. A ballast file takes up the free space when the disk should be full.
+/// Size of each disk image, which is enough for a whole run. A ballast file takes up the free space when the disk
+/// should be full.
 const IMAGE_MIB: u64 = 2048;
 /// The space that the ballast file leaves free.
 const LEFT_BYTES: u64 = 3 << 20;
@@ -26,7 +27,8 @@ const FILL_LIMIT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
 /// After the first member exits, how long to wait for other members to exit too.
 const LAST_ENDS: Duration = Duration::from_secs(2);
-/// The number of reads that must succeed while a disk is full. If only one member's disk is full, `WRITES` writes must succeed as well.
+/// The number of reads that must succeed while a disk is full. If only one member's disk is full, `WRITES` writes must
+/// succeed as well.
 const READS: u64 = 50;
 const WRITES: u64 = 50;
 const READ_LIMIT: Duration = Duration::from_secs(10);

@@ -1,8 +1,10 @@
-//! Verifies a run: no acknowledged write is lost, the history is strictly serializable, and all members have the same data.
+//! Verifies a run: no acknowledged write is lost, the history is strictly serializable, and all members have the same
+//! data.
 //!
-//! The client history goes through three largely independent checks. First, acknowledged writes are compared with a listing of the
-//! keys. Second, the whole history is checked in revision order. Third, samples of the history are checked by an exhaustive search that
-//! does not rely on revision order. After those checks, the members' local data and hashes are compared.
+//! The client history goes through three largely independent checks. First, acknowledged writes are compared with a
+//! listing of the keys. Second, the whole history is checked in revision order. Third, samples of the history are
+//! checked by an exhaustive search that does not rely on revision order. After those checks, the members' local data
+//! and hashes are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -29,12 +31,13 @@ use crate::writer::{plain, read_all};
 /// Timeout for reading data back over loopback.
 const READ_LIMIT: Duration = Duration::from_secs(60);
 const AGREE_LIMIT: Duration = Duration::from_secs(30);
-/// The maximum number of windows (runs of consecutive calls) that the exhaustive search checks. `WINDOW_CALLS` is the target number of
-/// calls per window. Search time grows exponentially with the number of calls.
+/// The maximum number of windows (runs of consecutive calls) that the exhaustive search checks. `WINDOW_CALLS` is the
+/// target number of calls per window. Search time grows exponentially with the number of calls.
 const WINDOWS_MAX: usize = 200;
 const WINDOW_CALLS: usize = 24;
-/// The maximum number of calls with an unknown outcome in a window that is searched exhaustively. Each such call can be ordered
-/// anywhere, which slows the search. A window that exceeds this limit gets only the strict serializability check.
+/// The maximum number of calls with an unknown outcome in a window that is searched exhaustively. Each such call can be
+/// ordered anywhere, which slows the search. A window that exceeds this limit gets only the strict serializability
+/// check.
 const WINDOW_OPEN_MAX: usize = 2;
 /// The client's maximum message size when it reads the store's full change history.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
@@ -97,8 +100,8 @@ fn write_lines(dir: &Path, lines: &[Line]) -> Result<()> {
 
 /// Checks that every acknowledged write of a write-once key is stored with its value and revision.
 pub async fn check_acks(recorder: &ChaosRecorder, endpoint: &str) -> Result<usize> {
-    // Collect the acknowledgements before listing the keys, because a write that is acknowledged after the listing may be missing from
-    // it.
+    // Collect the acknowledgements before listing the keys, because a write that is acknowledged after the listing may
+    // be missing from it.
     let acks = recorder.acks();
     let (_, stored) = read_all(endpoint, ONCE_PREFIX, None).await.context("cannot list the acknowledged writes")?;
     let stored: Vec<Kv> = stored.into_iter().map(kept_kv).collect();
@@ -199,8 +202,8 @@ pub async fn same_hashes(members: &Members, revision: i64) -> Result<()> {
     Ok(())
 }
 
-/// Runs the exhaustive linearizability search on evenly spaced windows of the call history. Returns the number of windows that were
-/// found linearizable.
+/// Runs the exhaustive linearizability search on evenly spaced windows of the call history. Returns the number of
+/// windows that were found linearizable.
 fn search_windows(history: &History) -> Result<usize> {
     let mut all = windows(history);
     let open = |w: &History| w.operations.iter().filter(|o| o.outcome == Outcome::Unknown).count();
@@ -221,9 +224,9 @@ fn search_windows(history: &History) -> Result<usize> {
     Ok(judged)
 }
 
-/// Splits the call history into windows at points where no call is in flight. A call with an unknown outcome may take effect after its
-/// own window. Such a call is therefore repeated in later windows for as long as it could have caused a key change that no acknowledged
-/// write accounts for.
+/// Splits the call history into windows at points where no call is in flight. A call with an unknown outcome may take
+/// effect after its own window. Such a call is therefore repeated in later windows for as long as it could have caused
+/// a key change that no acknowledged write accounts for.
 fn windows(history: &History) -> Vec<History> {
     let mut found = Vec::new();
     let mut cursor = Cursor { kvs: BTreeMap::new(), revision: history.start.revision, changes: &history.changes };
@@ -231,8 +234,8 @@ fn windows(history: &History) -> Vec<History> {
     let mut open: Vec<&Operation> = Vec::new();
     let mut current: Vec<&Operation> = Vec::new();
     let (mut latest_end, mut seen_revision) = (0, history.start.revision);
-    // Drop the calls with an unknown outcome that had no effect. The history contains every key change, so such a call can have had an
-    // effect only if it matches a change that no acknowledged write accounts for.
+    // Drop the calls with an unknown outcome that had no effect. The history contains every key change, so such a call
+    // can have had an effect only if it matches a change that no acknowledged write accounts for.
     let left_no_trace =
         |o: &Operation| o.outcome == Outcome::Unknown && !unclaimed.iter().any(|c| might_make(&o.call, c));
     for operation in history.operations.iter().filter(|o| !left_no_trace(o)) {
@@ -334,8 +337,8 @@ mod tests {
         ids.iter().enumerate().map(one).collect()
     }
 
-    /// Builds a history of 60 sequential puts. One put in the middle has an unknown outcome, and `is_executed` selects whether it took
-    /// effect.
+    /// Builds a history of 60 sequential puts. One put in the middle has an unknown outcome, and `is_executed` selects
+    /// whether it took effect.
     fn history(is_executed: bool, second_answer: i64) -> History {
         let (mut lines, mut ids, mut revision) = (Vec::new(), Vec::new(), 1);
         for n in 0..60u64 {

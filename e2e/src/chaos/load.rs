@@ -1,8 +1,8 @@
 //! Clients that record their requests and responses.
 //!
-//! Writes, reads and transactions contend on a few keys. Other keys are written only once, so that a lost acknowledged write can be
-//! detected. Every value is unique within a run, so the value of a key change identifies the call that made it. After any error other
-//! than a definite rejection, the call's outcome is unknown.
+//! Writes, reads and transactions contend on a few keys. Other keys are written only once, so that a lost acknowledged
+//! write can be detected. Every value is unique within a run, so the value of a key change identifies the call that
+//! made it. After any error other than a definite rejection, the call's outcome is unknown.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -39,8 +39,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Values longer than this are recorded as their length and a hash, to keep the history small.
 const VALUE_BYTES_KEPT: usize = 256;
 
-/// Converts a value to the form in which the history records it. The same conversion is applied to values that are sent and to values
-/// that are read back.
+/// Converts a value to the form in which the history records it. The same conversion is applied to values that are sent
+/// and to values that are read back.
 pub fn kept(value: String) -> String {
     if value.len() <= VALUE_BYTES_KEPT {
         return value;
@@ -157,12 +157,14 @@ impl ChaosRecorder {
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
     }
-    /// Returns the longest gap between acknowledged writes since this method was last called. A gap that has not ended yet is included.
+    /// Returns the longest gap between acknowledged writes since this method was last called. A gap that has not ended
+    /// yet is included.
     pub fn take_gap(&self) -> Duration {
         let mut writes = self.writes();
         writes.take_gap().max(writes.open_gap().unwrap_or_else(|| self.started.elapsed()))
     }
-    /// Resets the measurement of gaps between acknowledged writes, so that earlier delays are not attributed to the next fault.
+    /// Resets the measurement of gaps between acknowledged writes, so that earlier delays are not attributed to the
+    /// next fault.
     pub fn forget_gap(&self) {
         self.writes().forget_gap();
     }
@@ -242,8 +244,8 @@ async fn client(recorder: Arc<ChaosRecorder>, endpoints: Vec<String>, n: u64, mu
     let mut at = rng.usize(..endpoints.len());
     let mut kv = None;
     let mut count = 0;
-    // The latest mod revision that this client has seen for each contended key. The client's transactions use these revisions in their
-    // compares.
+    // The latest mod revision that this client has seen for each contended key. The client's transactions use these
+    // revisions in their compares.
     let mut seen = BTreeMap::new();
     while !recorder.stop.load(Ordering::SeqCst) {
         if kv.is_none() {
@@ -299,7 +301,8 @@ fn draw(rng: &mut Rng, client: u64, count: u64, seen: &BTreeMap<String, i64>, pa
                 key: register.clone(),
                 relation: Relation::Equal,
             }],
-            // Do not pad this value, because the history records the values inside a transaction in full instead of hashing them.
+            // Do not pad this value, because the history records the values inside a transaction in full instead of
+            // hashing them.
             success: vec![Call::Put { key: register.clone(), value: format!("t{client}-{count}") }],
             failure: vec![get(&register, false)],
         },
@@ -349,8 +352,8 @@ fn response(operation: &pb::ResponseOp) -> Answer {
         Some(response_op::Response::ResponsePut(put)) => put_answer(put.header),
         Some(response_op::Response::ResponseDeleteRange(deleted)) => delete_answer(deleted),
         Some(response_op::Response::ResponseRange(range)) => range_answer(range),
-        // No client sends nested transactions, so this response is unexpected. Return a placeholder that the history checker reports as
-        // a violation.
+        // No client sends nested transactions, so this response is unexpected. Return a placeholder that the history
+        // checker reports as a violation.
         Some(response_op::Response::ResponseTxn(_)) | None => {
             Answer::Txn { revision: 0, succeeded: false, responses: Vec::new() }
         }

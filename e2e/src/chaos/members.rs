@@ -1,6 +1,7 @@
 //! Async access to a cluster of testbed members: its status, its leader and the exit of its processes.
 //!
-//! The server program is either quorate-node or etcd. Both take the same flags, so the same measurement code works for both.
+//! The server program is either quorate-node or etcd. Both take the same flags, so the same measurement code works for
+//! both.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -191,7 +192,8 @@ impl Members {
         Ok(())
     }
 
-    /// Returns the index of the leader. If several members report themselves as leader, returns the member with the highest term.
+    /// Returns the index of the leader. If several members report themselves as leader, returns the member with the
+    /// highest term.
     pub async fn leader(&self) -> Result<usize> {
         let mut found: Option<(u64, usize)> = None;
         let mut asked = Vec::new();
@@ -209,8 +211,8 @@ impl Members {
         found.map(|(_, at)| at).context("no member reports itself as leader")
     }
 
-    /// Returns the cluster ID in hexadecimal, followed by a dot. The ID of every transaction that this cluster coordinates starts with
-    /// this string.
+    /// Returns the cluster ID in hexadecimal, followed by a dot. The ID of every transaction that this cluster
+    /// coordinates starts with this string.
     pub async fn cluster_id(&self) -> Result<String> {
         let header =
             self.list[self.led().await?].status().await?.header.context("the status response has no header")?;

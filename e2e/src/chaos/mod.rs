@@ -1,8 +1,8 @@
 //! Fault injection on real processes: `cargo xtask chaos`.
 //!
-//! Each suite injects one kind of fault in rounds while clients run. A fault class passes only if its self-test shows that injection
-//! works, every round triggers the fault, and the clients' history passes verification. The working directory of a failed run is kept.
-//! `quorate-checker` checks the history, and `rig` injects the faults.
+//! Each suite injects one kind of fault in rounds while clients run. A fault class passes only if its self-test shows
+//! that injection works, every round triggers the fault, and the clients' history passes verification. The working
+//! directory of a failed run is kept. `quorate-checker` checks the history, and `rig` injects the faults.
 
 mod flip;
 mod flush;
@@ -53,8 +53,8 @@ pub struct ChaosArgs {
     /// Concurrent clients
     #[arg(long, default_value_t = 6)]
     clients: usize,
-    /// Random seed for the choice of members, delays and operations. It does not make timing reproducible (default: taken from the
-    /// clock)
+    /// Random seed for the choice of members, delays and operations. It does not make timing reproducible (default:
+    /// taken from the clock)
     #[arg(long)]
     seed: Option<u64>,
     /// Where data, logs and histories are kept during the run
@@ -81,7 +81,8 @@ pub enum Suite {
     Full,
     /// Flipped bits in the files of a stopped member
     Flip,
-    /// Transactions across three clusters while leaders are killed, frozen and partitioned; `--rounds 6 --clients 50` takes ten minutes
+    /// Transactions across three clusters while leaders are killed, frozen and partitioned; `--rounds 6 --clients 50`
+    /// takes ten minutes
     Transactions,
 }
 
@@ -244,8 +245,8 @@ impl Campaign {
         &self.load.recorder
     }
 
-    /// Runs the rounds of a fault class. Each call of `round` injects the fault, removes it, and returns how many times the fault took
-    /// effect.
+    /// Runs the rounds of a fault class. Each call of `round` injects the fault, removes it, and returns how many times
+    /// the fault took effect.
     async fn class(
         &mut self,
         name: &str,
@@ -308,7 +309,8 @@ impl Campaign {
         self.load.progress(WRITES_BETWEEN, HEAL_LIMIT).await.context("the cluster did not recover after the fault")
     }
 
-    /// Stops the clients, verifies the history and returns all results. `body` is the result of running the fault classes.
+    /// Stops the clients, verifies the history and returns all results. `body` is the result of running the fault
+    /// classes.
     async fn finish(mut self, suite: &str, body: Result<()>) -> Result<Vec<ClassResult>> {
         if let Err(error) = &body
             && self.rows.iter().all(|row| row.problem.is_none())

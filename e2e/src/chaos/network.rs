@@ -1,7 +1,8 @@
-//! Network faults. Each member has its own network namespace on a bridge, and iptables drops packets at chosen receivers.
+//! Network faults. Each member has its own network namespace on a bridge, and iptables drops packets at chosen
+//! receivers.
 //!
-//! Each firewall rule blocks only one direction. Clients are attached to the bridge and can always reach every member, so the test can
-//! verify that an isolated member never returns a wrong result.
+//! Each firewall rule blocks only one direction. Clients are attached to the bridge and can always reach every member,
+//! so the test can verify that an isolated member never returns a wrong result.
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,7 +35,8 @@ fn namespace(n: usize) -> String {
     format!("m{n}")
 }
 
-/// Returns the data directory and network location of member `n`. Members are numbered across all clusters on the network.
+/// Returns the data directory and network location of member `n`. Members are numbered across all clusters on the
+/// network.
 pub fn home(dir: &Path, n: usize) -> Home {
     Home { data_dir: dir.join(namespace(n)), host: host(n), port_offset: 0, namespace: Some(namespace(n)) }
 }
@@ -100,8 +102,8 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             cut_for_a_while(&[Cut::between(from, at)], &[], &mut rng).await
         })
         .await?;
-    // Disconnect only one pair of members. The third member can still reach both. Depending on the round, the leader is either in the
-    // pair or the third member.
+    // Disconnect only one pair of members. The third member can still reach both. Depending on the round, the leader is
+    // either in the pair or the third member.
     campaign
         .class("partial partition", rounds, async |_, n| {
             let (a, b) = (n as usize % 3, (n as usize + 1) % 3);
@@ -208,8 +210,8 @@ pub async fn build(members: usize) -> Result<()> {
 
 /// Checks that a firewall rule drops only one sender's packets at one receiver, and only while the rule is installed.
 pub async fn self_test() -> Result<()> {
-    // `reaches` connects to a closed port, so a delivered packet causes an immediate reset. The command's exit code distinguishes a
-    // reset from a timeout.
+    // `reaches` connects to a closed port, so a delivered packet causes an immediate reset. The command's exit code
+    // distinguishes a reset from a timeout.
     ensure!(
         reaches(0, 1).await? && reaches(1, 0).await?,
         "the network namespaces cannot reach each other, although no fault is active"

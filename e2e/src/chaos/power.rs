@@ -14,12 +14,12 @@ use crate::chaos::{Campaign, ClassResult, Setting, judge};
 const ROUNDS: u32 = 20;
 /// Size of each disk image, which is enough for the log segments, the spare segment and checkpoints.
 const IMAGE_MIB: u64 = 640;
-/// The maximum time under load before a power cut. It is short so that some data is still unflushed, because the kernel writes dirty
-/// pages back within seconds.
+/// The maximum time under load before a power cut. It is short so that some data is still unflushed, because the kernel
+/// writes dirty pages back within seconds.
 const WORK_MS_MAX: u64 = 700;
 const SELF_TEST_BYTES: usize = 4096;
-/// The maximum number of power cuts in the self-test that disables flushes. The first power cut usually loses data. More may be needed
-/// if the kernel has already written everything back.
+/// The maximum number of power cuts in the self-test that disables flushes. The first power cut usually loses data.
+/// More may be needed if the kernel has already written everything back.
 const LYING_CUTS_MAX: u32 = 5;
 const DEAD_LIMIT: Duration = Duration::from_secs(5);
 
@@ -49,8 +49,8 @@ async fn start(setting: &Setting, prefix: Vec<String>) -> Result<(Campaign, Vec<
     Ok((Campaign::start(setting, members).await?, images))
 }
 
-/// Checks that power cuts lose acknowledged writes if flushes are disabled. Without this self-test, a passing run would not prove that
-/// the fault injection and the acknowledgement check work.
+/// Checks that power cuts lose acknowledged writes if flushes are disabled. Without this self-test, a passing run would
+/// not prove that the fault injection and the acknowledgement check work.
 async fn lying_disks_lose(setting: &Setting) -> Result<()> {
     let setting = Setting { dir: setting.dir.join("lying"), ..setting.clone() };
     std::fs::create_dir_all(&setting.dir)?;
@@ -65,8 +65,8 @@ async fn lying_disks_lose(setting: &Setting) -> Result<()> {
             break;
         }
     }
-    // Stop these clients before the next cluster reuses the ports. Otherwise they would write to that cluster, and its recorded history
-    // would lack those writes.
+    // Stop these clients before the next cluster reuses the ports. Otherwise they would write to that cluster, and its
+    // recorded history would lack those writes.
     campaign.load.stop().await?;
     campaign.members.end().await;
     for image in &mut images {

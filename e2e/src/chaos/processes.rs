@@ -14,7 +14,8 @@ use crate::poll;
 
 const KILL_ROUNDS: u32 = 10;
 const STOP_ROUNDS: u32 = 5;
-/// Maximum downtime of a killed member. With this value, some restarts happen before a new leader is elected and some after.
+/// Maximum downtime of a killed member. With this value, some restarts happen before a new leader is elected and some
+/// after.
 const AWAY_MS_MAX: u64 = 800;
 /// Maximum time that a member is paused. The longer pauses outlast an election.
 const PAUSED_MS_MAX: u64 = 3_000;
@@ -52,7 +53,8 @@ pub async fn kill(setting: &Setting) -> Result<Vec<ClassResult>> {
 }
 
 async fn kill_some(campaign: &mut Campaign, victims: &[usize], rng: &mut Rng) -> Result<u32> {
-    // Send the signal to all selected members before reaping any of them, so that no member has time to react to another's exit.
+    // Send the signal to all selected members before reaping any of them, so that no member has time to react to
+    // another's exit.
     for &victim in victims {
         campaign.members.list[victim].signal(Signal::KILL)?;
     }

@@ -1,7 +1,7 @@
 //! Fault injection through system tools: loop-mounted file systems, power cuts and failing system calls.
 //!
-//! Use this module inside private Linux namespaces, as `cargo xtask chaos` does, so that leftover mounts disappear when the process
-//! exits. This module must not depend on how members behave.
+//! Use this module inside private Linux namespaces, as `cargo xtask chaos` does, so that leftover mounts disappear when
+//! the process exits. This module must not depend on how members behave.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -89,7 +89,8 @@ impl Image {
 impl Drop for Image {
     fn drop(&mut self) {
         if self.is_mounted {
-            // After a failure, a process may still use the mount. In that case the mount disappears with the mount namespace.
+            // After a failure, a process may still use the mount. In that case the mount disappears with the mount
+            // namespace.
             let _ = std::process::Command::new("umount").arg("-l").arg(&self.mount).status();
         }
     }
@@ -97,8 +98,9 @@ impl Drop for Image {
 
 /// Simulates simultaneous power loss on the file systems: unflushed data is dropped, and the journal is not written.
 ///
-/// The function uses the `EXT4_IOC_SHUTDOWN` ioctl with `EXT4_GOING_FLAGS_NOLOGFLUSH`. This workspace forbids unsafe code, so the ioctl
-/// is called from Perl, which every Debian system has. The script opens all file systems before it shuts down the first one.
+/// The function uses the `EXT4_IOC_SHUTDOWN` ioctl with `EXT4_GOING_FLAGS_NOLOGFLUSH`. This workspace forbids unsafe
+/// code, so the ioctl is called from Perl, which every Debian system has. The script opens all file systems before it
+/// shuts down the first one.
 pub async fn cut_power(mounts: &[&Path]) -> Result<()> {
     const SCRIPT: &str = r"my @f; my $flags = pack('L', 2); for (@ARGV) { open(my $f, '<', $_) or die qq($_: $!\n); push @f, $f }
         for my $f (@f) { ioctl($f, 0x8004587D, $flags) // die qq(shutdown: $!\n) }";

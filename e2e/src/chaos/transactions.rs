@@ -1,7 +1,8 @@
 //! Injects faults while cross-cluster transactions move money among three clusters of three members.
 //!
-//! Every cluster acts as both coordinator and participant. The total balance must never change. Each transfer must be applied in all of its
-//! clusters or in none, matching the outcome that its client received. Unrelated keys must stay writable through every fault.
+//! Every cluster acts as both coordinator and participant. The total balance must never change. Each transfer must be
+//! applied in all of its clusters or in none, matching the outcome that its client received. Unrelated keys must stay
+//! writable through every fault.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -36,8 +37,8 @@ const ROUNDS: u32 = 2;
 /// All transactions that began before a fault ended must be resolved within this time after the end of the fault.
 const DOUBT_LIMIT: Duration = Duration::from_secs(10);
 const DOUBT_GRACE: Duration = Duration::from_secs(1);
-/// Time limit for participants to decide without their coordinator. They wait 10 s for the coordinator, and then try to decide in
-/// rounds of 5 s.
+/// Time limit for participants to decide without their coordinator. They wait 10 s for the coordinator, and then try to
+/// decide in rounds of 5 s.
 const TAKEOVER_LIMIT: Duration = Duration::from_secs(25);
 /// Maximum attempts to cut the network in the middle of the pre-commit phase.
 const CUTS_MAX: usize = 50;
@@ -313,8 +314,8 @@ impl Trial {
         Ok(())
     }
 
-    /// Checks that all members are running, that transfers commit, and that no transaction that began before the end of the fault is
-    /// still in doubt.
+    /// Checks that all members are running, that transfers commit, and that no transaction that began before the end of
+    /// the fault is still in doubt.
     async fn healed(&mut self) -> Result<()> {
         let (healed, before) = (Instant::now(), self.bank.committed());
         tokio::time::sleep(DOUBT_LIMIT).await;
@@ -324,8 +325,8 @@ impl Trial {
                     bail!("{} of {name} exited unexpectedly ({status}): {}", member.name, member.log_tail(3));
                 }
             }
-            // Allow a grace period, because transactions that began just before the fault ended reach their vote timeout at about this
-            // time.
+            // Allow a grace period, because transactions that began just before the fault ended reach their vote
+            // timeout at about this time.
             poll::until("all in-doubt transactions to be resolved", DOUBT_GRACE, POLL, async || {
                 let old = in_doubt(members).await?.into_iter().find(|(_, age)| *age > healed.elapsed());
                 ensure!(old.is_none(), "{name}: {old:?}, {:?} after the fault", healed.elapsed());
@@ -345,8 +346,8 @@ impl Trial {
         self.clusters[at].list[leader].kill().await.map(drop)
     }
 
-    /// Kills the leader of the coordinating cluster `at`. Returns how long the transactions that this cluster coordinates stayed in
-    /// doubt in the other clusters.
+    /// Kills the leader of the coordinating cluster `at`. Returns how long the transactions that this cluster
+    /// coordinates stayed in doubt in the other clusters.
     async fn kill_coordinator(&mut self, at: usize, rng: &mut Rng) -> Result<Duration> {
         let id = self.clusters[at].cluster_id().await?;
         self.kill_leader(at).await?;
@@ -373,8 +374,8 @@ impl Trial {
         Ok(time)
     }
 
-    /// Isolates a follower from its own cluster, but not from the other clusters. The follower must not vote on a transaction with
-    /// stale state, so coordinators must try another member.
+    /// Isolates a follower from its own cluster, but not from the other clusters. The follower must not vote on a
+    /// transaction with stale state, so coordinators must try another member.
     async fn cut_follower_off(&self, at: usize) -> Result<()> {
         let leader = self.clusters[at].led().await?;
         let follower = MEMBERS * at + (leader + 1) % MEMBERS;
@@ -408,8 +409,8 @@ impl Trial {
         Ok(kv.range(all).await?.into_inner().count)
     }
 
-    /// Isolates a coordinating cluster during the pre-commit phase. The other two participants must decide the transaction without the
-    /// coordinator.
+    /// Isolates a coordinating cluster during the pre-commit phase. The other two participants must decide the
+    /// transaction without the coordinator.
     async fn cut_halves(&mut self, at: usize) -> Result<()> {
         let towards =
             others(at).flat_map(|other| (0..MEMBERS).map(move |n| Cut::from_cluster(at, MEMBERS * other + n)));
@@ -509,8 +510,8 @@ impl Trial {
         ))
     }
 
-    /// Checks three properties: each transfer is applied in all of its clusters or in none, that outcome matches the result that its
-    /// client received, and the applied transfers account for the balances.
+    /// Checks three properties: each transfer is applied in all of its clusters or in none, that outcome matches the
+    /// result that its client received, and the applied transfers account for the balances.
     async fn compare_clusters(&self) -> Result<usize> {
         let (mut notes, mut balances) = (Vec::new(), BTreeMap::new());
         for (members, name) in self.clusters.iter().zip(NAMES) {
@@ -545,8 +546,8 @@ impl Trial {
     }
 }
 
-/// Isolates a leader temporarily. Only the rules that affect the leader's own followers must drop packets, because members of other
-/// clusters may not contact the leader during that time.
+/// Isolates a leader temporarily. Only the rules that affect the leader's own followers must drop packets, because
+/// members of other clusters may not contact the leader during that time.
 async fn cut_leader_off(cuts: &[Cut]) -> Result<()> {
     let seen = cut_for(ONE_WAY_CUT, cuts, &[]).await?;
     ensure!(seen >= MEMBERS - 1, "only {seen} of these firewall rules dropped a packet: {cuts:?}");

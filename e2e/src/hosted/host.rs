@@ -1,5 +1,5 @@
-//! Runs many members as plain processes, each on its own IP address. The program is controlled by JSON lines on standard input. It
-//! takes the place of a container runtime and avoids the overhead of pods.
+//! Runs many members as plain processes, each on its own IP address. The program is controlled by JSON lines on
+//! standard input. It takes the place of a container runtime and avoids the overhead of pods.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -94,7 +94,8 @@ fn obey(args: &HostArgs, members: &mut BTreeMap<String, HostedMember>, order: Or
             let own = arguments.into_iter().filter(|argument| !argument.starts_with("--data-dir="));
             command.args(own.map(|argument| argument.replace("0.0.0.0", &address)));
             command.arg("--data-dir").arg(dir.join("member")).args(["--log-segment-bytes", "1048576"]);
-            // At the default interval, the audits of a hundred clusters and their DNS queries overload a two-core machine.
+            // At the default interval, the audits of a hundred clusters and their DNS queries overload a two-core
+            // machine.
             command.args(["--audit-interval", "2m"]);
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).kill_on_drop(true);
             let child = command.spawn().with_context(|| format!("cannot start {}", args.node.display()))?;

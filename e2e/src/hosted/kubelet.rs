@@ -1,5 +1,5 @@
-//! A fake kubelet for a virtual node. Pods that select this node run as plain processes inside a single real pod, the host pod. This
-//! module reports their status.
+//! A fake kubelet for a virtual node. Pods that select this node run as plain processes inside a single real pod, the
+//! host pod. This module reports their status.
 //!
 //! Everything else is real: the API server, controllers, Services, DNS, the operator and the members.
 
@@ -22,11 +22,12 @@ use crate::kubernetes::api::{KubeApi, is_code};
 use crate::kubernetes::cluster::text;
 
 pub const NODE: &str = "hosted";
-/// The members' IP address range. The node that runs the host pod treats these addresses as local, and the other nodes route them to
-/// that node.
+/// The members' IP address range. The node that runs the host pod treats these addresses as local, and the other nodes
+/// route them to that node.
 pub const RANGE: &str = "10.99.0.0/16";
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// Interval for renewing the node's Lease. It is well below the time after which Kubernetes marks the node as not ready.
+/// Interval for renewing the node's Lease. It is well below the time after which Kubernetes marks the node as not
+/// ready.
 const RENEW_EVERY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Label selector for member pods.
@@ -297,7 +298,8 @@ impl Kubelet {
         self.launch(&id).await
     }
 
-    /// Creates a volume for the claim. Kubernetes would otherwise retry the unbound claim and emit an Event every few seconds.
+    /// Creates a volume for the claim. Kubernetes would otherwise retry the unbound claim and emit an Event every few
+    /// seconds.
     async fn provision(&self, claim: &str) -> Result<()> {
         let volume = json!({
             "apiVersion": "v1", "kind": "PersistentVolume",
@@ -367,7 +369,8 @@ fn micro_now() -> String {
     format!("{:.6}", Timestamp::now())
 }
 
-/// Treats the given HTTP status codes as success. Callers pass the codes that mean that the desired state already holds.
+/// Treats the given HTTP status codes as success. Callers pass the codes that mean that the desired state already
+/// holds.
 fn unless(answer: Result<Value>, codes: &[u16]) -> Result<()> {
     match answer {
         Err(error) if !codes.iter().any(|code| is_code(&error, *code)) => Err(error),

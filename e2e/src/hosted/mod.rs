@@ -1,9 +1,9 @@
-//! Scale test with many clusters under one operator. Measures the operator's memory, the time until all clusters are ready, and whether one
-//! cluster with hung members delays the others.
+//! Scale test with many clusters under one operator. Measures the operator's memory, the time until all clusters are
+//! ready, and whether one cluster with hung members delays the others.
 //!
-//! A small machine cannot start three hundred pods, so the members run as plain processes in one pod ([`host`]). This program acts as
-//! the kubelet of their virtual node ([`kubelet`]). The operator cannot distinguish these members from real pods, so the measurements
-//! of the operator remain valid.
+//! A small machine cannot start three hundred pods, so the members run as plain processes in one pod ([`host`]). This
+//! program acts as the kubelet of their virtual node ([`kubelet`]). The operator cannot distinguish these members from
+//! real pods, so the measurements of the operator remain valid.
 
 pub mod host;
 mod kubelet;
@@ -274,8 +274,8 @@ fn tail(text: &str, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Returns the manifest of a cluster whose members run on the virtual node. The cluster has long Raft timeouts, because hundreds of
-/// members share a few cores.
+/// Returns the manifest of a cluster whose members run on the virtual node. The cluster has long Raft timeouts, because
+/// hundreds of members share a few cores.
 fn many(number: usize) -> Value {
     json!({
         "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": format!("many-{number}")},

@@ -16,7 +16,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// How long reads are retried, because a busy API server can be briefly unresponsive.
 const TIME_ALLOWED: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
-/// Writes have a longer timeout, because the API server retries an eviction internally while its disruption budget changes.
+/// Writes have a longer timeout, because the API server retries an eviction internally while its disruption budget
+/// changes.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]

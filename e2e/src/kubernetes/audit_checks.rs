@@ -31,8 +31,8 @@ pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut Scenario
     handed_over.and(one_by_one).and(used)
 }
 
-/// The audit log entries that the checks need: the operator's requests, all edits of clusters, and the readiness reports of member
-/// pods.
+/// The audit log entries that the checks need: the operator's requests, all edits of clusters, and the readiness
+/// reports of member pods.
 struct AuditedRequests {
     operators: Vec<audit::AuditedRequest>,
     asked: Vec<timeline::SpecEdit>,

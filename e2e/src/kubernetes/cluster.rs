@@ -1,4 +1,5 @@
-//! The Kubernetes cluster under test. User actions go through kubectl, and frequent reads go directly to the API server.
+//! The Kubernetes cluster under test. User actions go through kubectl, and frequent reads go directly to the API
+//! server.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -20,11 +21,11 @@ const DELETION_POLL: Duration = Duration::from_millis(100);
 pub const WRITER: &str = "quorate-writer";
 /// The cluster under test.
 pub const NAME: &str = "orders";
-/// How long each of the writer's four workers pauses after a write. This gives about 100 writes per second. That rate is high enough to
-/// reveal any outage, and low enough that all writes can be verified after each scenario.
+/// How long each of the writer's four workers pauses after a write. This gives about 100 writes per second. That rate
+/// is high enough to reveal any outage, and low enough that all writes can be verified after each scenario.
 const WRITER_PAUSE_MS: u32 = 30;
-/// The pause that replaces `WRITER_PAUSE_MS` in a run without `--all`. It is longer because members in a debug build need a whole CPU
-/// core for 100 writes per second.
+/// The pause that replaces `WRITER_PAUSE_MS` in a run without `--all`. It is longer because members in a debug build
+/// need a whole CPU core for 100 writes per second.
 const SLOW_WRITER_PAUSE_MS: u32 = 400;
 
 pub struct Cluster {
@@ -86,8 +87,8 @@ impl Cluster {
 
     /// Runs `kubectl delete pod` with these arguments, and waits until each deleted pod is gone or replaced.
     ///
-    /// kubectl 1.34 cannot do the waiting. It watches each pod by name, and never returns if the StatefulSet recreates the pod just before
-    /// that watch starts. This function compares UIDs instead.
+    /// kubectl 1.34 cannot do the waiting. It watches each pod by name, and never returns if the StatefulSet recreates
+    /// the pod just before that watch starts. This function compares UIDs instead.
     pub async fn delete_pods(&self, args: &[&str]) -> Result<()> {
         let before = self.api.items(&self.path("/api/v1", "pods")).await?;
         let deleted = self.mine(&[&["delete", "pod", "--wait=false", "--output=name"], args].concat()).await?;
@@ -216,8 +217,8 @@ impl Cluster {
         self.writer_pod(WRITER, "https://orders:2379", Some(&secret), &[&pause, "--seconds-max=14400"]).await
     }
 
-    /// Starts a writer pod that also contains etcdctl. Environment variables configure both the writer and etcdctl to use the client
-    /// certificate in `secret`.
+    /// Starts a writer pod that also contains etcdctl. Environment variables configure both the writer and etcdctl to
+    /// use the client certificate in `secret`.
     pub async fn writer_pod(&self, name: &str, endpoint: &str, secret: Option<&str>, more: &[&str]) -> Result<()> {
         let mut command = vec!["/quorate-e2e", "writer", "--dir=/data/acks", "--stop-file=/data/stop"];
         let endpoints = format!("--endpoints={endpoint}");
@@ -256,7 +257,8 @@ impl Cluster {
         }
         self.apply(&pod).await?;
         self.mine(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=120s"]).await?;
-        // Wait for the first successful write, because a Service routes to a newly ready member only after a short delay.
+        // Wait for the first successful write, because a Service routes to a newly ready member only after a short
+        // delay.
         poll::until("the first acknowledged write", LIMIT, POLL, async || {
             let logs = self.mine(&["logs", name, "--tail=5"]).await?;
             let newest = logs.lines().rev().find_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -291,8 +293,8 @@ impl Cluster {
         self.exec(&["/quorate-e2e", "check", "--endpoints=https://orders:2379", "--dir=/data/acks"]).await.map(drop)
     }
 
-    /// Returns the node names, with the node that no scenario disrupts at the end. That node is the control plane node if there is one,
-    /// and otherwise the node whose name sorts last.
+    /// Returns the node names, with the node that no scenario disrupts at the end. That node is the control plane node
+    /// if there is one, and otherwise the node whose name sorts last.
     pub async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();

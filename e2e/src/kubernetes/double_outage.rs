@@ -1,6 +1,6 @@
-//! Checks that the operator never takes down two voters of a cluster at once. The check combines two sources. The audit log provides
-//! the operator's requests and the pods' readiness. The members' logs provide restarts and committed configurations. This module does
-//! no I/O.
+//! Checks that the operator never takes down two voters of a cluster at once. The check combines two sources. The audit
+//! log provides the operator's requests and the pods' readiness. The members' logs provide restarts and committed
+//! configurations. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +45,8 @@ pub fn heard(requests: &[AuditedRequest]) -> Vec<PodReadinessReport> {
 pub struct OutageReport {
     /// Number of disruptions of running voters.
     pub taken_down: usize,
-    /// The number of exempt disruptions. A disruption is exempt if the member is not a voter, if the member was already down, or if a
-    /// user requested it.
+    /// The number of exempt disruptions. A disruption is exempt if the member is not a voter, if the member was already
+    /// down, or if a user requested it.
     pub others: usize,
     /// The longest downtime of a disrupted voter that came back.
     pub longest_ms: i64,
@@ -56,8 +56,8 @@ pub struct OutageReport {
 /// Clusters up to this size tolerate no member failure, so an edit that restarts a member necessarily causes downtime.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
-/// After a pod recovers, the kubelet keeps reporting it as unready until the next probe. For this long after a recovery, the member's
-/// own log takes precedence over such reports.
+/// After a pod recovers, the kubelet keeps reporting it as unready until the next probe. For this long after a
+/// recovery, the member's own log takes precedence over such reports.
 const PROBED_WITHIN_MS: i128 = 5_000;
 
 /// The known state of a member's pod.
@@ -67,8 +67,8 @@ struct PodHistory<'a> {
     newest: Option<&'a str>,
     /// Whether the member's log shows that its process has started.
     has_started: bool,
-    /// The time since which the process has been a follower or the leader, according to its log. The kubelet reports the pod as ready
-    /// only seconds later.
+    /// The time since which the process has been a follower or the leader, according to its log. The kubelet reports
+    /// the pod as ready only seconds later.
     serves: Option<Timestamp>,
     down: Option<Down<'a>>,
 }
@@ -94,24 +94,27 @@ impl<'a> PodHistory<'a> {
         (self.has_started, self.serves) = (false, None);
     }
 
-    /// Updates the pod's state from a readiness report. If the report ends an outage, returns the time at which the outage began.
+    /// Updates the pod's state from a readiness report. If the report ends an outage, returns the time at which the
+    /// outage began.
     fn hear(&mut self, heard: &'a PodReadinessReport) -> Option<Timestamp> {
         self.newest = Some(&heard.uid);
         if !heard.is_ready {
             let was_ready = self.ready == Some(&heard.uid);
             self.ready = self.ready.filter(|uid| *uid != heard.uid);
-            // Ignore unready reports for a pod that has never been ready, because the kubelet can repeat such reports at any time.
+            // Ignore unready reports for a pod that has never been ready, because the kubelet can repeat such reports
+            // at any time.
             let is_recent = |since: Timestamp| heard.at.duration_since(since).as_millis() < PROBED_WITHIN_MS;
             self.serves = self.serves.filter(|since| !was_ready || is_recent(*since));
             return None;
         }
         self.ready = Some(&heard.uid);
-        // Only a report for the replacement pod ends the outage, because the disrupted pod may be reported as ready again while it
-        // terminates.
+        // Only a report for the replacement pod ends the outage, because the disrupted pod may be reported as ready
+        // again while it terminates.
         self.down.take_if(|down| down.uid != Some(&heard.uid)).filter(|down| down.was_up).map(|down| down.since)
     }
 
-    /// Updates the pod's state from a line of the member's log. If the line ends an outage, returns the time at which the outage began.
+    /// Updates the pod's state from a line of the member's log. If the line ends an outage, returns the time at which
+    /// the outage began.
     fn read(&mut self, line: &MemberLogLine) -> Option<Timestamp> {
         match line.event {
             MemberEvent::Started { .. } => (self.has_started, self.serves) = (true, None),
@@ -170,9 +173,9 @@ impl<'a> Pods<'a> {
     }
 }
 
-/// Checks every disruption of a running voter. At the time of the disruption, no other voter may be down because of an operator action,
-/// and the remaining ready voters must form a quorum. Disruptions that a user requested (fencing, or stopping the whole cluster) are
-/// exempt.
+/// Checks every disruption of a running voter. At the time of the disruption, no other voter may be down because of an
+/// operator action, and the remaining ready voters must form a quorum. Disruptions that a user requested (fencing, or
+/// stopping the whole cluster) are exempt.
 pub fn check(
     heard: &[PodReadinessReport],
     lines: &[MemberLogLine],
@@ -282,7 +285,8 @@ mod tests {
         assert_eq!((faults(&verdict), verdict.longest_ms), ((0, 0), 9_000), "{verdict:?}");
         let late = [readiness("21", A, "a2", true)];
         assert_eq!(faults(&judge(&late, &two, &[])), (1, 1));
-        // The member's log can show a recovery before the kubelet does, because the kubelet probes only every few seconds.
+        // The member's log can show a recovery before the kubelet does, because the kubelet probes only every few
+        // seconds.
         let began = START.lines().next().expect("it starts").replace("07:00:00.000001", "07:00:12");
         let by_log = |second: &str| {
             let heard = format!(
@@ -332,7 +336,8 @@ mod tests {
         // A cluster with two voters tolerates no failure, so the downtime is not a violation.
         assert_eq!(faults(&judge_by(&logs_with(out), &[], &two("16"), &[])), (0, 0));
         let four = out.replace("{2b, 3c}", "{2b, 3c, 4d}");
-        // The first member was disrupted while it was a voter and was removed afterward. The fourth member never reports ready.
+        // The first member was disrupted while it was a voter and was removed afterward. The fourth member never
+        // reports ready.
         assert_eq!(faults(&judge_by(&logs_with(&four), &[], &two("10"), &[])), (0, 1));
         assert_eq!(faults(&judge(&[], &two("10"), &[])), (1, 1));
     }

@@ -1,13 +1,14 @@
-//! Checks that the cluster's status reports a problem whenever a client's writes fail for 15 s or a listed backup cannot be restored.
-//! The check applies to every scenario. This module does no I/O. [`super::write_watch`] and the backup repository scenarios record the
-//! samples that it checks.
+//! Checks that the cluster's status reports a problem whenever a client's writes fail for 15 s or a listed backup
+//! cannot be restored. The check applies to every scenario. This module does no I/O. [`super::write_watch`] and the
+//! backup repository scenarios record the samples that it checks.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 
 const WRITES_FAILING_MS: u64 = 15_000;
-/// If two samples are further apart than this, the API server was unavailable, so the operator could not update the status either.
+/// If two samples are further apart than this, the API server was unavailable, so the operator could not update the
+/// status either.
 const SAMPLE_GAP_MS: u64 = 7_000;
 
 /// The write counters of one writer at one point in time, and the status that its cluster reported at that time.
@@ -19,7 +20,8 @@ pub struct WriteSample {
     pub failed: u64,
     /// Whether the Writable or the Ready condition is true.
     pub is_reported_writable: bool,
-    /// Whether an operator is running. If no operator is running, the status is stale, and only the kubectl plugin can detect that.
+    /// Whether an operator is running. If no operator is running, the status is stale, and only the kubectl plugin can
+    /// detect that.
     pub has_operator: bool,
 }
 
@@ -54,8 +56,8 @@ fn unreported_outages(samples: &[WriteSample]) -> impl Iterator<Item = String> {
             is_green(a) && is_green(b) && a.acknowledged == b.acknowledged && b.at_ms - a.at_ms <= SAMPLE_GAP_MS
         });
         stalls.find_map(|stall| {
-            // Treat the outage as ending at the writer's last failed write. A writer that has stopped makes no progress either, but
-            // that is not an outage.
+            // Treat the outage as ending at the writer's last failed write. A writer that has stopped makes no progress
+            // either, but that is not an outage.
             let last = stall.windows(2).rfind(|pair| pair[1].failed > pair[0].failed)?[1];
             let length_ms = last.at_ms - stall[0].at_ms;
             (length_ms >= WRITES_FAILING_MS).then(|| format!("all writes of {} failed for {length_ms} ms", last.writer))
@@ -65,8 +67,8 @@ fn unreported_outages(samples: &[WriteSample]) -> impl Iterator<Item = String> {
 
 fn unreported_losses(samples: &[RestoreSample]) -> impl Iterator<Item = String> {
     grouped(samples, |sample| &sample.claim).filter_map(|samples| {
-        // Group consecutive failures, and start a new group after a long gap between samples. Samples are taken only while the status
-        // reports the backup as restorable.
+        // Group consecutive failures, and start a new group after a long gap between samples. Samples are taken only
+        // while the status reports the backup as restorable.
         let mut failures =
             samples.chunk_by(|a, b| a.failure.is_some() && b.failure.is_some() && b.at_ms - a.at_ms <= a.limit_ms / 2);
         failures.find_map(|run| {
@@ -83,9 +85,9 @@ fn unreported_losses(samples: &[RestoreSample]) -> impl Iterator<Item = String> 
 mod tests {
     use super::*;
 
-    /// Builds one sample per second from the characters of `timeline`. `.` is an acknowledged write, and `_` is a stopped writer. The
-    /// other characters are failed writes: `x` while the status is healthy, `r` while the status reports the problem, `o` while no
-    /// operator is running, and `?` without a sample.
+    /// Builds one sample per second from the characters of `timeline`. `.` is an acknowledged write, and `_` is a
+    /// stopped writer. The other characters are failed writes: `x` while the status is healthy, `r` while the status
+    /// reports the problem, `o` while no operator is running, and `?` without a sample.
     fn writes(writer: &str, timeline: &str) -> Vec<WriteSample> {
         let (mut acknowledged, mut failed) = (0, 0);
         let sample = |(second, mark): (u64, char)| {
@@ -125,8 +127,8 @@ mod tests {
 
     #[test]
     fn status_must_stop_listing_an_unrestorable_backup_in_time() {
-        // In the timeline, `.` is a successful restore, `x` is a failed restore, and a space is a time when the status does not list
-        // the backup.
+        // In the timeline, `.` is a successful restore, `x` is a failed restore, and a space is a time when the status
+        // does not list the backup.
         for (timeline, holds) in [("..xxxxx   ", true), ("..xxxxxx", false), ("xxxx.xxxx", true), ("xxx   xxx", true)] {
             let sample = |(second, mark): (u64, char)| RestoreSample {
                 at_ms: second * 1_000,

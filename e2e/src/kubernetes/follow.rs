@@ -1,4 +1,5 @@
-//! Saves the complete logs of all pods that match a label, because Kubernetes deletes a pod's log together with the pod.
+//! Saves the complete logs of all pods that match a label, because Kubernetes deletes a pod's log together with the
+//! pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -28,7 +29,8 @@ pub struct Leading {
     pub term: u64,
     pub since: Timestamp,
     member: String,
-    /// False once the member has stepped down. The cluster's status is not required to report a leader that has already stepped down.
+    /// False once the member has stepped down. The cluster's status is not required to report a leader that has already
+    /// stepped down.
     pub still_leads: bool,
 }
 
@@ -141,7 +143,8 @@ async fn append(file: &Path, text: &str) -> Result<()> {
     Ok(file.flush().await?)
 }
 
-/// Reads a pod's log stream to its end. Lines with a server timestamp at or before `last` were read earlier and are skipped.
+/// Reads a pod's log stream to its end. Lines with a server timestamp at or before `last` were read earlier and are
+/// skipped.
 async fn read_on(
     api: &KubeApi,
     pod: &FollowedPod,

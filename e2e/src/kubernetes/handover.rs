@@ -1,4 +1,5 @@
-//! Checks that the operator never disrupts a leader before the leader has transferred leadership. This module does no I/O.
+//! Checks that the operator never disrupts a leader before the leader has transferred leadership. This module does no
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +10,8 @@ use super::timeline::{
     voters_at,
 };
 
-/// If a member was the leader within this many seconds before it was disrupted, the report counts the disruption as following a
-/// leadership handover.
+/// If a member was the leader within this many seconds before it was disrupted, the report counts the disruption as
+/// following a leadership handover.
 const RECENTLY_SECONDS: i64 = 120;
 
 /// A member that was leader shortly before it was disrupted, with the timing of its leadership transfer.
@@ -19,7 +20,8 @@ pub struct HandOver {
     pub member: String,
     pub what: DisruptionKind,
     pub successor: String,
-    /// Time from the start of the transfer until the successor was ready, or `None` if leadership moved without a transfer.
+    /// Time from the start of the transfer until the successor was ready, or `None` if leadership moved without a
+    /// transfer.
     pub took_ms: Option<i64>,
     /// Time from the successor becoming ready until the disruption.
     pub before_ms: i64,
@@ -117,16 +119,16 @@ impl<'a> Leaderships<'a> {
         }
     }
 
-    /// Returns the last term in which this member was the leader, and the time at which its leadership ended. Leadership ends when the
-    /// member steps down, or when another member becomes the leader of a higher term.
+    /// Returns the last term in which this member was the leader, and the time at which its leadership ended.
+    /// Leadership ends when the member steps down, or when another member becomes the leader of a higher term.
     fn last_leadership(&self, member: &str) -> Option<(u64, Option<Timestamp>)> {
         let (_, term, _) = self.leaderships.iter().rev().find(|(who, ..)| *who == member)?;
         let outvoted = self.leaderships.iter().find(|(who, t, _)| *who != member && t > term).map(|(.., at)| *at);
         Some((*term, self.ended.get(member).copied().into_iter().chain(outvoted).min()))
     }
 
-    /// Returns the rule that this disruption violates, if any. A fenced member may be stopped while it is a voter, but not while it is
-    /// the leader.
+    /// Returns the rule that this disruption violates, if any. A fenced member may be stopped while it is a voter, but
+    /// not while it is the leader.
     fn violation(&self, disruption: &MemberDisruption, names: &Names<'_>, is_fenced: bool) -> Option<String> {
         let MemberDisruption { at, member, what } = disruption;
         let own: BTreeSet<&str> = names.ids(member);

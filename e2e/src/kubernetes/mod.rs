@@ -1,9 +1,9 @@
-//! Tests the operator on a real Kubernetes cluster. A list of scenarios runs while one client, the writer, writes continuously with
-//! linearizable requests.
+//! Tests the operator on a real Kubernetes cluster. A list of scenarios runs while one client, the writer, writes
+//! continuously with linearizable requests.
 //!
-//! The writer runs as a pod, so the suite works with any cluster that KUBECONFIG names. The members' complete logs are saved. At the
-//! end, those logs are compared with the API server's audit log, if available, to check that no leader was disrupted before it
-//! transferred leadership.
+//! The writer runs as a pod, so the suite works with any cluster that KUBECONFIG names. The members' complete logs are
+//! saved. At the end, those logs are compared with the API server's audit log, if available, to check that no leader
+//! was disrupted before it transferred leadership.
 //!
 //! The audit log must also show that the operator never stopped two voters at once and, in a full
 //! run, that it used every permission that it was granted.
@@ -66,8 +66,8 @@ const GUARANTEES: &str = include_str!("promises.md");
 pub struct KubernetesArgs {
     #[arg(long, default_value = "kubectl")]
     kubectl: PathBuf,
-    /// Image, already on the cluster's nodes, that contains this program and etcdctl. With --all, it must also contain etcd's benchmark
-    /// tool
+    /// Image, already on the cluster's nodes, that contains this program and etcdctl. With --all, it must also contain
+    /// etcd's benchmark tool
     #[arg(long)]
     image: String,
     /// The manifest to apply; it must name the cluster `orders` with three replicas
@@ -84,8 +84,8 @@ pub struct KubernetesArgs {
     all: bool,
     #[command(flatten)]
     selection: selection::ScenarioSelection,
-    /// Path of the API server's audit log on this machine. Without this flag, the checks that need the audit log are reported as
-    /// skipped
+    /// Path of the API server's audit log on this machine. Without this flag, the checks that need the audit log are
+    /// reported as skipped
     #[arg(long)]
     audit_log: Option<PathBuf>,
     /// Byte offset that the audit log had reached when the operator was installed
@@ -103,7 +103,8 @@ pub struct KubernetesArgs {
     /// The directory of the chart
     #[arg(long)]
     chart: Option<PathBuf>,
-    /// Declare that the nodes are containers that `docker` can control. Without this flag, scenarios that stop nodes are skipped
+    /// Declare that the nodes are containers that `docker` can control. Without this flag, scenarios that stop nodes
+    /// are skipped
     #[arg(long)]
     docker: bool,
     /// Writes the table of scenarios to this file
@@ -207,8 +208,8 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
     failed.map_or(Ok(()), Err)
 }
 
-/// Runs a scenario. Afterward, the members must be healthy, no acknowledged write may be lost, and every outage must have been reported
-/// in the status.
+/// Runs a scenario. Afterward, the members must be healthy, no acknowledged write may be lost, and every outage must
+/// have been reported in the status.
 async fn one(
     cluster: &Cluster,
     evidence: &Evidence,
@@ -233,8 +234,8 @@ async fn one(
     tokio::time::sleep(LOG_DELAY).await;
     let lags = evidence.truth.take();
     report.measured(evidence.gap_ms.load(Ordering::SeqCst), lags.worst());
-    // Ignore the status delays of scenarios that stop the operator or the API server, because the status cannot be updated during that
-    // time.
+    // Ignore the status delays of scenarios that stop the operator or the API server, because the status cannot be
+    // updated during that time.
     if !row.is_blind {
         delays.merge(&lags);
     }

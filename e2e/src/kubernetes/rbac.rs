@@ -1,4 +1,5 @@
-//! Compares the RBAC permissions granted to the operator with the permissions that it actually used. This module does no I/O.
+//! Compares the RBAC permissions granted to the operator with the permissions that it actually used. This module does
+//! no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,8 @@ pub fn used(requests: &[AuditedRequest]) -> (BTreeMap<Right, usize>, BTreeSet<Ri
         let AuditedRequest { group, resource, subresource, verb, .. } = request;
         let target = if subresource.is_empty() { resource.clone() } else { format!("{resource}/{subresource}") };
         let right = (group.clone(), target, verb.clone());
-        // Record a 403 as a denied permission. Admission control can also return 403, but only for requests that RBAC has allowed.
+        // Record a 403 as a denied permission. Admission control can also return 403, but only for requests that RBAC
+        // has allowed.
         if request.code == 403 {
             refused.insert(right.clone());
         }
@@ -62,8 +64,8 @@ pub fn used(requests: &[AuditedRequest]) -> (BTreeMap<Right, usize>, BTreeSet<Ri
     (used, refused)
 }
 
-/// Lists the problems with the operator's permissions: wildcards, unused permissions, missing permissions, and obsolete entries in
-/// `excused`.
+/// Lists the problems with the operator's permissions: wildcards, unused permissions, missing permissions, and obsolete
+/// entries in `excused`.
 pub fn faults(
     granted: &BTreeSet<Right>,
     used: &BTreeMap<Right, usize>,

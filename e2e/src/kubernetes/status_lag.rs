@@ -1,5 +1,5 @@
-//! Measures how far the cluster's status lags behind its actual state. The status is compared with the pods, the members' logs and the
-//! generation of the spec.
+//! Measures how far the cluster's status lags behind its actual state. The status is compared with the pods, the
+//! members' logs and the generation of the spec.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -63,8 +63,8 @@ impl StatusLag {
 async fn watch(api: KubeApi, namespace: String, leaders: Leaders, delays: Arc<Mutex<Delays>>) {
     let resource = format!("/apis/quorate.dev/v1alpha1/namespaces/{namespace}/consistentclusters/{NAME}");
     let pods = format!("/api/v1/namespaces/{namespace}/pods?labelSelector=quorate.dev/cluster={NAME}&{FROM_CACHE}");
-    // The time at which each current inaccuracy in the status began. The key is the kind of change and the generation, member or term
-    // that it concerns.
+    // The time at which each current inaccuracy in the status began. The key is the kind of change and the generation,
+    // member or term that it concerns.
     let mut untrue: BTreeMap<(&'static str, String), Instant> = BTreeMap::new();
     let mut seen = Instant::now();
     // The highest term that the status has shown, and when it last showed it.
@@ -117,9 +117,9 @@ fn term_of(status: &Value) -> u64 {
     status["leader"]["term"].as_u64().or(status["raft"]["term"].as_u64()).unwrap_or_default()
 }
 
-/// Detects a serving leader whose term is later than the term in the status. The lag normally starts when that leader began serving.
-/// However, the status has no leader during a leadership transfer. If the status has already shown this term, the lag therefore starts
-/// when the term was last shown.
+/// Detects a serving leader whose term is later than the term in the status. The lag normally starts when that leader
+/// began serving. However, the status has no leader during a leadership transfer. If the status has already shown this
+/// term, the lag therefore starts when the term was last shown.
 fn leader(status: &Value, (newest, last_shown): (u64, Instant), leaders: &Leaders, cluster: &str) -> Untrue {
     let known = leaders.lock().expect("the lock is not poisoned").get(cluster).cloned();
     let Some(Leading { term, since, .. }) = known.filter(|known| known.still_leads) else { return Vec::new() };

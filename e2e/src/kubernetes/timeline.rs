@@ -1,5 +1,5 @@
-//! Builds a timeline from the API server's audit log and the members' logs. Other modules check the timeline. This module performs no
-//! I/O.
+//! Builds a timeline from the API server's audit log and the members' logs. Other modules check the timeline. This
+//! module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,8 +63,8 @@ pub enum DisruptionKind {
     Evict,
     /// The member's StatefulSet is scaled to zero.
     Stop,
-    /// The StatefulSet of a retiring member with required anti-affinity is scaled to zero to free its node. This may happen while the
-    /// member is still a voter.
+    /// The StatefulSet of a retiring member with required anti-affinity is scaled to zero to free its node. This may
+    /// happen while the member is still a voter.
     Vacate,
     DeleteRecord,
     /// The member is removed from the Raft configuration. This request goes to the Raft leader, not to the API server.
@@ -174,8 +174,8 @@ pub fn disruptions(requests: &[AuditedRequest]) -> Vec<MemberDisruption> {
         let record = if r.resource == "pods" { r.name.strip_suffix("-0")? } else { &r.name };
         Some(MemberDisruption { at: r.at, member: format!("{}/{record}", r.namespace), what })
     };
-    // A recovery deliberately stops all members, so the rules for voluntary disruptions do not apply to a cluster that is being
-    // recovered.
+    // A recovery deliberately stops all members, so the rules for voluntary disruptions do not apply to a cluster that
+    // is being recovered.
     let rebuilds = |r: &&AuditedRequest| {
         r.body["metadata"]["annotations"]["quorate.dev/identity"]
             .as_str()
@@ -273,8 +273,8 @@ pub fn cluster_of(member: &str) -> &str {
     member.rsplit_once('-').map_or(member, |(cluster, _)| cluster)
 }
 
-/// Returns the newest configuration of a cluster that is known to be committed at the given time. `lines` must be in chronological
-/// order.
+/// Returns the newest configuration of a cluster that is known to be committed at the given time. `lines` must be in
+/// chronological order.
 pub fn voters_at<'a>(
     lines: &[&'a MemberLogLine],
     cluster: &str,

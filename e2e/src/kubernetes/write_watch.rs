@@ -63,7 +63,8 @@ async fn sample_all(api: &KubeApi, args: &KubernetesArgs, origin: Instant) -> Re
     Ok(samples)
 }
 
-/// Samples a writer's progress and the status of its cluster. Fails unless the pod is a running writer whose cluster exists.
+/// Samples a writer's progress and the status of its cluster. Fails unless the pod is a running writer whose cluster
+/// exists.
 async fn sample(api: &KubeApi, pod: &Value, origin: Instant, has_operator: bool) -> Result<WriteSample> {
     let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
     let cluster = written_cluster(&pod["spec"]["containers"][0]["command"]).context("not a writer")?;

@@ -1,7 +1,8 @@
 //! Explores members in small pods: real processes under cgroup memory limits, on small ext4 volumes.
 //!
-//! A run fills a cluster to its default quota, and then performs random operations while it stays that full. It fails if a member ends,
-//! a put below the quota is refused while a majority has space, an acknowledged write is lost, or the cluster does not recover.
+//! A run fills a cluster to its default quota, and then performs random operations while it stays that full. It fails
+//! if a member ends, a put below the quota is refused while a majority has space, an acknowledged write is lost, or the
+//! cluster does not recover.
 
 mod pod;
 mod writer;

@@ -1,8 +1,8 @@
 //! Explores the life of a member with real processes, whose flags do not change when their data does.
 //!
-//! A run grows a cluster of three, and then damages a member's data directory twice. Restarts, pauses and partitions come before and
-//! after the damage. Throughout, a supervisor restarts every process that exits, and [`oracle`] uses every member. The explorer repairs
-//! the cluster only by running the commands that the member prints.
+//! A run grows a cluster of three, and then damages a member's data directory twice. Restarts, pauses and partitions
+//! come before and after the damage. Throughout, a supervisor restarts every process that exits, and [`oracle`] uses
+//! every member. The explorer repairs the cluster only by running the commands that the member prints.
 
 mod oracle;
 mod rig;
@@ -117,7 +117,8 @@ impl LifeExplorer {
         Ok(())
     }
 
-    /// Waits until the first `count` members acknowledge writes, and have published their names, which the remedies use.
+    /// Waits until the first `count` members acknowledge writes, and have published their names, which the remedies
+    /// use.
     async fn settle(&mut self, count: usize) -> Result<()> {
         let (end, mut has_written) = (Instant::now() + SETTLE_LIMIT, vec![false; count]);
         while has_written.contains(&false) {
@@ -211,7 +212,8 @@ impl LifeExplorer {
         self.settle(MEMBERS).await
     }
 
-    /// Replaces a member's data directory, and restarts it with unchanged flags. Returns the members that need a repair.
+    /// Replaces a member's data directory, and restarts it with unchanged flags. Returns the members that need a
+    /// repair.
     async fn damage(&mut self) -> Result<Vec<usize>> {
         let at = self.choose_member();
         let owner = [None, None, Some(at), Some(at), Some((at + 1) % MEMBERS)][self.rng.usize(..5)];
@@ -219,7 +221,8 @@ impl LifeExplorer {
         self.history.push(format!("replace the directory of m{at} with {copy:?}"));
         self.rig.replace_directory(at, copy.as_deref())?;
         if copy.is_none() && self.rng.u8(..4) == 0 {
-            // No member can know that it had a predecessor while the peers are out of reach. It must halt once they return.
+            // No member can know that it had a predecessor while the peers are out of reach. It must halt once they
+            // return.
             self.history.push(format!("start m{at} out of reach"));
             self.rig.isolate(Some(at));
             self.oracle.excused = Some(at);
@@ -234,7 +237,8 @@ impl LifeExplorer {
         Ok(vec![at])
     }
 
-    /// Recovers the cluster from one member. The others then return one by one, and must not continue the old history together.
+    /// Recovers the cluster from one member. The others then return one by one, and must not continue the old history
+    /// together.
     async fn force_new_cluster(&mut self) -> Result<Vec<usize>> {
         let survivor = self.rng.usize(..MEMBERS);
         self.history.push(format!("force a new cluster on m{survivor}"));
@@ -256,7 +260,8 @@ impl LifeExplorer {
         Ok(victims)
     }
 
-    /// Waits until a member with a damaged directory prints a remedy, or has caught up. Returns whether it has done either.
+    /// Waits until a member with a damaged directory prints a remedy, or has caught up. Returns whether it has done
+    /// either.
     async fn await_verdict(&mut self, at: usize, limit: Duration) -> Result<bool> {
         let end = Instant::now() + limit;
         while Instant::now() < end {
@@ -276,7 +281,8 @@ impl LifeExplorer {
             self.rig.replace_directory(at, None)?;
         }
         let printed = self.follow(at, remedy, REPLACE).await?;
-        // A later copy would be of a removed member. The first may be from before the cluster grew, which any successor must notice.
+        // A later copy would be of a removed member. The first may be from before the cluster grew, which any successor
+        // must notice.
         self.rig.copies[at].truncate(usize::from(at == 0));
         if must_move {
             let flags: Vec<String> = printed.split_whitespace().map(str::to_owned).collect();
@@ -299,7 +305,8 @@ impl LifeExplorer {
         Ok(output)
     }
 
-    /// Runs quoratectl against a member other than `except` that acknowledges writes. Repeats it after a failure, as a person would.
+    /// Runs quoratectl against a member other than `except` that acknowledges writes. Repeats it after a failure, as a
+    /// person would.
     async fn run_command(&mut self, command: &str, except: usize) -> Result<String> {
         let (end, mut is_outcome_unknown) = (Instant::now() + SETTLE_LIMIT, false);
         while Instant::now() < end {
@@ -307,7 +314,8 @@ impl LifeExplorer {
             let Some(via) = (0..MEMBERS).find(|at| *at != except && written[*at]) else { continue };
             let (has_succeeded, output) = self.rig.quoratectl(via, command).await?;
             self.history.push(format!("quoratectl {command}: {output}"));
-            // An addition whose outcome was unknown may have taken effect without printing the flags. The error says to remove it.
+            // An addition whose outcome was unknown may have taken effect without printing the flags. The error says to
+            // remove it.
             if output.contains("Peer URLs already exists") && is_outcome_unknown {
                 let list = self.rig.quoratectl(via, "member list").await?.1;
                 let unstarted = list.lines().find(|line| line.contains("(unstarted)"));

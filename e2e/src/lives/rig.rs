@@ -21,7 +21,8 @@ const ACTIVATION_LIMIT: Duration = Duration::from_secs(60);
 pub enum FlagStyle {
     /// The first member lists only itself. Each later member lists its predecessors and joins them.
     Kubeadm,
-    /// Like `Kubeadm` until the cluster has grown. `kubeadm upgrade` then leaves every member with a list of only itself.
+    /// Like `Kubeadm` until the cluster has grown. `kubeadm upgrade` then leaves every member with a list of only
+    /// itself.
     UpgradedKubeadm,
     /// Every member lists all three, and would start a new cluster.
     Static,
@@ -34,7 +35,8 @@ pub struct LifeRig {
     pub members: Vec<TestbedMember>,
     /// The copies of each member's data directory, oldest first.
     pub copies: [Vec<PathBuf>; MEMBERS],
-    /// The peers reach each member through its relay. Every relay has an IP address of its own, by which a partition recognizes callers.
+    /// The peers reach each member through its relay. Every relay has an IP address of its own, by which a partition
+    /// recognizes callers.
     relays: Vec<TcpProxy>,
     /// Whether the operator has replaced its first member, whose successor joins like any other.
     is_seed_replaced: bool,

@@ -42,8 +42,8 @@ async fn create(objects: Api<ConfigMap>, number: u64) -> Result<()> {
     }
 }
 
-/// Runs a single watch request for the whole scenario, and fails if the watch ends. The API server ends client watches when it has to
-/// relist from the store.
+/// Runs a single watch request for the whole scenario, and fails if the watch ends. The API server ends client watches
+/// when it has to relist from the store.
 async fn watch(client: kube::Client, from: String, seen: mpsc::UnboundedSender<usize>) -> Result<()> {
     let path = format!("/api/v1/namespaces/default/configmaps?watch=true&timeoutSeconds=3600&resourceVersion={from}");
     let mut events = client.request_events::<ConfigMap>(http::Request::get(path).body(Vec::new())?).await?.boxed();

@@ -12,8 +12,8 @@ use crate::write_loop::{WriteAttempt, WriteLoop};
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Writes consecutive numbers starting at 0, and retries each write until it is acknowledged. `write` must be idempotent: if an earlier
-/// attempt took effect, a retry must succeed without taking effect again.
+/// Writes consecutive numbers starting at 0, and retries each write until it is acknowledged. `write` must be
+/// idempotent: if an earlier attempt took effect, a retry must succeed without taking effect again.
 pub fn write_sequence<F>(write: impl Fn(u64) -> F + Send + 'static) -> WriteLoop
 where
     F: Future<Output = Result<()>> + Send + 'static,
@@ -29,7 +29,8 @@ pub async fn makes_progress(writer: &WriteLoop) -> Result<()> {
     writer.progress(10, HANG_LIMIT).await
 }
 
-/// Checks that `found` contains consecutive numbers starting at 0, without duplicates, and has at least `acknowledged` entries.
+/// Checks that `found` contains consecutive numbers starting at 0, without duplicates, and has at least `acknowledged`
+/// entries.
 pub fn ensure_sequence(what: &str, found: &[usize], acknowledged: usize) -> Result<()> {
     let wrong = found.iter().enumerate().find(|(at, number)| at != *number);
     ensure!(wrong.is_none(), "{what} has write number {wrong:?} (position, number) out of sequence");
@@ -71,8 +72,8 @@ impl AddressClients {
         Ok(AddressClients { writer, client, watch, watched: Vec::new(), holder, lock })
     }
 
-    /// If the watch has ended, restarts it after the last event that it delivered. Call this after killing a server, because etcdctl
-    /// ends its watch if a member has no leader.
+    /// If the watch has ended, restarts it after the last event that it delivered. Call this after killing a server,
+    /// because etcdctl ends its watch if a member has no leader.
     pub async fn resume_watch(&mut self, rig: &MigrationRig) -> Result<()> {
         if self.watch.is_running() {
             return Ok(());

@@ -1,7 +1,8 @@
 //! Runs random commands and faults against real servers, and follows the advice that the commands print.
 //!
-//! At most one side may accept writes. When none does, a command must say so and name a command that works. No acknowledged write may
-//! be lost, except by a confirmed failover. A seed fixes the choices, but not the timing of the processes.
+//! At most one side may accept writes. When none does, a command must say so and name a command that works. No
+//! acknowledged write may be lost, except by a confirmed failover. A seed fixes the choices, but not the timing of the
+//! processes.
 
 use std::time::Duration;
 
@@ -311,7 +312,8 @@ impl ProcessExplorer {
         transact(&side, Txn::new().delete(Keys::prefix("/large/"))).await
     }
 
-    /// Promotes a replica of the primary, and accepts the loss of the writes that it lacks. The old primary and the follower keep running.
+    /// Promotes a replica of the primary, and accepts the loss of the writes that it lacks. The old primary and the
+    /// follower keep running.
     async fn fail_over(&mut self, primary: usize) -> Result<&'static str> {
         let statuses = self.sites.statuses().await?;
         let follows = |status: &ReplicaStatus| {

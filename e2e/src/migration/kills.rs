@@ -1,8 +1,8 @@
 //! Kills each process at several points of a migration, in both directions.
 //!
-//! While writes are paused, a proxy delays and counts the chunks of data that `quoratectl` sends to Quorate. At a chosen chunk, the
-//! test kills the process and only then lets the proxy forward the chunk. The request is therefore in flight during the kill, and takes
-//! effect afterward.
+//! While writes are paused, a proxy delays and counts the chunks of data that `quoratectl` sends to Quorate. At a
+//! chosen chunk, the test kills the process and only then lets the proxy forward the chunk. The request is therefore in
+//! flight during the kill, and takes effect afterward.
 
 use anyhow::{Context, Result, ensure};
 use quorate_client::Client;
@@ -72,8 +72,8 @@ impl KillRun {
         }
     }
 
-    /// Runs one migration, and kills `victim` when `quoratectl` sends chunk number `piece` during the write pause. Returns false if the
-    /// migration committed before that chunk.
+    /// Runs one migration, and kills `victim` when `quoratectl` sends chunk number `piece` during the write pause.
+    /// Returns false if the migration committed before that chunk.
     async fn disturbed_move(&mut self, is_forward: bool, victim: KillVictim, piece: usize) -> Result<bool> {
         let words: &[&str] = if is_forward { &[] } else { &["back"] };
         let (mut held, mut command, mut count) =
@@ -107,8 +107,8 @@ impl KillRun {
 
     async fn finish_move(&self, words: &[&str], earlier: &LoggedProcess) -> Result<()> {
         let mut again = self.rig.migrate(words)?;
-        // The killed `quoratectl migrate` leaves a guard process that recovers from the interrupted migration. That recovery can also
-        // cancel this new attempt. If it does, retry.
+        // The killed `quoratectl migrate` leaves a guard process that recovers from the interrupted migration. That
+        // recovery can also cancel this new attempt. If it does, retry.
         if !again.wait().await?.success() {
             let context = || format!("after:\n{}\nand:\n{}", earlier.output(), again.output());
             self.rig.migrate(words)?.exits_with(0, "").await.with_context(context)?;
@@ -116,7 +116,8 @@ impl KillRun {
         makes_progress(&self.clients.writer).await
     }
 
-    /// Kills `quoratectl migrate` from within its `--switch-command`, before the clients are switched to the other cluster.
+    /// Kills `quoratectl migrate` from within its `--switch-command`, before the clients are switched to the other
+    /// cluster.
     async fn killed_during_switch(&self, words: &[&str]) -> Result<()> {
         let first = self.rig.quorate.dir().join(format!("first-switch-{}", words.len()));
         let switch =

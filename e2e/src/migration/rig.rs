@@ -1,4 +1,5 @@
-//! The environment of a migration test: an etcd cluster, a Quorate cluster, and a proxy that routes clients to either of them.
+//! The environment of a migration test: an etcd cluster, a Quorate cluster, and a proxy that routes clients to either
+//! of them.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -126,8 +127,8 @@ impl MigrationRig {
         self.spawn(command.args(words))
     }
 
-    /// Starts `quoratectl migrate` with the arguments `words`. Adds default flags that switch the proxy and set time limits for a slow
-    /// machine, unless `words` already contains those flags.
+    /// Starts `quoratectl migrate` with the arguments `words`. Adds default flags that switch the proxy and set time
+    /// limits for a slow machine, unless `words` already contains those flags.
     pub fn migrate(&self, words: &[&str]) -> Result<LoggedProcess> {
         let switch = self.switch_command();
         let defaults = [["--switch-command", switch.as_str()], ["--max-pause", "60s"], ["--drain-timeout", "0s"]];
@@ -199,8 +200,8 @@ impl LoggedProcess {
         Ok(status.with_context(|| format!("{} does not exit:\n{}", self.name, self.output()))??)
     }
 
-    /// Waits for the process to exit, checks that its exit status is `code` and that its output contains `text`, and returns the
-    /// output.
+    /// Waits for the process to exit, checks that its exit status is `code` and that its output contains `text`, and
+    /// returns the output.
     pub async fn exits_with(mut self, code: i32, text: &str) -> Result<String> {
         let (status, output) = (self.wait().await?, self.output());
         let is_expected = status.code() == Some(code) && output.contains(text);

@@ -1,4 +1,5 @@
-//! Migration scenarios: rejected migrations, continuous replication with users and leases, and clients that remain on etcd.
+//! Migration scenarios: rejected migrations, continuous replication with users and leases, and clients that remain on
+//! etcd.
 
 use std::time::Duration;
 
@@ -67,8 +68,8 @@ pub async fn refusals(args: &MigrationArgs) -> Result<String> {
     rig.etcdctl(etcd, "put a 7").await.map(|_| String::new())
 }
 
-/// A `quoratectl` process that replicates etcd into Quorate must resume after it is killed and after an etcd outage. The revision
-/// history, leases and users must be copied, and must survive the migration back to etcd.
+/// A `quoratectl` process that replicates etcd into Quorate must resume after it is killed and after an etcd outage.
+/// The revision history, leases and users must be copied, and must survive the migration back to etcd.
 pub async fn following(args: &MigrationArgs) -> Result<String> {
     let mut rig = MigrationRig::start(args, 1, 1).await?;
     let (etcd, quorate, root) = (&rig.etcd_url().to_owned(), &rig.quorate_url().to_owned(), "--user root:pw");
@@ -125,8 +126,8 @@ pub async fn following(args: &MigrationArgs) -> Result<String> {
     rig.quoratectl(&follow)?.prints("Diverged").await.map(|()| String::new())
 }
 
-/// If a client stays connected to etcd, its lock must remain held in Quorate, and the migration must report that client. While `migrate
-/// sync` copies Quorate's writes to etcd, it must also report any write made directly to etcd.
+/// If a client stays connected to etcd, its lock must remain held in Quorate, and the migration must report that
+/// client. While `migrate sync` copies Quorate's writes to etcd, it must also report any write made directly to etcd.
 pub async fn left_behind(args: &MigrationArgs) -> Result<String> {
     const TTL: Duration = Duration::from_secs(9);
     let rig = MigrationRig::start(args, 3, 1).await?;

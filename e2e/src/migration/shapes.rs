@@ -1,4 +1,5 @@
-//! Migration scenarios with revisions whose events are far larger than their requests, or whose requests are near the size limit.
+//! Migration scenarios with revisions whose events are far larger than their requests, or whose requests are near the
+//! size limit.
 
 use std::time::Duration;
 
@@ -139,7 +140,8 @@ pub async fn back(args: &MigrationArgs) -> Result<String> {
     sync.exits_with(0, "etcd is the primary again").await.map(|_| String::new())
 }
 
-/// etcd's gRPC proxy confirms a watch without a cluster ID if it joins an existing watch. A second follower must accept that.
+/// etcd's gRPC proxy confirms a watch without a cluster ID if it joins an existing watch. A second follower must accept
+/// that.
 pub async fn through_proxy(args: &MigrationArgs) -> Result<String> {
     let rig = MigrationRig::start(args, 1, 1).await?;
     let (etcd, quorate) = (&connect(rig.etcd_url()).await?, &connect(rig.quorate_url()).await?);

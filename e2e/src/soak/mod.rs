@@ -1,8 +1,8 @@
 //! Checks that no process grows while the amount of data stays the same.
 //!
-//! Three members with TLS and users take a constant load. An archiver and a follower copy their log, the latter to a replica. The
-//! operator manages another cluster in local mode. Members are measured by what their allocator has handed out, and the other programs by
-//! their anonymous resident memory.
+//! Three members with TLS and users take a constant load. An archiver and a follower copy their log, the latter to a
+//! replica. The operator manages another cluster in local mode. Members are measured by what their allocator has handed
+//! out, and the other programs by their anonymous resident memory.
 
 mod growth;
 mod load;
@@ -23,7 +23,8 @@ use crate::processes;
 use crate::scenario::ScenarioReport;
 
 const GROWTH_MIB_PER_HOUR_MAX: f64 = 0.2;
-/// These rounds run without pauses. They fill the buffer of entries that a member keeps for the archiver and the follower.
+/// These rounds run without pauses. They fill the buffer of entries that a member keeps for the archiver and the
+/// follower.
 const WARM_UP_ROUNDS: u64 = 2_000;
 /// Within this many paced rounds, the archive and the members' tokens lose the traces of the warm-up.
 const SETTLING_ROUNDS: u64 = 8 * 60;

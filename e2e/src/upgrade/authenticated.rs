@@ -1,4 +1,5 @@
-//! Tests an upgrade from 0.3 or later with authentication enabled, including restores and alarms while members run different releases.
+//! Tests an upgrade from 0.3 or later with authentication enabled, including restores and alarms while members run
+//! different releases.
 //!
 //! These operations interrupt other clients, so they run on a separate cluster.
 
@@ -91,7 +92,8 @@ impl<'a> AuthenticatedUpgrade<'a> {
         Ok(String::new())
     }
 
-    /// Checks that all members have one founding ID, and that they name the administrator of a write through either release.
+    /// Checks that all members have one founding ID, and that they name the administrator of a write through either
+    /// release.
     pub async fn origins(&self) -> Result<String> {
         let expected = self.founding_id(OLD).await?;
         for (writer, reader, key) in [(NEW, OLD, "named/by-new"), (OLD, NEW, "named/by-old")] {
@@ -106,8 +108,8 @@ impl<'a> AuthenticatedUpgrade<'a> {
         eventually("a founding ID", async || origins::founding_id(&self.cluster.connect_as_root(at).await?).await).await
     }
 
-    /// Checks that an auth token issued by the current build survives a rollback, and that a token issued by the previous release
-    /// survives the whole upgrade.
+    /// Checks that an auth token issued by the current build survives a rollback, and that a token issued by the
+    /// previous release survives the whole upgrade.
     pub async fn roll_back_and_upgrade(mut self) -> Result<String> {
         let token = self.login(NEW).await?;
         self.cluster.roll(&[NEW], self.old).await?;

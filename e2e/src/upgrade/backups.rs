@@ -33,8 +33,8 @@ pub async fn restore_on_0_1(args: &RollingArgs, source: &MixedCluster) -> Result
     Ok(format!("{} keys", restored.len()))
 }
 
-/// Backs up `source` and restores the backup into a new cluster. That cluster runs the current build, with its cluster version pinned
-/// to the previous release. Then checks that the previous release can still run that cluster.
+/// Backs up `source` and restores the backup into a new cluster. That cluster runs the current build, with its cluster
+/// version pinned to the previous release. Then checks that the previous release can still run that cluster.
 pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let (first, second) = (args.work.join("previous.db"), args.work.join("held.db"));
     let expected = contents::of_cluster(source).await?;
@@ -55,8 +55,9 @@ pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held:
     Ok(format!("{} keys", restored.len()))
 }
 
-/// Checks that a backup made at the current cluster version is rejected in two cases: by the previous release, and by the current build
-/// when it is pinned to the previous cluster version. The backup may contain data that the previous version cannot represent.
+/// Checks that a backup made at the current cluster version is rejected in two cases: by the previous release, and by
+/// the current build when it is pinned to the previous cluster version. The backup may contain data that the previous
+/// version cannot represent.
 pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let file = args.work.join("current.db");
     source.backup(&args.programs, &["save"], &file).await?;
@@ -73,8 +74,8 @@ pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: 
     Ok(String::new())
 }
 
-/// Replays every restore window of an archive that was read from members of both releases, and compares the state at the end of each
-/// window with the cluster.
+/// Replays every restore window of an archive that was read from members of both releases, and compares the state at
+/// the end of each window with the cluster.
 pub async fn replay_archive(
     repository: &DirectoryRepository,
     archiver: RunningArchiver,

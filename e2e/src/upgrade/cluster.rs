@@ -35,8 +35,8 @@ pub struct MixedCluster {
 }
 
 impl MixedCluster {
-    /// Defines the members without starting them. `slot` selects the port range, so clusters that run at the same time need different
-    /// slots.
+    /// Defines the members without starting them. `slot` selects the port range, so clusters that run at the same time
+    /// need different slots.
     pub fn new(dir: PathBuf, slot: u16, size: u16, program: &Program) -> Result<MixedCluster> {
         let home =
             |n| Home { host: HOST.into(), ..Home::on_loopback(dir.join(format!("m{n}")), n, PORT_OFFSET + 100 * slot) };

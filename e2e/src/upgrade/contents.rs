@@ -15,8 +15,8 @@ use super::users;
 const SCRATCH_SLOT: u16 = 3;
 
 pub async fn all_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
-    // A linearizable range read would block on keys locked by in-doubt transactions. Instead, make the member catch up with a
-    // linearizable read of another key, and then read its local state.
+    // A linearizable range read would block on keys locked by in-doubt transactions. Instead, make the member catch up
+    // with a linearizable read of another key, and then read its local state.
     KvClient::new(channel.clone()).range(pb::RangeRequest { key: "\0".into(), ..Default::default() }).await?;
     local_keys(channel, revision).await
 }
@@ -32,7 +32,8 @@ pub fn describe(kv: &KeyValue) -> String {
     format!("{}={} lease={:x}", kv.key.escape_ascii(), kv.value.escape_ascii(), kv.lease)
 }
 
-/// Lists the data that every restore preserves: keys, values and leases, and users and roles if authentication is enabled.
+/// Lists the data that every restore preserves: keys, values and leases, and users and roles if authentication is
+/// enabled.
 pub async fn of_cluster(cluster: &MixedCluster) -> Result<Vec<String>> {
     let root = cluster.connect_as_root(0).await?;
     let mut lines: Vec<String> = all_keys(&root, 0).await?.iter().map(describe).collect();
@@ -45,8 +46,8 @@ pub async fn of_cluster(cluster: &MixedCluster) -> Result<Vec<String>> {
 /// Restores a backup into a running cluster with `quorate-backup restore`, and returns the contents.
 pub async fn after_restore(programs: &Path, file: &Path, dir: PathBuf) -> Result<Vec<String>> {
     let cluster = MixedCluster::launch(dir, SCRATCH_SLOT, &[&node(programs, &[])]).await?;
-    // Release 0.1 reports ready before it has a cluster version. Wait for the cluster version by writing a setting, because the member
-    // accepts settings only once it has that version.
+    // Release 0.1 reports ready before it has a cluster version. Wait for the cluster version by writing a setting,
+    // because the member accepts settings only once it has that version.
     cluster.configure("synchronous", "").await?;
     cluster.backup(programs, &["restore"], file).await?;
     list_and_end(cluster).await

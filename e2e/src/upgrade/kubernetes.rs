@@ -1,5 +1,5 @@
-//! Installs from release files, upgrades from the previous chart and rolls the upgrade back. Requires a Kubernetes cluster on which
-//! Quorate is not installed.
+//! Installs from release files, upgrades from the previous chart and rolls the upgrade back. Requires a Kubernetes
+//! cluster on which Quorate is not installed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -92,8 +92,8 @@ impl InstallSuite {
         self.cluster.plugin(&["status", NAME]).await?;
         let old_crds = format!("{}/crds", self.args.baseline_source);
         expect_denial(self.kubectl(&["apply", "-f", &old_crds]).await)?;
-        // Server-side apply keeps the CRD's current release annotation, so the admission policy can detect this downgrade only from the
-        // schema.
+        // Server-side apply keeps the CRD's current release annotation, so the admission policy can detect this
+        // downgrade only from the schema.
         let forced = ["apply", "--server-side", "--force-conflicts", "--field-manager=other", "-f", "-"];
         expect_denial(self.cluster.kubectl(&forced, Some(&crd_without_hold(Path::new(&old_crds))?)).await)?;
         self.kubectl(&["apply", "-f", &self.args.install_yaml]).await?;
@@ -127,14 +127,14 @@ impl InstallSuite {
     }
 
     async fn roll_back_chart(&self) -> Result<String> {
-        // Set `maxClusterVersion`, which the CRD of release 0.1 lacks. Also pause the cluster, so that neither the old nor the new
-        // operator restarts the members because of that field.
+        // Set `maxClusterVersion`, which the CRD of release 0.1 lacks. Also pause the cluster, so that neither the old
+        // nor the new operator restarts the members because of that field.
         let hold = self.args.previous_version.as_str();
         self.cluster.edit(json!({"paused": true, "maxClusterVersion": hold})).await?;
         let crds = self.crds().await?;
         let check = async |timeout: &str| {
-            // The API server prunes unknown fields only when an object is written. To cause writes, edit the spec and then wait for the
-            // operator of the previous release to write the status.
+            // The API server prunes unknown fields only when an object is written. To cause writes, edit the spec and
+            // then wait for the operator of the previous release to write the status.
             self.cluster.edit(json!({"progressDeadline": timeout})).await?;
             until("the operator to write the status", LIMIT, POLL, async || self.cluster.status().await).await?;
             ensure!(self.crds().await? == crds, "the rollback changed or deleted a CRD");
@@ -151,8 +151,8 @@ impl InstallSuite {
             if !self.args.extended {
                 return Ok("with the mutating policy".into());
             }
-            // Delete the mutating policy's binding to simulate Kubernetes before 1.36, which has only the validating policy. The chart
-            // of 0.3 recreates the binding, but only after Helm has applied the CRDs.
+            // Delete the mutating policy's binding to simulate Kubernetes before 1.36, which has only the validating
+            // policy. The chart of 0.3 recreates the binding, but only after Helm has applied the CRDs.
             self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;
         }
         let probe = ["annotate", "--dry-run=server", "crd/consistentclusters.quorate.dev", "quorate.dev/release-"];
@@ -219,8 +219,8 @@ impl InstallSuite {
         self.kubectl(&["delete", "--ignore-not-found", "-f", &self.args.install_yaml]).await.map(drop)
     }
 
-    /// Deletes the cluster and its namespace. The namespace must be deleted too, because garbage collection cannot finish once the
-    /// owner's CRD is gone.
+    /// Deletes the cluster and its namespace. The namespace must be deleted too, because garbage collection cannot
+    /// finish once the owner's CRD is gone.
     async fn delete_cluster(&self) -> Result<()> {
         self.cluster.mine(&["delete", "qcc", NAME]).await?;
         self.kubectl(&["delete", "namespace", &self.cluster.args.namespace]).await.map(drop)
@@ -262,15 +262,16 @@ impl InstallSuite {
         Ok(self.cluster.api.get_opt(MUTATING_POLICIES).await?.is_some())
     }
 
-    /// Returns the release annotation and the spec of each of Quorate's CRDs. The annotation is included because two releases can have
-    /// equal specs.
+    /// Returns the release annotation and the spec of each of Quorate's CRDs. The annotation is included because two
+    /// releases can have equal specs.
     async fn crds(&self) -> Result<Vec<Value>> {
         let crds = self.cluster.api.items(CRDS).await?.into_iter().filter(|crd| crd["spec"]["group"] == "quorate.dev");
         Ok(crds.map(|crd| json!([crd["metadata"]["annotations"]["quorate.dev/release"], crd["spec"]])).collect())
     }
 }
 
-/// Returns the ConsistentCluster CRD in `dir` with `spec.maxClusterVersion` removed, so that it lacks a field of the current CRD.
+/// Returns the ConsistentCluster CRD in `dir` with `spec.maxClusterVersion` removed, so that it lacks a field of the
+/// current CRD.
 fn crd_without_hold(dir: &Path) -> Result<String> {
     let mut crd: Value = serde_yaml_ng::from_str(&read(&dir.join("quorate.dev_consistentclusters.yaml"))?)?;
     let fields = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");

@@ -16,10 +16,11 @@ use tonic::{Code, Request, Response, Status};
 use super::users;
 use crate::transfers;
 
-/// The lease TTL. The test lets leases expire instead of revoking them, so that it also tests how expiry is replicated between members
-/// of different releases.
+/// The lease TTL. The test lets leases expire instead of revoking them, so that it also tests how expiry is replicated
+/// between members of different releases.
 const LEASE_SECONDS: i64 = 45;
-/// The time limit of one round of requests. It is shorter than the lease TTL, so a round is abandoned before its lease can expire.
+/// The time limit of one round of requests. It is shorter than the lease TTL, so a round is abandoned before its lease
+/// can expire.
 pub const ROUND_LIMIT: Duration = Duration::from_secs(40);
 
 pub fn put(key: &str, value: &str) -> pb::PutRequest {
@@ -49,8 +50,8 @@ pub fn is_transient(error: &anyhow::Error) -> bool {
     matches!(code, Some(Aborted | AlreadyExists | Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown))
 }
 
-/// One round of test requests. The round writes through one member and reads the results through another member. It uses `key` as both
-/// the key and the value.
+/// One round of test requests. The round writes through one member and reads the results through another member. It
+/// uses `key` as both the key and the value.
 pub struct PatternRound {
     pub writer: Channel,
     pub reader: Channel,
@@ -58,7 +59,8 @@ pub struct PatternRound {
 }
 
 impl PatternRound {
-    /// Exercises the features of release 0.1. Calls `acknowledged` once this round's key and register writes are acknowledged.
+    /// Exercises the features of release 0.1. Calls `acknowledged` once this round's key and register writes are
+    /// acknowledged.
     pub async fn run(&self, acknowledged: impl FnOnce()) -> Result<()> {
         let lease = self.grant_lease().await?;
         let written = self.fenced_write(lease).await?;
@@ -72,8 +74,8 @@ impl PatternRound {
         self.synchronous_writes(lease).await
     }
 
-    /// Exercises the features added in cluster versions 0.2 and 0.3. `participant` is the name under which this cluster takes part in
-    /// cross-cluster transactions.
+    /// Exercises the features added in cluster versions 0.2 and 0.3. `participant` is the name under which this cluster
+    /// takes part in cross-cluster transactions.
     pub async fn run_additions(&self, participant: &str) -> Result<()> {
         self.fenced_transaction(participant, self.grant_lease().await?).await?;
         self.replace_keys().await?;
@@ -86,8 +88,8 @@ impl PatternRound {
         Ok(LeaseClient::new(self.writer.clone()).lease_grant(grant).await?.into_inner().id)
     }
 
-    /// Acquires a lock, and commits a transaction that carries the lock's fencing token. Reads the result with the transaction's
-    /// session token. Then releases the lock, and checks that the fencing token is now rejected.
+    /// Acquires a lock, and commits a transaction that carries the lock's fencing token. Reads the result with the
+    /// transaction's session token. Then releases the lock, and checks that the fencing token is now rejected.
     pub async fn fenced_transaction(&self, participant: &str, lease: i64) -> Result<()> {
         let mut locks = LockClient::new(self.writer.clone());
         let lock = locks.lock(LockRequest { name: format!("lock/fenced/{}", self.key).into(), lease }).await?;

@@ -1,5 +1,5 @@
-//! Checks quotas across releases. They require cluster version 0.4, because a member of an earlier release would apply an over-quota
-//! write that the other members reject.
+//! Checks quotas across releases. They require cluster version 0.4, because a member of an earlier release would apply
+//! an over-quota write that the other members reject.
 
 use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb::PutRequest;
@@ -15,8 +15,8 @@ use super::eventually;
 const PREFIX: &str = "limited/";
 const LIMIT_BYTES: usize = 1_000;
 
-/// Returns the `quorate-reason` header of a failed request, or `None` if the request succeeded. Returns an empty string if the failure
-/// has no such header, as with a timeout.
+/// Returns the `quorate-reason` header of a failed request, or `None` if the request succeeded. Returns an empty string
+/// if the failure has no such header, as with a timeout.
 fn reason(result: &Result<(), Status>) -> Option<&str> {
     let status = result.as_ref().err()?;
     Some(status.metadata().get("quorate-reason").and_then(|reason| reason.to_str().ok()).unwrap_or_default())
@@ -28,8 +28,8 @@ async fn set_quota(cluster: &MixedCluster, at: usize) -> Result<Result<(), Statu
     Ok(QuotasClient::new(cluster.connect(at).await?).set(SetQuotaRequest { quota }).await.map(drop))
 }
 
-/// Waits until a put that exceeds the quota fails with the reason `expected` on every member. If `expected` is `None`, waits until the
-/// put succeeds instead.
+/// Waits until a put that exceeds the quota fails with the reason `expected` on every member. If `expected` is `None`,
+/// waits until the put succeeds instead.
 async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&str>) -> Result<()> {
     let (key, value) = (format!("{PREFIX}{key}").into(), vec![0; LIMIT_BYTES].into());
     let request = PutRequest { key, value, ..PutRequest::default() };
@@ -44,7 +44,8 @@ async fn expect_large_puts(cluster: &MixedCluster, key: &str, expected: Option<&
     Ok(())
 }
 
-/// Checks that setting a quota is refused while member `at` runs the current build and another member runs an earlier release.
+/// Checks that setting a quota is refused while member `at` runs the current build and another member runs an earlier
+/// release.
 pub async fn expect_refused(cluster: &MixedCluster, at: usize) -> Result<String> {
     let result = eventually("the quota to be accepted or refused", async || {
         let result = set_quota(cluster, at).await?;

@@ -45,7 +45,8 @@ impl DirectoryRepository {
         Ok(serde_json::from_str(&output(&mut self.command(args)).await?)?)
     }
 
-    /// Starts an archiver and waits for its first base snapshot. The archiver uses the admin ports, which need no login.
+    /// Starts an archiver and waits for its first base snapshot. The archiver uses the admin ports, which need no
+    /// login.
     pub async fn archive(&self, cluster: &MixedCluster) -> Result<RunningArchiver> {
         let log = self.dir.with_extension("log");
         let mut command = self.command(&["archive", "--max-lag=3s", "--endpoints", &cluster.admin_urls().join(",")]);
@@ -69,15 +70,16 @@ impl DirectoryRepository {
         .await
     }
 
-    /// Runs `backup fetch` with the flags in `selector`, and returns the path of the resulting backup file. If the command replays the
-    /// log, it also verifies the recorded state hashes.
+    /// Runs `backup fetch` with the flags in `selector`, and returns the path of the resulting backup file. If the
+    /// command replays the log, it also verifies the recorded state hashes.
     pub async fn fetch(&self, selector: &[&str]) -> Result<PathBuf> {
         let file = self.dir.with_extension("db");
         output(self.command(&["fetch"]).arg(&file).args(selector)).await?;
         Ok(file)
     }
 
-    /// Starts a member from the backup that `backup fetch` produces with the flags in `selector`, and returns the member's contents.
+    /// Starts a member from the backup that `backup fetch` produces with the flags in `selector`, and returns the
+    /// member's contents.
     pub async fn restore(&self, selector: &[&str]) -> Result<Vec<String>> {
         let dir = self.dir.with_extension(uuid::Uuid::now_v7().to_string());
         contents::after_start_from(&self.programs, &self.fetch(selector).await?, dir).await

@@ -18,7 +18,8 @@ use crate::scenario::ScenarioReport;
 
 const ALL: [usize; 3] = [0, 1, 2];
 const AUDIT_INTERVAL: &str = "--audit-interval=200ms";
-/// Enables debug logging for the auditor, because only at that level does the auditor report members that it could not check.
+/// Enables debug logging for the auditor, because only at that level does the auditor report members that it could not
+/// check.
 const LOG_LEVEL: &str = "--log-level=info,quorate_node::auditor=debug,quorate_node::features::auditor=debug,quorate_node::features::consistency_check=debug";
 
 #[derive(Args, Debug)]
@@ -122,8 +123,8 @@ async fn bootstrap(args: &RollingArgs, name: &str, programs: [&Program; 3], old:
 }
 
 impl RollingUpgrade {
-    /// Makes each member in `leaders` the leader in turn. Each time, checks that clients make progress, a compaction succeeds and
-    /// audits pass.
+    /// Makes each member in `leaders` the leader in turn. Each time, checks that clients make progress, a compaction
+    /// succeeds and audits pass.
     async fn serve(&mut self, leaders: &[usize], version: &str) -> Result<String> {
         for &leader in leaders {
             self.cluster.elect(leader).await?;
@@ -149,7 +150,8 @@ impl RollingUpgrade {
         self.serve(&[at, 2], self.previous_version).await
     }
 
-    /// Forces a snapshot transfer by keeping `follower` down until `leader` has discarded the log entries that the follower needs.
+    /// Forces a snapshot transfer by keeping `follower` down until `leader` has discarded the log entries that the
+    /// follower needs.
     async fn snapshot(&mut self, leader: usize, follower: usize, program: Program) -> Result<String> {
         self.cluster.elect(leader).await?;
         self.cluster.members.list[follower].kill().await?;
@@ -252,8 +254,8 @@ pub(super) async fn audit(cluster: &MixedCluster, leader: usize) -> Result<()> {
     Ok(())
 }
 
-/// Fails if a member's log records an audit violation or a panic. The log is used because, unlike the metrics, it also covers the time
-/// before the member's last restart.
+/// Fails if a member's log records an audit violation or a panic. The log is used because, unlike the metrics, it also
+/// covers the time before the member's last restart.
 fn check_log(member: &ChaosMember) -> Result<()> {
     let log = member.log_since(0);
     let failure = log.lines().find(|line| line.contains("found a violation") || line.contains("panicked"));

@@ -32,8 +32,8 @@ pub struct UpgradeWorkload {
 }
 
 impl UpgradeWorkload {
-    /// Starts the clients. The first of `clusters` is the cluster under test. Each cluster coordinates both two-phase and three-phase
-    /// transactions.
+    /// Starts the clients. The first of `clusters` is the cluster under test. Each cluster coordinates both two-phase
+    /// and three-phase transactions.
     pub async fn start(clusters: [&MixedCluster; 3], from: EarlierRelease) -> Result<UpgradeWorkload> {
         let names = NAMES.map(String::from);
         let endpoints = clusters.map(|cluster| cluster.members.endpoints());

@@ -41,8 +41,8 @@ impl TempCa {
         self.dir.path().join("ca.pem")
     }
 
-    /// Issues a certificate for both client and server use. It is valid for `localhost`, `127.0.0.1` and `s3`, which is the Service
-    /// name of the S3 test server in kind.
+    /// Issues a certificate for both client and server use. It is valid for `localhost`, `127.0.0.1` and `s3`, which is
+    /// the Service name of the S3 test server in kind.
     pub fn issue(&self, common_name: &str) -> TestIdentity {
         let mut params =
             CertificateParams::new(["localhost".into(), "127.0.0.1".into(), "s3".into()]).expect("valid names");

@@ -21,8 +21,8 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    /// A flag that makes log segments small. A member writes two log segments in full when it first starts. At the default size, those
-    /// writes delay the flushes of concurrent tests enough to cause leader changes.
+    /// A flag that makes log segments small. A member writes two log segments in full when it first starts. At the
+    /// default size, those writes delay the flushes of concurrent tests enough to cause leader changes.
     pub const SMALL_LOG: &str = "--log-segment-bytes=8388608";
 
     /// A flag that lets a new cluster serve at once. Test members get unused ports, so no predecessor can object.
@@ -119,8 +119,8 @@ impl TestbedMember {
         (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
     }
 
-    /// Waits for the cluster version to be raised. If a member starts late, the cluster begins at version 0.1. It would stay at that
-    /// version if the test stopped a member before the version was raised.
+    /// Waits for the cluster version to be raised. If a member starts late, the cluster begins at version 0.1. It would
+    /// stay at that version if the test stopped a member before the version was raised.
     fn wait_for_version(&self) {
         if !self.flags.iter().any(|flag| flag.starts_with("--max-cluster-version")) {
             let has_risen = |page: &String| {

@@ -1,7 +1,7 @@
 //! Starts real member processes for tests, benchmarks, fault suites and examples.
 //!
-//! [`Testbed`] starts a cluster on loopback, waits until it is ready, and panics on failure. To use other hosts, programs or timeouts,
-//! or to get errors instead of panics, build the cluster from [`TestbedMember`].
+//! [`Testbed`] starts a cluster on loopback, waits until it is ready, and panics on failure. To use other hosts,
+//! programs or timeouts, or to get errors instead of panics, build the cluster from [`TestbedMember`].
 
 mod certificates;
 mod cluster;

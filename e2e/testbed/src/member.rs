@@ -95,8 +95,8 @@ impl TestbedMember {
         Ok(())
     }
 
-    /// Whether the process was started. A process that has exited counts as started until [`TestbedMember::try_ended`] reports the
-    /// exit.
+    /// Whether the process was started. A process that has exited counts as started until [`TestbedMember::try_ended`]
+    /// reports the exit.
     pub fn is_started(&self) -> bool {
         self.process.is_some()
     }

@@ -7,8 +7,8 @@ use std::sync::{Mutex, PoisonError};
 
 use tokio::net::TcpSocket;
 
-/// The range of test ports. It lies below the ephemeral range, so that a port stays free while its server restarts. It also lies below
-/// the port range of the operator's local mode.
+/// The range of test ports. It lies below the ephemeral range, so that a port stays free while its server restarts. It
+/// also lies below the port range of the operator's local mode.
 const PORT_RANGE: Range<u16> = 10_000..20_000;
 const BLOCK_SIZE: u16 = 50;
 
@@ -26,8 +26,8 @@ impl MemberPorts {
         MemberPorts { client: free_port(), peer: free_port(), admin: free_port(), metrics: None }
     }
 
-    /// Returns consecutive client, peer and admin ports, starting at `client`. This is for members whose addresses are fixed, because
-    /// they are documented or stored.
+    /// Returns consecutive client, peer and admin ports, starting at `client`. This is for members whose addresses are
+    /// fixed, because they are documented or stored.
     pub fn starting_at(client: u16) -> MemberPorts {
         MemberPorts { client, peer: client + 1, admin: client + 2, metrics: None }
     }
@@ -61,8 +61,8 @@ impl PortAllocator {
     }
 }
 
-/// Binds a port without listening. A process that another test is starting inherits the socket until it calls `exec`, and an inherited
-/// listener would keep the port in use.
+/// Binds a port without listening. A process that another test is starting inherits the socket until it calls `exec`,
+/// and an inherited listener would keep the port in use.
 fn probe(port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

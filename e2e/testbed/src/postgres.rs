@@ -85,8 +85,8 @@ impl Postgres {
 
     fn start(&mut self) {
         wait_for("PostgreSQL to start", || {
-            // Start the server again if it has exited. PostgreSQL exits at startup if a killed backend is still attached to its shared
-            // memory.
+            // Start the server again if it has exited. PostgreSQL exits at startup if a killed backend is still
+            // attached to its shared memory.
             if self.server.as_mut().is_none_or(|server| server.try_wait().unwrap().is_some()) {
                 let mut command = self.command("postgres");
                 command.args(["-D", "data", "-k"]).arg(self.dir.path());
@@ -100,7 +100,8 @@ impl Postgres {
     pub fn crash(&mut self) {
         let backends = self.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
         let mut server = self.server.take().unwrap();
-        // Suspend the server with SIGSTOP first. It then cannot reap its children, so their process IDs cannot be reused.
+        // Suspend the server with SIGSTOP first. It then cannot reap its children, so their process IDs cannot be
+        // reused.
         kill_process(Pid::from_child(&server), Signal::STOP).unwrap();
         for pid in backends.lines() {
             let _ = kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL);

@@ -40,8 +40,8 @@ impl Drop for OwnedProcess {
     }
 }
 
-/// Sends a signal to a child process. For SIGSTOP, also waits until the child has stopped or exited, because on a busy machine its
-/// threads can keep serving requests for some time after the signal is sent.
+/// Sends a signal to a child process. For SIGSTOP, also waits until the child has stopped or exited, because on a busy
+/// machine its threads can keep serving requests for some time after the signal is sent.
 pub(crate) fn signal_child(child: &Child, signal: Signal) -> Result<()> {
     let pid = Pid::from_child(child);
     kill_process(pid, signal)?;

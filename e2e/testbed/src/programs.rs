@@ -1,7 +1,8 @@
 //! Finds the programs that tests start.
 //!
-//! Cargo builds only the programs of the package under test. A program of another package may be missing or outdated, so a test process
-//! asks Cargo to build those programs before it uses the first. xtask builds them in advance and sets `QUORATE_PROGRAMS` instead.
+//! Cargo builds only the programs of the package under test. A program of another package may be missing or outdated,
+//! so a test process asks Cargo to build those programs before it uses the first. xtask builds them in advance and sets
+//! `QUORATE_PROGRAMS` instead.
 
 use std::collections::BTreeMap;
 use std::env::consts::ARCH;
@@ -63,7 +64,8 @@ pub fn tool(name: &str) -> PathBuf {
     path
 }
 
-/// The directory `TARGET-DIR[/TRIPLE]/PROFILE` of the running program, if it is a test. Cargo puts tests in its subdirectory `deps`.
+/// The directory `TARGET-DIR[/TRIPLE]/PROFILE` of the running program, if it is a test. Cargo puts tests in its
+/// subdirectory `deps`.
 fn test_output_dir() -> Option<PathBuf> {
     Some(current_exe().ok()?.parent().filter(|dir| dir.ends_with("deps"))?.parent()?.to_owned())
 }
@@ -93,7 +95,8 @@ fn build(names: &[&str]) -> BTreeMap<String, PathBuf> {
     cargo.args(test_output_dir().iter().flat_map(|dir| flags_for(dir)));
     cargo.args(names.iter().map(|name| format!("--bin={name}")));
     cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).stderr(Stdio::inherit());
-    // Cargo sets these variables for the test. ring's build script tracks them, so they would rebuild every crate that uses TLS.
+    // Cargo sets these variables for the test. ring's build script tracks them, so they would rebuild every crate that
+    // uses TLS.
     let is_of_package = |name: &String| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for name in vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(is_of_package) {
         cargo.env_remove(name);

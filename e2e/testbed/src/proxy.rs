@@ -20,7 +20,8 @@ pub enum Breakpoint {
     EveryRequest,
     /// Once, when a client has sent a chunk that contains this text, and the server has not received it.
     Before(&'static str),
-    /// Once, when the server has responded to a chunk that contains this text, and the client has not received the response.
+    /// Once, when the server has responded to a chunk that contains this text, and the client has not received the
+    /// response.
     After(&'static str),
 }
 
@@ -49,8 +50,8 @@ impl TcpProxy {
         TcpProxy::start_routed(Ipv4Addr::LOCALHOST.into(), move || vec![port]).await
     }
 
-    /// Starts a proxy on `host`. `route` returns the loopback ports to try, in order. When they change, the proxy closes every
-    /// connection.
+    /// Starts a proxy on `host`. `route` returns the loopback ports to try, in order. When they change, the proxy
+    /// closes every connection.
     pub async fn start_routed(host: IpAddr, route: impl Fn() -> Vec<u16> + Send + 'static) -> io::Result<TcpProxy> {
         let listener = TcpListener::bind((host, 0)).await?;
         let mut proxy = TcpProxy { address: listener.local_addr()?, faults: Arc::default(), task: JoinSet::new() };
@@ -62,7 +63,8 @@ impl TcpProxy {
         format!("http://{}", self.address)
     }
 
-    /// Replaces the breakpoint, and returns the connections that reach it. Dropping the receiver removes the breakpoint.
+    /// Replaces the breakpoint, and returns the connections that reach it. Dropping the receiver removes the
+    /// breakpoint.
     pub fn pause_at(&self, breakpoint: Breakpoint) -> mpsc::UnboundedReceiver<PausedConnection> {
         let (listener, paused) = mpsc::unbounded_channel();
         *self.faults.breakpoint() = Some((breakpoint, listener));
@@ -79,7 +81,8 @@ impl TcpProxy {
         tokio::join!(call, heal).0
     }
 
-    /// Closes every present and future connection whose first request contains one of `texts`. This replaces the previous list.
+    /// Closes every present and future connection whose first request contains one of `texts`. This replaces the
+    /// previous list.
     pub fn cut_callers(&self, texts: Vec<String>) {
         self.faults.cut_callers.send_replace(texts);
     }

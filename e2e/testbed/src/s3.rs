@@ -24,7 +24,8 @@ pub const ENVIRONMENT: [(&str, &str); 5] = [
     ("MINIO_BROWSER", "off"),
 ];
 
-/// Returns the path of the `minio` program: the value of `QUORATE_MINIO` if it is set, and otherwise the copy that xtask installs.
+/// Returns the path of the `minio` program: the value of `QUORATE_MINIO` if it is set, and otherwise the copy that
+/// xtask installs.
 pub fn program() -> PathBuf {
     var_os("QUORATE_MINIO").map_or_else(|| crate::tool("minio"), PathBuf::from)
 }
@@ -98,8 +99,8 @@ impl S3Server {
         self.request("PUT", &format!("minio/admin/v3/set-bucket-quota?bucket={BUCKET}"), &quota).expect("a quota");
     }
 
-    /// Returns environment variables with temporary credentials that allow everything except `action` on the objects that match
-    /// `objects`.
+    /// Returns environment variables with temporary credentials that allow everything except `action` on the objects
+    /// that match `objects`.
     pub fn env_denying(&self, action: &str, objects: &str) -> Vec<(&'static str, String)> {
         let rule = |effect, action, objects| {
             format!(r#"{{"Effect":"{effect}","Action":["{action}"],"Resource":["arn:aws:s3:::{objects}"]}}"#)
@@ -125,7 +126,8 @@ impl S3Server {
         signal_child(&self.child, Signal::CONT).expect("a signal");
     }
 
-    /// Sends a signed request and returns the response body: as `Ok` if the status indicates success, and as `Err` otherwise.
+    /// Sends a signed request and returns the response body: as `Ok` if the status indicates success, and as `Err`
+    /// otherwise.
     pub fn request(&self, method: &str, path: &str, body: &str) -> Result<String, String> {
         let unsigned = "x-amz-content-sha256: UNSIGNED-PAYLOAD";
         self.signed("s3", path, &["--request", method, "--header", unsigned, "--data-raw", body])

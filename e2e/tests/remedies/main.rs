@@ -1,4 +1,5 @@
-//! Checks that every remedy can be followed. It reads the string literals of all shipped code, the help texts, the chart and the CRDs.
+//! Checks that every remedy can be followed. It reads the string literals of all shipped code, the help texts, the
+//! chart and the CRDs.
 //!
 //! - A command in backticks or on an example line must be accepted by the real program.
 //! - Any other flag must belong to each program that prints the message, or to a program that the message names.
@@ -26,13 +27,14 @@ enum Reader {
     Workstation,
 }
 
-/// The commands that print a message. A flag must belong to at least one command of each group. A group includes `quorate-node` if the
-/// messages advise changing the flags of members.
+/// The commands that print a message. A flag must belong to at least one command of each group. A group includes
+/// `quorate-node` if the messages advise changing the flags of members.
 type Printers = &'static [&'static [&'static str]];
 
 const OPERATOR: Printers = &[&["quorate-operator", "kubectl-quorate", "quorate-node", "quorate-backup", "quoratectl"]];
 
-/// The printers and the reader of each message, by the beginning of its path or of its help page's command. The first match applies.
+/// The printers and the reader of each message, by the beginning of its path or of its help page's command. The first
+/// match applies.
 const ORIGINS: &[(&str, Printers, Reader)] = &[
     ("node/backup/src/directory.rs", &[&["quoratectl backup"]], Reader::AnyImage),
     ("node/backup/src/partial.rs", &[&["quoratectl backup"]], Reader::AnyImage),
@@ -68,7 +70,8 @@ const ORIGINS: &[(&str, Printers, Reader)] = &[
     ("quorate-", &[], Reader::MainImage),
 ];
 
-/// Programs and flags that a file may mention although the rules forbid it: the beginning of the path, the word, and the reason.
+/// Programs and flags that a file may mention although the rules forbid it: the beginning of the path, the word, and
+/// the reason.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("node/src/api/quorate/findings.rs", "kubectl-quorate", "it is advised only if the operator manages the cluster"),
     ("node/src/config/args/mod.rs", "--config-file", "the member reads this flag before it parses the others"),
@@ -99,7 +102,8 @@ impl Reader {
     }
 }
 
-/// Parses a phrase if it is a command. A message may leave out the name of the program that prints it, or of `quoratectl`.
+/// Parses a phrase if it is a command. A message may leave out the name of the program that prints it, or of
+/// `quoratectl`.
 fn check_phrase(words: &[String], printers: Printers) -> Result<(), String> {
     let Some(first) = words.first() else { return Ok(()) };
     if let Some(program) = mentions::program(first) {

@@ -55,7 +55,8 @@ pub fn parse(words: &[String]) -> Result<(), String> {
     if HELP.contains_key(&own.join(" ")) {
         return Ok(());
     }
-    // quorate-node ignores its other flags if it gets `--help`. `lock` and `elect` would pass `--help` to the command that they run.
+    // quorate-node ignores its other flags if it gets `--help`. `lock` and `elect` would pass `--help` to the command
+    // that they run.
     let runs_command = own[0] == "quoratectl" && own.iter().any(|word| word == "lock" || word == "elect");
     if own[0] == "quorate-node" || runs_command {
         let line = own.join(" ");

@@ -11,8 +11,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub const PAGE_BYTES: usize = 4096;
 /// A page header holds the page number, the page type, the element count and the overflow page count.
 pub const PAGE_HEADER_BYTES: usize = 16;
-/// The size of a page element. An element holds a key's offset and length, and either the value's length (in a leaf page) or the
-/// child's page number (in a branch page).
+/// The size of a page element. An element holds a key's offset and length, and either the value's length (in a leaf
+/// page) or the child's page number (in a branch page).
 pub const ELEMENT_BYTES: usize = 16;
 /// A bucket header holds the root page number and a sequence counter, which is unused here.
 pub const BUCKET_BYTES: usize = 16;
@@ -30,17 +30,18 @@ const VERSION: u32 = 2;
 /// The size of the meta fields, excluding the trailing checksum.
 const META_BYTES: usize = 56;
 
-/// A leaf takes entries up to this size, and continues in overflow pages. Only the end of its last page is padding. With one page per
-/// leaf, values of 1 KiB would leave a quarter of the file empty, and values of 4 KiB half of it.
+/// A leaf takes entries up to this size, and continues in overflow pages. Only the end of its last page is padding.
+/// With one page per leaf, values of 1 KiB would leave a quarter of the file empty, and values of 4 KiB half of it.
 const LEAF_BYTES: usize = 16 * PAGE_BYTES;
 
 /// The first data page. It follows the two meta pages and the empty freelist.
 const FIRST_FREE_PAGE: u64 = 3;
-/// Maximum number of children of a branch page. This many children fit in one page if the keys are revisions. Longer keys require
-/// overflow pages.
+/// Maximum number of children of a branch page. This many children fit in one page if the keys are revisions. Longer
+/// keys require overflow pages.
 const CHILDREN_MAX: usize = (PAGE_BYTES - PAGE_HEADER_BYTES) / (ELEMENT_BYTES + 18);
 
-/// A bucket's entries in ascending key order. Each entry is visited twice: first to plan the page layout, and then to write the pages.
+/// A bucket's entries in ascending key order. Each entry is visited twice: first to plan the page layout, and then to
+/// write the pages.
 pub trait BucketEntries: Send + Sync + std::fmt::Debug {
     fn len(&self) -> usize;
 
@@ -122,7 +123,8 @@ impl Database {
         }
     }
 
-    /// Plans the branch pages above `children`. The children are spread evenly, because bbolt requires at least two per branch page.
+    /// Plans the branch pages above `children`. The children are spread evenly, because bbolt requires at least two per
+    /// branch page.
     fn plan_branches(&mut self, bucket: usize, children: std::ops::Range<usize>) {
         let page_count = children.len().div_ceil(CHILDREN_MAX);
         for page in 0..page_count {
@@ -255,8 +257,8 @@ fn head_page(number: u64, kind: u16) -> Bytes {
     out.freeze()
 }
 
-/// Returns meta page `number`. The page number also serves as the page's transaction ID, and readers use the meta page with the higher
-/// ID.
+/// Returns meta page `number`. The page number also serves as the page's transaction ID, and readers use the meta page
+/// with the higher ID.
 fn meta_page(number: u64, page_count: u64) -> Bytes {
     let mut out = BytesMut::with_capacity(PAGE_BYTES);
     put_header(&mut out, number, META, 0, 0);
@@ -264,7 +266,8 @@ fn meta_page(number: u64, page_count: u64) -> Bytes {
     out.put_u32_le(VERSION);
     out.put_u32_le(to_u32(PAGE_BYTES));
     out.put_u32_le(0);
-    // The fields are the root page, the root sequence counter, the freelist page, the page count and the transaction ID.
+    // The fields are the root page, the root sequence counter, the freelist page, the page count and the transaction
+    // ID.
     for field in [page_count - 1, 0, 2, page_count, number] {
         out.put_u64_le(field);
     }

@@ -16,8 +16,8 @@ pub struct Contents {
     pub revision: i64,
     pub registers: usize,
     pub key_hash: KeyHash,
-    /// True if the backup has nothing to restore. It then has neither data nor a revision from which the restored cluster would
-    /// continue.
+    /// True if the backup has nothing to restore. It then has neither data nor a revision from which the restored
+    /// cluster would continue.
     pub is_empty: bool,
     pub origin: Option<BackupOrigin>,
     checksum: u64,

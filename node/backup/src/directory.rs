@@ -1,5 +1,5 @@
-//! A directory of backup files whose names contain a timestamp. Several clusters may write to the same directory. Before a file is
-//! restored or removed, its recorded origin (the cluster that it came from) is therefore checked.
+//! A directory of backup files whose names contain a timestamp. Several clusters may write to the same directory.
+//! Before a file is restored or removed, its recorded origin (the cluster that it came from) is therefore checked.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,8 +47,8 @@ fn origin_of(path: &Path) -> Result<BackupOrigin> {
     }
 }
 
-/// Whether the backup `newer` could be a later state of the same data as the backup `older`. This can also be true if the cluster was
-/// restored between the two backups.
+/// Whether the backup `newer` could be a later state of the same data as the backup `older`. This can also be true if
+/// the cluster was restored between the two backups.
 fn may_descend(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     let is_restored = newer.incarnation > older.incarnation.max(1);
     let is_related = match older.dataset_id {
@@ -58,7 +58,8 @@ fn may_descend(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     is_related && (is_restored || newer.revision >= older.revision)
 }
 
-/// Whether both backups have the same cluster ID, incarnation and dataset ID, and `newer` is at the same or a later revision.
+/// Whether both backups have the same cluster ID, incarnation and dataset ID, and `newer` is at the same or a later
+/// revision.
 fn supersedes(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     let history = |origin: &BackupOrigin| (origin.cluster_id, origin.incarnation, origin.dataset_id);
     history(newer) == history(older) && newer.revision >= older.revision
@@ -92,8 +93,8 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
     Ok(newest.clone())
 }
 
-/// Reserves a file name for a new backup. If another backup has taken the name with the current timestamp, this waits for the next
-/// second.
+/// Reserves a file name for a new backup. If another backup has taken the name with the current timestamp, this waits
+/// for the next second.
 ///
 /// # Errors
 /// Fails if the directory is not writable.
@@ -107,8 +108,8 @@ pub async fn reserve_next(directory: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Removes the partial files of interrupted backups. A file counts as abandoned once it has been unmodified for twice [`PIECE_WITHIN`],
-/// because a running backup either writes within that timeout or fails.
+/// Removes the partial files of interrupted backups. A file counts as abandoned once it has been unmodified for twice
+/// [`PIECE_WITHIN`], because a running backup either writes within that timeout or fails.
 ///
 /// # Errors
 /// Fails if the directory cannot be read or changed.
@@ -126,11 +127,12 @@ pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Re
     Ok(())
 }
 
-/// Keeps the newest `keep` backups that have the same cluster ID, incarnation and dataset ID as `saved`, and removes the older ones.
+/// Keeps the newest `keep` backups that have the same cluster ID, incarnation and dataset ID as `saved`, and removes
+/// the older ones.
 ///
 /// # Errors
-/// Fails if a file cannot be removed. Also fails if a backup holds the same or an earlier revision of this data, but its file name has
-/// a later timestamp than that of `saved`.
+/// Fails if a file cannot be removed. Also fails if a backup holds the same or an earlier revision of this data, but
+/// its file name has a later timestamp than that of `saved`.
 pub fn prune(directory: &Path, saved: &Path, keep: usize, mut report: impl FnMut(String)) -> Result<()> {
     let (mut newer, mut count) = (origin_of(saved)?, 1);
     if !newer.warnings.is_empty() {

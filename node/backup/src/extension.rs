@@ -1,4 +1,5 @@
-//! The bbolt bucket `quorate`, which holds the backup data that etcd's format cannot represent. etcd ignores this bucket.
+//! The bbolt bucket `quorate`, which holds the backup data that etcd's format cannot represent. etcd ignores this
+//! bucket.
 
 use std::collections::BTreeMap;
 
@@ -38,11 +39,12 @@ pub struct BackupOrigin {
     /// Warnings about data that may be missing from the backup.
     #[prost(string, repeated, tag = "8")]
     pub warnings: Vec<String>,
-    /// The time at which a running member took the backup, in Unix microseconds. It is 0 if the backup was not taken by a running
-    /// member, or was taken before release 0.4.
+    /// The time at which a running member took the backup, in Unix microseconds. It is 0 if the backup was not taken by
+    /// a running member, or was taken before release 0.4.
     #[prost(uint64, tag = "9")]
     pub time_us: u64,
-    /// The peer URLs of each member, separated by commas. They are recorded from release 0.6, if a running member takes the backup.
+    /// The peer URLs of each member, separated by commas. They are recorded from release 0.6, if a running member takes
+    /// the backup.
     #[prost(string, repeated, tag = "10")]
     pub members: Vec<String>,
 }

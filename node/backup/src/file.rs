@@ -38,7 +38,8 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// Converts the error for a file that was written with a checksum, such as a download. If that file has none, it is truncated.
+    /// Converts the error for a file that was written with a checksum, such as a download. If that file has none, it is
+    /// truncated.
     #[must_use]
     pub fn of_transfer(self) -> BackupError {
         if matches!(self, BackupError::NoChecksum) { BackupError::Changed } else { self }
@@ -60,8 +61,8 @@ pub struct SavedVersion {
 }
 
 impl SavedVersion {
-    /// Whether this is the empty record that `etcdutl snapshot restore --bump-revision` stores to raise the revision. It belongs to no
-    /// key, and etcd never removes it.
+    /// Whether this is the empty record that `etcdutl snapshot restore --bump-revision` stores to raise the revision.
+    /// It belongs to no key, and etcd never removes it.
     fn is_revision_bump(&self) -> bool {
         self.key.is_empty() && self.value.is_empty() && self.version == 0
     }
@@ -170,7 +171,8 @@ impl Living<'_> {
 }
 
 impl BackupFile {
-    /// Opens a backup, which may be compressed with gzip or in a ZIP archive. Unless `skip_checksum` is set, this reads the whole file to verify its checksum.
+    /// Opens a backup, which may be compressed with gzip or in a ZIP archive. Unless `skip_checksum` is set, this reads
+    /// the whole file to verify its checksum.
     ///
     /// # Errors
     /// Fails if the file cannot be read, is not a backup, is damaged, or was written by a newer release.
@@ -187,8 +189,8 @@ impl BackupFile {
         BackupFile::read(Box::new(file), bytes, skip_checksum)
     }
 
-    /// Opens a backup and passes it to `read`, while another thread verifies the checksum. A wrong checksum discards the result of
-    /// `read`, which must therefore have no other effect.
+    /// Opens a backup and passes it to `read`, while another thread verifies the checksum. A wrong checksum discards
+    /// the result of `read`, which must therefore have no other effect.
     ///
     /// # Errors
     /// See [`BackupFile::open`].
@@ -199,7 +201,8 @@ impl BackupFile {
         BackupFile::read_while_verifying(path, read, |error| error)
     }
 
-    /// Like [`BackupFile::read_verified`], for a file that was written with a checksum. See [`BackupError::of_transfer`].
+    /// Like [`BackupFile::read_verified`], for a file that was written with a checksum. See
+    /// [`BackupError::of_transfer`].
     ///
     /// # Errors
     /// See [`BackupFile::open`].
@@ -226,7 +229,8 @@ impl BackupFile {
         })
     }
 
-    /// Returns a label for this backup that contains `name` and, if the file records it, the time at which the backup was taken.
+    /// Returns a label for this backup that contains `name` and, if the file records it, the time at which the backup
+    /// was taken.
     pub fn label(&self, name: String) -> SourceLabel {
         SourceLabel { name, time_us: self.extension.origin.as_ref().map_or(0, |origin| origin.time_us) }
     }
@@ -259,8 +263,9 @@ impl BackupFile {
             leases.insert(lease.id, lease.ttl);
         }
         let (mut extension, mut omitted) = (BackupExtension::default(), Vec::new());
-        // etcd keeps the `quorate` bucket of a restored backup but never updates it, so the bucket is valid only until etcd has run on
-        // the database. etcdutl fills the `members` bucket, and only etcd itself records a version in the `cluster` bucket.
+        // etcd keeps the `quorate` bucket of a restored backup but never updates it, so the bucket is valid only until
+        // etcd has run on the database. etcdutl fills the `members` bucket, and only etcd itself records a version in
+        // the `cluster` bucket.
         let has_members = !pages.entries_of("members")?.is_empty();
         if !has_members || pages.entries_of("cluster")?.is_empty() {
             for TreeEntry { page, key, value, .. } in pages.entries_of(extension::BUCKET)? {
@@ -274,8 +279,8 @@ impl BackupFile {
         Ok(BackupFile { pages, keys, compact_revision, leases, term, extension, auth, omitted })
     }
 
-    /// Returns a digest of everything that a restore takes from the file. It ignores the page layout and the membership, which differ
-    /// between the copies that etcdutl makes of one snapshot. Reads the whole file.
+    /// Returns a digest of everything that a restore takes from the file. It ignores the page layout and the
+    /// membership, which differ between the copies that etcdutl makes of one snapshot. Reads the whole file.
     ///
     /// # Errors
     /// Fails if the file is damaged or cannot be read.
@@ -312,8 +317,8 @@ impl BackupFile {
         &self.leases
     }
 
-    /// The revision of the last compaction that was started, or 0. If that compaction had not finished, the file may still contain key
-    /// versions older than this revision.
+    /// The revision of the last compaction that was started, or 0. If that compaction had not finished, the file may
+    /// still contain key versions older than this revision.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
     }
@@ -364,7 +369,8 @@ impl BackupFile {
         })
     }
 
-    /// Finds the keys that exist at the latest revision. Reads the file once and keeps the keys, but not the values, in memory.
+    /// Finds the keys that exist at the latest revision. Reads the file once and keeps the keys, but not the values, in
+    /// memory.
     ///
     /// # Errors
     /// Fails if the file is damaged or cannot be read.

@@ -1,5 +1,5 @@
-//! A hash of the current keys that stays the same across a backup and restore. The state machine's own hash cannot be used for this
-//! comparison, because it also covers older key versions.
+//! A hash of the current keys that stays the same across a backup and restore. The state machine's own hash cannot be
+//! used for this comparison, because it also covers older key versions.
 
 use std::fmt;
 
@@ -8,17 +8,18 @@ use ring::digest::{Context, SHA256};
 
 use crate::file::{BackupError, Living};
 
-/// An order-independent hash of all keys with their values, leases, revisions and versions. Backup manifests store it, so the algorithm
-/// must not change.
+/// An order-independent hash of all keys with their values, leases, revisions and versions. Backup manifests store it,
+/// so the algorithm must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KeyHash(u128);
 
 impl KeyHash {
-    /// If a `Snapshot` request has this header, the response returns the member's key hash in the same header. The name lacks the
-    /// `quorate-` prefix, because older members reject unknown headers with that prefix.
+    /// If a `Snapshot` request has this header, the response returns the member's key hash in the same header. The name
+    /// lacks the `quorate-` prefix, because older members reject unknown headers with that prefix.
     pub const HEADER: &str = "snapshot-key-hash";
 
-    /// Hashes the current keys of `view`. After each key, calls `hashed` with the combined size of the key and its value.
+    /// Hashes the current keys of `view`. After each key, calls `hashed` with the combined size of the key and its
+    /// value.
     pub fn of(view: &View, mut hashed: impl FnMut(usize)) -> KeyHash {
         let keys = view.image(0).keys;
         keys.iter().fold(KeyHash::default(), |hash, kv| {

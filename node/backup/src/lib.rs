@@ -25,8 +25,8 @@ pub use partial::write;
 pub use records::{Backup, STORAGE_VERSION, stored};
 pub use users::{permission_from_wire, permission_to_wire};
 
-/// The fuzzing entry point. If the file is accepted and restored, it must be possible to checkpoint the resulting state and to load
-/// that checkpoint again.
+/// The fuzzing entry point. If the file is accepted and restored, it must be possible to checkpoint the resulting state
+/// and to load that checkpoint again.
 ///
 /// # Panics
 /// Panics if the restored state cannot be reloaded.

@@ -10,8 +10,8 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use crate::bolt::{BRANCH, BUCKET_BYTES, ELEMENT_BYTES, IS_BUCKET, LEAF, MetaPage, PAGE_HEADER_BYTES};
 use crate::file::BackupError;
 
-/// The size of a bbolt database is a multiple of this value. A file that is 32 bytes longer than such a multiple therefore ends with a
-/// checksum.
+/// The size of a bbolt database is a multiple of this value. A file that is 32 bytes longer than such a multiple
+/// therefore ends with a checksum.
 const SECTOR_BYTES: u64 = 512;
 /// The accepted page sizes. bbolt uses the memory page size of the machine that wrote the file.
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 1024..=16 << 20;
@@ -125,8 +125,8 @@ fn root_of(page: u64, mut bucket: Bytes) -> Result<Root, BackupError> {
     Ok(if root == 0 { Root::Inline(bucket) } else { Root::Page(root) })
 }
 
-/// Returns the newer of the valid meta pages. The second meta page is at an offset equal to the page size, which is read from the first
-/// meta page. If the first meta page is damaged, every possible page size is tried.
+/// Returns the newer of the valid meta pages. The second meta page is at an offset equal to the page size, which is
+/// read from the first meta page. If the first meta page is damaged, every possible page size is tried.
 fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
     let at = |position: u64| {
         let mut page = [0; 256];

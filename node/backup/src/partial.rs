@@ -12,17 +12,18 @@ use crate::contents::Contents;
 use crate::file::BackupFile;
 use crate::records::Backup;
 
-/// A backup fails if it waits longer than this timeout for the next chunk. A partial file that has not been written to for longer than
-/// this has therefore been abandoned.
+/// A backup fails if it waits longer than this timeout for the next chunk. A partial file that has not been written to
+/// for longer than this has therefore been abandoned.
 pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
 /// The suffix of a backup file that is still being written.
 pub(crate) const UNFINISHED: &str = ".part";
 const WRITE_BYTES: usize = 1 << 20;
-/// The number of bytes written between flushes. Periodic flushes avoid one large flush at the end, which would stall the write-ahead
-/// log of a member on the same disk.
+/// The number of bytes written between flushes. Periodic flushes avoid one large flush at the end, which would stall
+/// the write-ahead log of a member on the same disk.
 const FLUSH_BYTES: usize = 512 << 10;
 
-/// Writes a backup that this process generated to `path`. An existing file is replaced only after the new file is complete.
+/// Writes a backup that this process generated to `path`. An existing file is replaced only after the new file is
+/// complete.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
@@ -49,8 +50,8 @@ pub(crate) fn reserve(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Verifies the partial file and renames it to `path`. `written` is the result of writing the file, and holds the source member's key
-/// hash if the member sent one. If writing or verification failed, the partial file is removed.
+/// Verifies the partial file and renames it to `path`. `written` is the result of writing the file, and holds the
+/// source member's key hash if the member sent one. If writing or verification failed, the partial file is removed.
 pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents> {
     let unfinished = partial(path);
     let contents = written.and_then(|source_hash| {
@@ -83,7 +84,8 @@ pub struct PartialFile {
 }
 
 impl PartialFile {
-    /// Creates the partial file for `path`. Only the file's owner can read the file, because it holds every key and value.
+    /// Creates the partial file for `path`. Only the file's owner can read the file, because it holds every key and
+    /// value.
     pub fn create(path: &Path) -> io::Result<PartialFile> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(partial(path))?;
         Ok(PartialFile { file, unflushed: 0 })

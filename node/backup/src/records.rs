@@ -87,8 +87,8 @@ fn meta(view: &View) -> Few {
     let mut entries = vec![("consistent_index", view.applied_index().to_be_bytes().to_vec())];
     if compacted > 0 {
         let compacted = revision_key(compacted, 0, false).to_vec();
-        // An unfinished compaction is recorded as scheduled but not as finished, so that the program that restores the file completes
-        // it.
+        // An unfinished compaction is recorded as scheduled but not as finished, so that the program that restores the
+        // file completes it.
         if !view.compaction_pending() {
             entries.push((COMPACTED, compacted.clone()));
         }
@@ -173,8 +173,8 @@ pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// Returns the integer fields of the [`stored`] message with their protobuf field numbers. The writer encodes these fields directly,
-/// because building the message would copy the key and the value.
+/// Returns the integer fields of the [`stored`] message with their protobuf field numbers. The writer encodes these
+/// fields directly, because building the message would copy the key and the value.
 fn integer_fields(version: &KeyValue) -> [(u32, i64); 4] {
     let mod_revision = if version.is_tombstone() { 0 } else { version.mod_revision() };
     [(2, version.create_revision()), (3, mod_revision), (4, version.version()), (6, version.lease())]

@@ -1,4 +1,5 @@
-//! Tests that a backup can be written and read back unchanged, and that the reader rejects damaged files without hanging.
+//! Tests that a backup can be written and read back unchanged, and that the reader rejects damaged files without
+//! hanging.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::io::Write;

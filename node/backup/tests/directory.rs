@@ -63,7 +63,8 @@ fn pruning_counts_and_removes_only_earlier_backups_of_the_same_cluster_incarnati
         (&[(OWN, 2), (OWN, 3), (RECREATED, 3), (OWN, 4)], 2, &[2, 3, 4]),
         (&[(OWN, 2), (RESTORED, 3), (RESTORED, 4)], 1, &[1, 3]),
         (&[((2, 1, 7), 2), ((1, 2, 7), 2), (UNIDENTIFIED, 2), (NO_ORIGIN, 2), (OWN, 3)], 1, &[1, 2, 3, 4, 5]),
-        // The revision decreased after the first backup. That backup is kept, because it has writes that the later backups lack.
+        // The revision decreased after the first backup. That backup is kept, because it has writes that the later
+        // backups lack.
         (&[(OWN, 5), (OWN, 2), (OWN, 6)], 1, &[1, 3]),
         (&[(NO_ORIGIN, 5), (NO_ORIGIN, 2), (NO_ORIGIN, 3)], 1, &[1, 3]),
     ] {

@@ -33,9 +33,9 @@ pub const RESERVE_FILE_BYTES: u64 = 512 << 10;
 /// The part of the reserve file that a checkpoint may not use.
 const SMALL_FILES_BYTES: u64 = 64 << 10;
 
-/// Creates the data directory, and makes the member's files accessible only to the user that runs the member. This includes files
-/// written by earlier releases. If the directory also contains unrelated files, the permissions of those files and of the directory are
-/// left unchanged.
+/// Creates the data directory, and makes the member's files accessible only to the user that runs the member. This
+/// includes files written by earlier releases. If the directory also contains unrelated files, the permissions of those
+/// files and of the directory are left unchanged.
 pub fn keep_private(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir)?;
     let mut is_shared = false;
@@ -119,8 +119,8 @@ pub fn reserve_space(data_dir: &Path) {
     }
 }
 
-/// Atomically and durably replaces a file. If the volume is full, this deletes the reserve file to free space and tries again. Peer
-/// identities and the reason for halting the member must be recorded even on a full volume.
+/// Atomically and durably replaces a file. If the volume is full, this deletes the reserve file to free space and tries
+/// again. Peer identities and the reason for halting the member must be recorded even on a full volume.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written = write_at_once(path, bytes);
     let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
@@ -143,8 +143,8 @@ fn write_at_once(path: &Path, bytes: &[u8]) -> io::Result<()> {
     rename_durably(&temporary, path)
 }
 
-/// Formats the text and its checksum as one line, so that a flipped bit cannot change a digit undetected. Readers accept only this
-/// exact form.
+/// Formats the text and its checksum as one line, so that a flipped bit cannot change a digit undetected. Readers
+/// accept only this exact form.
 pub fn checked_line(text: &str) -> String {
     format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }

@@ -1,8 +1,10 @@
-//! Recognizes a directory that `etcdutl snapshot restore` has written, and distinguishes it from one in which etcd has run.
+//! Recognizes a directory that `etcdutl snapshot restore` has written, and distinguishes it from one in which etcd has
+//! run.
 //!
-//! The database of a directory in which etcd has run can lack acknowledged writes that are only in etcd's log, so it must not be taken
-//! for a snapshot. The two differ in that log: etcdutl writes one configuration entry for each member, all in term 1, and then records a
-//! Raft snapshot at the last of them. etcd appends to the log before it acknowledges anything.
+//! The database of a directory in which etcd has run can lack acknowledged writes that are only in etcd's log, so it
+//! must not be taken for a snapshot. The two differ in that log: etcdutl writes one configuration entry for each
+//! member, all in term 1, and then records a Raft snapshot at the last of them. etcd appends to the log before it
+//! acknowledges anything.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -40,7 +42,8 @@ pub enum EtcdFiles {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EtcdutlOutput {
     pub database: PathBuf,
-    /// The peer URLs of each member of etcdutl's `--initial-cluster`, by name. `None` if etcdutl was run without member flags.
+    /// The peer URLs of each member of etcdutl's `--initial-cluster`, by name. `None` if etcdutl was run without member
+    /// flags.
     pub members: Option<BTreeMap<String, Vec<String>>>,
 }
 

@@ -48,7 +48,8 @@ impl HaltRecord {
     }
 }
 
-/// Returns the IDs that a joining member must not take, because the cluster has said that they ran on another directory.
+/// Returns the IDs that a joining member must not take, because the cluster has said that they ran on another
+/// directory.
 pub fn lost_ids(data_dir: &Path) -> Result<BTreeSet<MemberId>> {
     Ok(read_text(&data_dir.join(LOST_IDS))?.unwrap_or_default().lines().filter_map(parse_id).collect())
 }

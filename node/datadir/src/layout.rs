@@ -41,8 +41,8 @@ pub fn has_log(data_dir: &Path) -> io::Result<bool> {
     data_dir.join(LOG).join(quorate_log::META_NAME).try_exists()
 }
 
-/// Prevents etcd from using this directory. etcd does not recognize a member's files, so it would start an empty store beside them
-/// if an installer replaced the program.
+/// Prevents etcd from using this directory. etcd does not recognize a member's files, so it would start an empty store
+/// beside them if an installer replaced the program.
 pub fn exclude_etcd(data_dir: &Path) {
     let text =
         "This directory belongs to a Quorate member. This file prevents etcd from starting an empty store in it.\n";

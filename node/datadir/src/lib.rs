@@ -1,6 +1,7 @@
 //! The files of a member's data directory, other than the write-ahead log and the registers.
 //!
-//! The running member reads and writes these files. The backup commands read a stopped member's files through [`survivor`].
+//! The running member reads and writes these files. The backup commands read a stopped member's files through
+//! [`survivor`].
 
 pub mod checkpoints;
 pub mod durable_file;

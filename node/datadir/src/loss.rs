@@ -26,7 +26,8 @@ impl DataLoss {
         if is_set { DataLoss::Accept } else { DataLoss::Refuse }
     }
 
-    /// Checks that the policy permits `loss`. A torn last write is always permitted, because any power loss can cause a torn write.
+    /// Checks that the policy permits `loss`. A torn last write is always permitted, because any power loss can cause a
+    /// torn write.
     pub(crate) fn permit(self, loss: &Loss, revision: i64) -> Result<()> {
         ensure!(
             self == DataLoss::Accept || loss.may_be_torn_write,
@@ -42,8 +43,8 @@ pub struct Loss {
     pub first_index: Index,
     /// The index of the last lost entry, or `None` if the damage makes it unknown.
     pub last_index: Option<Index>,
-    /// The keys and key ranges that the lost entries write or delete, as far as those entries are still readable. Non-ASCII bytes are
-    /// escaped.
+    /// The keys and key ranges that the lost entries write or delete, as far as those entries are still readable.
+    /// Non-ASCII bytes are escaped.
     pub keys: BTreeSet<String>,
     readable_entries: u64,
     places: String,
@@ -87,8 +88,8 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    /// Returns the writes that are lost if recovery stops at log index `recovered`. An unreadable checkpoint can cause a loss even if
-    /// the log is intact, because a snapshot from the leader can be ahead of the log.
+    /// Returns the writes that are lost if recovery stops at log index `recovered`. An unreadable checkpoint can cause
+    /// a loss even if the log is intact, because a snapshot from the leader can be ahead of the log.
     pub(crate) fn loss(&self, recovered: Index, in_log: Option<LogLoss>) -> Option<Loss> {
         let is_checkpoint_lost = self.checkpoint_index > recovered;
         let in_checkpoint = || LogLoss {

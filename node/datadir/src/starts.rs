@@ -1,8 +1,8 @@
 //! A file that records every start of the member process on a data directory.
 //!
-//! The write-ahead log records only the last [`LINEAGE_MAX`] process starts. Before the log drops a start, all recorded starts are
-//! copied to this file. The member can therefore still prove its identity to a peer that last saw it long ago. Each line describes one
-//! start with its generation (a start counter), its random nonce and a checksum.
+//! The write-ahead log records only the last [`LINEAGE_MAX`] process starts. Before the log drops a start, all recorded
+//! starts are copied to this file. The member can therefore still prove its identity to a peer that last saw it long
+//! ago. Each line describes one start with its generation (a start counter), its random nonce and a checksum.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -13,7 +13,8 @@ use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 use crate::durable_file::{checked_line, write_durably};
 use crate::layout;
 
-/// Returns the nonces of earlier process starts, keyed by generation. Rewrites the file once every [`LINEAGE_MAX`] starts.
+/// Returns the nonces of earlier process starts, keyed by generation. Rewrites the file once every [`LINEAGE_MAX`]
+/// starts.
 pub fn load_and_extend(data_dir: &Path, lineage: &Lineage) -> io::Result<BTreeMap<u64, u64>> {
     let file = data_dir.join(layout::STARTS);
     let bytes = match std::fs::read(&file) {

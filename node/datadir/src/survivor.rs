@@ -47,7 +47,8 @@ impl Survivor {
     /// Reads the data directory, and ignores damage that causes no data loss.
     ///
     /// # Errors
-    /// Fails if the member is running, its data is missing or from a newer release, or damage causes a loss that `policy` refuses.
+    /// Fails if the member is running, its data is missing or from a newer release, or damage causes a loss that
+    /// `policy` refuses.
     pub fn read_with(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
         Survivor::read_files(data_dir, policy).with_context(|| format!("data directory {}", data_dir.display()))
     }
@@ -139,8 +140,8 @@ impl Survivor {
             "member_id": format!("{:x}", self.owner.member_id),
             "name": name(&MemberId(self.owner.member_id)),
             "cluster_version": view.cluster_version().to_string(),
-            // Report the incarnation recorded as the log's owner, not that of the recovered state. A restore command near the end of
-            // the log may never have been committed.
+            // Report the incarnation recorded as the log's owner, not that of the recovered state. A restore command
+            // near the end of the log may never have been committed.
             "incarnation": self.owner.incarnation,
             "last_term": last_term,
             "last_index": last_index,
@@ -170,8 +171,8 @@ fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, 
     })
 }
 
-/// Reads the log of a running member, and applies the entries that follow the state `applied`. A concurrent append can make the read
-/// fail. It cannot produce a wrong result, because every batch has a checksum.
+/// Reads the log of a running member, and applies the entries that follow the state `applied`. A concurrent append can
+/// make the read fail. It cannot produce a wrong result, because every batch has a checksum.
 pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
     let machine = applied.to_machine();
     let read = salvage_log(&mut RealDisk::read_only(&data_dir.join(LOG))?, position(&machine))?;

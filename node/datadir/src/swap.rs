@@ -1,4 +1,5 @@
-//! Replaces the contents of a data directory atomically. The directory itself may be a mount point, so it cannot be renamed.
+//! Replaces the contents of a data directory atomically. The directory itself may be a mount point, so it cannot be
+//! renamed.
 //!
 //! The name of the staging directory records the progress, and every start resumes from it:
 //!
@@ -26,8 +27,8 @@ pub fn is_interrupted(data_dir: &Path) -> bool {
     data_dir.join(READY).exists() || data_dir.join(MOVING).exists()
 }
 
-/// Calls `write` to fill an empty staging directory, and then replaces the contents of `data_dir` with the staged files. If `write`
-/// fails, nothing changes.
+/// Calls `write` to fill an empty staging directory, and then replaces the contents of `data_dir` with the staged
+/// files. If `write` fails, nothing changes.
 pub fn replace(data_dir: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let staging = data_dir.join(INCOMPLETE);
     fs::create_dir(&staging).with_context(|| format!("cannot create {}", staging.display()))?;

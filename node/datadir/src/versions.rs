@@ -7,9 +7,9 @@ use quorate_state::ClusterVersion;
 
 use crate::durable_file::{checked_line, write_durably};
 
-/// The file that stores the last applied cluster version, so that an older binary can detect an unsupported version at startup. The log
-/// also records the version, but that is too late. By the time the binary reached that log entry, it would have responded to peers, and
-/// they would rely on this member.
+/// The file that stores the last applied cluster version, so that an older binary can detect an unsupported version at
+/// startup. The log also records the version, but that is too late. By the time the binary reached that log entry, it
+/// would have responded to peers, and they would rely on this member.
 const FILE: &str = super::layout::CLUSTER_VERSION;
 
 /// Stores the cluster version. It is durable when this function returns.

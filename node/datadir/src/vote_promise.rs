@@ -1,8 +1,9 @@
-//! Persists how long this member must refuse to vote after a restart. After hearing from its leader, a member does not vote for one
-//! election timeout, and lease reads rely on that guarantee.
+//! Persists how long this member must refuse to vote after a restart. After hearing from its leader, a member does not
+//! vote for one election timeout, and lease reads rely on that guarantee.
 //!
-//! Restarting with a shorter election timeout must not shorten a period of refusing votes that has already begun. A small file
-//! therefore stores the longest election timeout that may still apply. The stored value is lowered only after that timeout has elapsed.
+//! Restarting with a shorter election timeout must not shorten a period of refusing votes that has already begun. A
+//! small file therefore stores the longest election timeout that may still apply. The stored value is lowered only
+//! after that timeout has elapsed.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -19,8 +20,8 @@ pub struct VotePromise {
 }
 
 impl VotePromise {
-    /// Durably records the current election timeout if it exceeds the stored timeout. Must be called before the member sends any Raft
-    /// message.
+    /// Durably records the current election timeout if it exceeds the stored timeout. Must be called before the member
+    /// sends any Raft message.
     pub fn begin(file: PathBuf, own_us: u64) -> Result<VotePromise> {
         let kept_us = match std::fs::read(&file) {
             Ok(bytes) => parse(&bytes).with_context(|| {
@@ -46,8 +47,8 @@ impl VotePromise {
         self.longest_us
     }
 
-    /// Lowers the stored timeout to the current election timeout. Call this only after the member has refused votes for the whole
-    /// stored timeout.
+    /// Lowers the stored timeout to the current election timeout. Call this only after the member has refused votes for
+    /// the whole stored timeout.
     pub fn lower(&self) -> Result<()> {
         if self.longest_us > self.own_us { self.write(self.own_us) } else { Ok(()) }
     }
@@ -57,7 +58,8 @@ impl VotePromise {
     }
 }
 
-/// Formats the timeout with a checksum, so that a flipped bit cannot shorten the period in which the member refuses to vote.
+/// Formats the timeout with a checksum, so that a flipped bit cannot shorten the period in which the member refuses to
+/// vote.
 fn line(us: u64) -> String {
     checked_line(&us.to_string())
 }

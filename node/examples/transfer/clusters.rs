@@ -51,7 +51,8 @@ impl Cluster {
     fn run(&mut self, at: usize) -> Result<()> {
         let initial = initial_cluster(&self.members);
         self.members[at].set_flags(&initial, None::<&str>);
-        // Put the member in its own process group, so that Ctrl-C reaches only this program. This program then stops the members.
+        // Put the member in its own process group, so that Ctrl-C reaches only this program. This program then stops
+        // the members.
         self.members[at].spawn(|command| command.process_group(0))
     }
 
@@ -70,7 +71,8 @@ impl Cluster {
         }
     }
 
-    /// Configures this cluster with the endpoints of all transaction participants, using one cluster setting per participant.
+    /// Configures this cluster with the endpoints of all transaction participants, using one cluster setting per
+    /// participant.
     pub async fn introduce(&self, participants: &[(&str, String)]) -> Result<()> {
         let settings = participants.iter().map(|(name, urls)| (format!("participant/{name}"), urls.clone())).collect();
         let request = ConfigureRequest { settings };
@@ -88,7 +90,8 @@ impl Cluster {
             .with_context(|| format!("no leader yet: the members' logs are in {}", self.dir.display()))?
     }
 
-    /// Kills the leader with SIGKILL, and restarts it once another member leads. Returns the names of the old and the new leader.
+    /// Kills the leader with SIGKILL, and restarts it once another member leads. Returns the names of the old and the
+    /// new leader.
     pub async fn kill_leader(&mut self) -> Result<(String, String)> {
         let victim = self.leader().await;
         self.members[victim].kill();

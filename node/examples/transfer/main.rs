@@ -4,8 +4,9 @@
 //! cargo xtask up --example transfer --seconds 60
 //! ```
 //!
-//! Each transfer is one transaction across both clusters (see `money`). The total is also read in a transaction, so it never includes a
-//! partial transfer. Both are ordinary clusters, and each learns the other's endpoints from a cluster setting (see `clusters`).
+//! Each transfer is one transaction across both clusters (see `money`). The total is also read in a transaction, so it
+//! never includes a partial transfer. Both are ordinary clusters, and each learns the other's endpoints from a cluster
+//! setting (see `clusters`).
 
 mod clusters;
 mod money;
@@ -29,9 +30,10 @@ const END_LIMIT: Duration = Duration::from_secs(60);
 
 /// Moves money between two clusters while their leaders are killed, and shows that the total never changes.
 ///
-/// Starts two clusters of three members each on this machine. Clients transfer money between accounts in the two clusters. Each transfer is
-/// one transaction, which commits in both clusters or in neither. Every second, another transaction reads all accounts and the total is
-/// printed. The run ends after --seconds or on Ctrl-C. The last line and the exit code show whether the total is unchanged.
+/// Starts two clusters of three members each on this machine. Clients transfer money between accounts in the two
+/// clusters. Each transfer is one transaction, which commits in both clusters or in neither. Every second, another
+/// transaction reads all accounts and the total is printed. The run ends after --seconds or on Ctrl-C. The last line
+/// and the exit code show whether the total is unchanged.
 #[derive(Parser, Debug)]
 #[command(
     after_help = "While it runs, try in another shell:\n  etcdctl --endpoints 127.0.0.1:21001 get --prefix account/\n  quorate-tx \

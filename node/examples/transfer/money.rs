@@ -59,8 +59,8 @@ impl Bank {
         Ok(FIRST_BALANCE * i64::try_from(2 * ACCOUNTS)?)
     }
 
-    /// Reads a balance outside a transaction. This is safe, because the transfer compares the balance again and so detects any later
-    /// change.
+    /// Reads a balance outside a transaction. This is safe, because the transfer compares the balance again and so
+    /// detects any later change.
     async fn read(&self, cluster: usize, key: &str) -> Result<i64> {
         balance(&self.clusters[cluster].get(key).await?.with_context(|| format!("there is no {key}"))?)
     }

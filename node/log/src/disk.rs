@@ -1,7 +1,7 @@
 //! The file system operations that the log uses.
 //!
-//! The log uses only this trait, so the same code runs on a real directory ([`crate::real`]) and on a simulated disk with
-//! injected faults (the module `faulty`). Paths are file names within one directory.
+//! The log uses only this trait, so the same code runs on a real directory ([`crate::real`]) and on a simulated disk
+//! with injected faults (the module `faulty`). Paths are file names within one directory.
 
 use std::fmt;
 use std::io;
@@ -13,16 +13,16 @@ pub struct FileId(pub u32);
 /// One directory that holds one log.
 ///
 /// # Durability
-/// File contents are durable after [`Disk::datasync`]. File creations, renames and removals are durable after [`Disk::sync_dir`]. If
-/// either call fails, the caller must not acknowledge any further write. The kernel marks pages clean after a failed flush, so a
-/// successful retry does not prove that the data is durable.
+/// File contents are durable after [`Disk::datasync`]. File creations, renames and removals are durable after
+/// [`Disk::sync_dir`]. If either call fails, the caller must not acknowledge any further write. The kernel marks pages
+/// clean after a failed flush, so a successful retry does not prove that the data is durable.
 pub trait Disk: fmt::Debug {
     /// Names of all files, sorted.
     fn list(&mut self) -> io::Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&mut self, name: &str) -> io::Result<FileId>;
-    /// Creates a new file and fills it with `len_bytes` zeros, so that later writes to the file do not change file system metadata.
-    /// Does not flush.
+    /// Creates a new file and fills it with `len_bytes` zeros, so that later writes to the file do not change file
+    /// system metadata. Does not flush.
     fn create(&mut self, name: &str, len_bytes: u64) -> io::Result<FileId>;
     /// Writes zeros over a range, extending the file when needed.
     fn zero_fill(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<()>;
@@ -34,15 +34,15 @@ pub trait Disk: fmt::Debug {
     fn write_at(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes all bytes of the file durable.
     fn datasync(&mut self, file: FileId) -> io::Result<()>;
-    /// Flushes the file and evicts its cached pages, so that the next read comes from the device. The page cache can differ from
-    /// the device after a killed process or a failed flush.
+    /// Flushes the file and evicts its cached pages, so that the next read comes from the device. The page cache can
+    /// differ from the device after a killed process or a failed flush.
     fn sync_and_forget(&mut self, file: FileId) -> io::Result<()>;
     fn close(&mut self, file: FileId);
     /// Renames `from` to `to`, atomically replacing any existing file named `to`.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&mut self, name: &str) -> io::Result<()>;
-    /// Whether the path of the directory still leads to a file called `name`. If `file` is given, it must be that open file. Only a
-    /// real directory can be changed by another process.
+    /// Whether the path of the directory still leads to a file called `name`. If `file` is given, it must be that open
+    /// file. Only a real directory can be changed by another process.
     fn is_in_place(&mut self, _name: &str, _file: Option<FileId>) -> io::Result<bool> {
         Ok(true)
     }

@@ -15,8 +15,8 @@ pub enum ErrorVerdict {
     Halt,
 }
 
-/// Whether the error is resource exhaustion: disk space, a disk quota, the file size limit or the open file limit. The disk is
-/// healthy, so a later retry may succeed.
+/// Whether the error is resource exhaustion: disk space, a disk quota, the file size limit or the open file limit. The
+/// disk is healthy, so a later retry may succeed.
 pub fn is_shortage(error: &io::Error) -> bool {
     let of_open_files = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge)
@@ -33,13 +33,14 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// The identity of the member that owns a data directory. It is recorded in every log segment, in every batch, and in both slots of the
-/// meta file.
+/// The identity of the member that owns a data directory. It is recorded in every log segment, in every batch, and in
+/// both slots of the meta file.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct DirectoryOwner {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// The incarnation number of the cluster that this log belongs to. It increases only with a restore or a forced recovery.
+    /// The incarnation number of the cluster that this log belongs to. It increases only with a restore or a forced
+    /// recovery.
     pub incarnation: u64,
 }
 
@@ -96,7 +97,8 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// Whether the error came from a read operation. In that case nothing was written, and the data on disk may be intact.
+    /// Whether the error came from a read operation. In that case nothing was written, and the data on disk may be
+    /// intact.
     pub fn is_of_reading(&self) -> bool {
         matches!(self, LogError::Io { operation: "listing" | "opening" | "measuring" | "reading", .. })
     }

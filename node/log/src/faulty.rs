@@ -1,7 +1,7 @@
 //! A simulated disk with fault injection.
 //!
-//! All random choices come from a seed. The disk is single-threaded. Clones of a handle share one disk, so a test can keep a handle
-//! while the log owns another. The disk simulates these faults:
+//! All random choices come from a seed. The disk is single-threaded. Clones of a handle share one disk, so a test can
+//! keep a handle while the log owns another. The disk simulates these faults:
 //!
 //! - process crashes, which the page cache survives;
 //! - power loss, after which any subset of unsynced sectors and directory entries survives, and sectors may be torn;
@@ -259,8 +259,8 @@ impl FaultyDisk {
     pub fn op_count(&self) -> u64 {
         self.0.borrow().op_count
     }
-    /// Makes the simulated machine crash during disk operation number `op`. Operations are numbered from 1, starting when the disk was
-    /// created.
+    /// Makes the simulated machine crash during disk operation number `op`. Operations are numbered from 1, starting
+    /// when the disk was created.
     pub fn crash_at(&self, op: u64) {
         self.0.borrow_mut().crash_at = Some(op);
     }
@@ -268,7 +268,8 @@ impl FaultyDisk {
     pub fn fail_next_sync(&self) {
         self.0.borrow_mut().fail_next_sync = true;
     }
-    /// Makes one read fail after `reads` successful reads. Listing files, opening a file and getting its length also count as reads.
+    /// Makes one read fail after `reads` successful reads. Listing files, opening a file and getting its length also
+    /// count as reads.
     pub fn fail_read_after(&self, reads: u64) {
         self.0.borrow_mut().reads_until_failure = Some(reads);
     }
@@ -319,12 +320,13 @@ impl FaultyDisk {
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.borrow_mut().capacity_bytes = bytes;
     }
-    /// If `is_late` is set, a full disk reports free space and accepts writes, and only the flush fails. This simulates delayed
-    /// allocation or a quota.
+    /// If `is_late` is set, a full disk reports free space and accepts writes, and only the flush fails. This simulates
+    /// delayed allocation or a quota.
     pub fn refuse_late(&self, is_late: bool) {
         self.0.borrow_mut().refuses_late = is_late;
     }
-    /// Sets the errno that is returned when the disk is out of space. Tests use this to simulate a disk quota or a process limit.
+    /// Sets the errno that is returned when the disk is out of space. Tests use this to simulate a disk quota or a
+    /// process limit.
     pub fn name_shortage(&self, error: i32) {
         self.0.borrow_mut().shortage = Some(error);
     }
@@ -433,7 +435,8 @@ impl FaultyState {
         self.inodes.retain(|id, _| used.contains(id));
     }
 
-    /// Counts and records an operation. Returns `Err` if the machine is down, and `Ok(true)` if it crashes during this operation.
+    /// Counts and records an operation. Returns `Err` if the machine is down, and `Ok(true)` if it crashes during this
+    /// operation.
     fn begin(&mut self, op: impl FnOnce() -> Op) -> io::Result<bool> {
         if self.crashed {
             return Err(crashed_error());

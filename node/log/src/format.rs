@@ -1,6 +1,7 @@
 //! Encodes and decodes log segments, batches, records and the slots of the meta file. `FORMAT.md` describes the layout.
 //!
-//! This module does no I/O. Decoders validate all input; `recover` decides whether invalid data is a torn write or corruption.
+//! This module does no I/O. Decoders validate all input; `recover` decides whether invalid data is a torn write or
+//! corruption.
 
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_raft::types::{Entry, HardState, Index, Record, SnapshotMeta, Term};
@@ -11,8 +12,8 @@ use quorate_raft::wire::{
 use crate::error::DirectoryOwner;
 use crate::identity::{Boot, LINEAGE_MAX, Lineage};
 
-/// The alignment of batches and of the slots in the meta file. It equals the usual page size, so a torn write cannot damage an earlier
-/// block that is already durable.
+/// The alignment of batches and of the slots in the meta file. It equals the usual page size, so a torn write cannot
+/// damage an earlier block that is already durable.
 pub const BLOCK_BYTES: usize = 4096;
 /// Length of a batch header.
 pub const HEADER_BYTES: usize = 128;
@@ -21,8 +22,8 @@ pub const META_BYTES: usize = 2 * BLOCK_BYTES;
 /// The on-disk format version. Increase it for any change that an older reader would misread.
 pub const FORMAT_VERSION: u16 = 2;
 
-/// The upper bound on indexes, IDs and sequence numbers. Decoders reject larger values even if the checksum is valid, so that
-/// arithmetic on decoded values cannot overflow. No real log reaches this bound.
+/// The upper bound on indexes, IDs and sequence numbers. Decoders reject larger values even if the checksum is valid,
+/// so that arithmetic on decoded values cannot overflow. No real log reaches this bound.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 const SEGMENT_MAGIC: u32 = u32::from_le_bytes(*b"QSEG");
@@ -88,8 +89,8 @@ fn is_number(number: u64) -> bool {
 pub struct SegmentHeader {
     pub identity: DirectoryOwner,
     pub segment_id: u64,
-    /// The salt that seeds the CRCs of this segment's batch headers. Clients do not know the salt, so a value that a client stores
-    /// cannot be mistaken for a batch header.
+    /// The salt that seeds the CRCs of this segment's batch headers. Clients do not know the salt, so a value that a
+    /// client stores cannot be mistaken for a batch header.
     pub salt: u64,
     /// The sequence number of the segment's first batch.
     pub first_seq: u64,
@@ -138,7 +139,8 @@ impl SegmentHeader {
         boot_nonce ^ segment_id.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// Reads the header fields without checking the CRC. Log repair uses this function and verifies the fields separately.
+    /// Reads the header fields without checking the CRC. Log repair uses this function and verifies the fields
+    /// separately.
     ///
     /// # Panics
     /// Panics if `block` is shorter than `BLOCK_BYTES`.
@@ -181,7 +183,8 @@ impl BatchEntries {
         self.with(first.index, last, crc)
     }
 
-    /// Like `and`, but takes the first index, the last entry and the combined CRC of the new entries instead of the entries themselves.
+    /// Like `and`, but takes the first index, the last entry and the combined CRC of the new entries instead of the
+    /// entries themselves.
     pub(crate) fn with(self, first_index: Index, last: &Entry, crc: u32) -> BatchEntries {
         let follows = self.first_index != 0 && self.last_index + 1 == first_index;
         BatchEntries {
@@ -242,7 +245,8 @@ impl BatchHeader {
         seal(block, segment.seed())
     }
 
-    /// Decodes a batch header and its CRC. Returns `None` unless the bytes are a valid header that belongs to `segment`.
+    /// Decodes a batch header and its CRC. Returns `None` unless the bytes are a valid header that belongs to
+    /// `segment`.
     pub fn decode(block: &[u8], segment: &SegmentHeader) -> Option<(BatchHeader, u32)> {
         if block.len() < HEADER_BYTES || !is_sealed(&block[..HEADER_BYTES], segment.seed()) {
             return None;
@@ -286,8 +290,8 @@ fn get_held(b: &mut &[u8]) -> BatchEntries {
     BatchEntries { first_index, last_index: first_index.saturating_add(span), last_term: b.get_u64_le(), entries_crc }
 }
 
-/// Recovers the CRC seed of the batch header at the start of `bytes` by running the CRC computation backward. This produces a seed even
-/// for invalid input, so the caller must verify the seed by decoding the header with it.
+/// Recovers the CRC seed of the batch header at the start of `bytes` by running the CRC computation backward. This
+/// produces a seed even for invalid input, so the caller must verify the seed by decoding the header with it.
 pub(crate) fn first_batch_seed(bytes: &[u8]) -> Option<u32> {
     const POLYNOMIAL: u32 = 0x82f6_3b78;
     let header = bytes.get(..HEADER_BYTES)?;
@@ -308,14 +312,16 @@ pub fn batch_len_bytes(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// A decoded log record. Unlike `Record`, it also stores whether installing a snapshot kept the log entries after the snapshot's index.
+/// A decoded log record. Unlike `Record`, it also stores whether installing a snapshot kept the log entries after the
+/// snapshot's index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StoredRecord {
     HardState(HardState),
     Append(Vec<Entry>),
     TruncateTo(Index),
-    /// A snapshot mark, which records that a snapshot covers the log up to `meta`. `keeps` is true if the log contained an entry with
-    /// the snapshot's index and term when this record was written. In that case the later entries are kept.
+    /// A snapshot mark, which records that a snapshot covers the log up to `meta`. `keeps` is true if the log contained
+    /// an entry with the snapshot's index and term when this record was written. In that case the later entries are
+    /// kept.
     Mark {
         meta: SnapshotMeta,
         keeps: bool,
@@ -367,7 +373,8 @@ fn encode_stored_entry(entry: &Entry, running_crc: u32, buf: &mut BytesMut) -> u
     crc32c::crc32c_append(running_crc, &crc.to_le_bytes())
 }
 
-/// Decodes the records of a batch body whose CRC has already been verified. On failure, returns a description of what is invalid.
+/// Decodes the records of a batch body whose CRC has already been verified. On failure, returns a description of what
+/// is invalid.
 pub fn decode_records(mut body: Bytes) -> Result<Vec<StoredRecord>, String> {
     let mut records = Vec::new();
     while !body.is_empty() {
@@ -388,7 +395,8 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
         KIND_HARD_STATE => Ok(StoredRecord::HardState(decode_hard_state(payload).map_err(bad)?)),
         KIND_APPEND => {
             let count = take(payload, 4, "entry count")?.get_u32_le() as usize;
-            // Each entry takes at least 8 bytes. Cap the capacity accordingly, so that a corrupt count cannot cause a huge allocation.
+            // Each entry takes at least 8 bytes. Cap the capacity accordingly, so that a corrupt count cannot cause a
+            // huge allocation.
             let mut entries = Vec::with_capacity(count.min(payload.len() / 8));
             for _ in 0..count {
                 entries.push(decode_entry_frame(payload)??);
@@ -411,8 +419,9 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
     }
 }
 
-/// Consumes one stored entry from `payload`. An error in the outer `Result` means that the entry's length is invalid. An error in the
-/// inner `Result` means that only the entry's contents are invalid; `payload` then points to the next entry.
+/// Consumes one stored entry from `payload`. An error in the outer `Result` means that the entry's length is invalid.
+/// An error in the inner `Result` means that only the entry's contents are invalid; `payload` then points to the next
+/// entry.
 pub(crate) fn decode_entry_frame(payload: &mut Bytes) -> Result<Result<Entry, String>, String> {
     let len = take(payload, 4, "entry length")?.get_u32_le() as usize;
     let crc = take(payload, 4, "entry crc")?.get_u32_le();
@@ -440,8 +449,8 @@ pub(crate) fn take(buf: &mut Bytes, len: usize, field: &str) -> Result<Bytes, St
     Ok(buf.split_to(len))
 }
 
-/// One slot of the meta file. A slot holds the member's identity, generation, term and vote. The file has two slots, which are written
-/// alternately.
+/// One slot of the meta file. A slot holds the member's identity, generation, term and vote. The file has two slots,
+/// which are written alternately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MetaSlot {
     pub identity: DirectoryOwner,

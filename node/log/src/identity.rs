@@ -1,10 +1,12 @@
-//! The history of process starts on a data directory. Peers use this history to distinguish the original directory from a copy.
+//! The history of process starts on a data directory. Peers use this history to distinguish the original directory from
+//! a copy.
 //!
-//! Each process start increments the directory's generation number and generates a random nonce. The directory records the generation
-//! and nonce of its earlier starts. The log only stores this history; peers compare it with the history that they saw before.
+//! Each process start increments the directory's generation number and generates a random nonce. The directory records
+//! the generation and nonce of its earlier starts. The log only stores this history; peers compare it with the history
+//! that they saw before.
 
-/// The number of earlier process starts that a data directory records. Peers cannot detect a copy of the directory if the copy has been
-/// started more than this many times since they last saw the original.
+/// The number of earlier process starts that a data directory records. Peers cannot detect a copy of the directory if
+/// the copy has been started more than this many times since they last saw the original.
 pub const LINEAGE_MAX: usize = 64;
 
 /// Identifies one process start on a data directory.

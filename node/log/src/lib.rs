@@ -1,8 +1,8 @@
 //! The write-ahead log of one member.
 //!
-//! `FORMAT.md` describes the on-disk format. [`Log`] is generic over [`Disk`], so production ([`RealDisk`]) and the simulator
-//! (`FaultyDisk`) run the same code. This crate must not use the network or the clock, or interpret entries. Segment files are
-//! not recycled.
+//! `FORMAT.md` describes the on-disk format. [`Log`] is generic over [`Disk`], so production ([`RealDisk`]) and the
+//! simulator (`FaultyDisk`) run the same code. This crate must not use the network or the clock, or interpret entries.
+//! Segment files are not recycled.
 
 mod disk;
 mod error;

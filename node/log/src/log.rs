@@ -1,8 +1,8 @@
 //! The write-ahead log. It has a single writer and at most one flush in progress.
 //!
-//! Each `append` writes one batch with one write and one flush. If it returns `Ok`, the batch survives any crash. After an error
-//! that leaves the disk contents unknown, the log stops permanently and does not retry. This module must not read the clock,
-//! generate random numbers or repair damage.
+//! Each `append` writes one batch with one write and one flush. If it returns `Ok`, the batch survives any crash. After
+//! an error that leaves the disk contents unknown, the log stops permanently and does not retry. This module must not
+//! read the clock, generate random numbers or repair damage.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -27,19 +27,19 @@ pub(crate) use contents::{Segments, TermIndex};
 pub(crate) use preallocation::Spare;
 pub use preallocation::VolumeSpace;
 
-/// Name of the meta file, which stores the member's identity, term and vote in two slots. This file is created last, so a directory
-/// that lacks it holds no acknowledged write.
+/// Name of the meta file, which stores the member's identity, term and vote in two slots. This file is created last, so
+/// a directory that lacks it holds no acknowledged write.
 pub const META_NAME: &str = "meta";
 /// Files with this suffix are incomplete and are removed when the log is opened.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";
-/// The name of the reserve file, a zero-filled segment file that is used only when the volume is full. While client writes are
-/// rejected, it lets the log still store votes, truncations, snapshot positions and entries from the leader.
+/// The name of the reserve file, a zero-filled segment file that is used only when the volume is full. While client
+/// writes are rejected, it lets the log still store votes, truncations, snapshot positions and entries from the leader.
 pub const RESERVE_NAME: &str = "reserve";
 /// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
-/// The maximum number of obsolete segments that may be waiting for [`Log::do_background_work`] to remove them. Beyond this limit,
-/// `append` removes a segment itself.
+/// The maximum number of obsolete segments that may be waiting for [`Log::do_background_work`] to remove them. Beyond
+/// this limit, `append` removes a segment itself.
 const REMOVALS_WAITING_MAX: usize = 4;
 /// Maximum length of a batch body, which the header stores in 32 bits. The Raft core's batch limits are far lower.
 const BODY_BYTES_MAX: usize = 1 << 30;
@@ -100,8 +100,8 @@ pub(crate) struct Tail {
 /// A write-ahead log that is stored on a [`Disk`].
 ///
 /// # Invariants
-/// - The active segment is durable before `tail.offset_bytes`. After that offset it is zero, except for a partial write of a
-///   batch that ran out of space.
+/// - The active segment is durable before `tail.offset_bytes`. After that offset it is zero, except for a partial write
+///   of a batch that ran out of space.
 /// - The newest meta slot refers to no batch above `tail.seq`.
 pub struct Log<D> {
     disk: D,
@@ -112,7 +112,8 @@ pub struct Log<D> {
     before: Lineage,
     meta_file: FileId,
     meta_write_no: u64,
-    /// For each of the two slots of the meta file, the sequence number of the last batch that the slot records as durable.
+    /// For each of the two slots of the meta file, the sequence number of the last batch that the slot records as
+    /// durable.
     meta_durable: [u64; 2],
     /// The index of the meta slot to write next.
     meta_slot: usize,
@@ -121,7 +122,8 @@ pub struct Log<D> {
     terms: TermIndex,
     segments: Segments,
     tail: Tail,
-    /// If a batch ran out of space and left a partial write in the segment, the offset at which that partial write ends.
+    /// If a batch ran out of space and left a partial write in the segment, the offset at which that partial write
+    /// ends.
     remains_end: u64,
     spare: Option<Spare>,
     /// The number of background work calls to skip before preallocation of the next segment is retried.
@@ -153,8 +155,8 @@ impl<D: Disk> Log<D> {
     /// Creates a log that starts at `bootstrap`.
     ///
     /// # Errors
-    /// Returns `Exists` if the directory already has a log. Files left by an interrupted `create` hold no acknowledged write and are
-    /// removed.
+    /// Returns `Exists` if the directory already has a log. Files left by an interrupted `create` hold no acknowledged
+    /// write and are removed.
     ///
     /// # Durability
     /// On return the log, its identity and its first generation are durable.
@@ -213,8 +215,8 @@ impl<D: Disk> Log<D> {
     /// Files are flushed and then read from the device, so data that exists only in the page cache is never trusted.
     ///
     /// # Errors
-    /// Returns `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. After any of these errors, the member must not join the
-    /// cluster. A failed open does not change any durable record.
+    /// Returns `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. After any of these errors, the member must
+    /// not join the cluster. A failed open does not change any durable record.
     ///
     /// # Durability
     /// On return, the returned contents, the new generation and the boot nonce are durable.
@@ -264,8 +266,8 @@ impl<D: Disk> Log<D> {
     /// Makes the records durable, in order, as one batch.
     ///
     /// # Errors
-    /// `NoSpace` means that the batch was rejected and may be retried. `OutOfOrder` means that the caller has a bug. After any other
-    /// error, part of the batch may be on disk, and the log has stopped.
+    /// `NoSpace` means that the batch was rejected and may be retried. `OutOfOrder` means that the caller has a bug.
+    /// After any other error, part of the batch may be on disk, and the log has stopped.
     ///
     /// # Durability
     /// On `Ok`, every record is durable, and a `HardState` is durable in both the log and the meta file.
@@ -291,10 +293,11 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// Reconciles the log with the checkpoint that was loaded at startup. Installing a checkpoint is normally followed by a snapshot
-    /// mark, the log record that stores the checkpoint's position. After a crash between those two steps, the checkpoint can conflict
-    /// with the log or lie beyond its end. In that case, this method appends the missing mark, and updates `recovered` to the state
-    /// from which the Raft core must restart. The caller's `WriteSeq` numbers still start at 1.
+    /// Reconciles the log with the checkpoint that was loaded at startup. Installing a checkpoint is normally followed
+    /// by a snapshot mark, the log record that stores the checkpoint's position. After a crash between those two steps,
+    /// the checkpoint can conflict with the log or lie beyond its end. In that case, this method appends the missing
+    /// mark, and updates `recovered` to the state from which the Raft core must restart. The caller's `WriteSeq`
+    /// numbers still start at 1.
     ///
     /// # Errors
     /// Returns `CheckpointBehind` if the log has dropped entries that the checkpoint does not contain.
@@ -310,8 +313,8 @@ impl<D: Disk> Log<D> {
         }
         let mut batch = Vec::new();
         if checkpoint.term > self.hard.term {
-            // The checkpoint was installed before its term was stored durably. This member therefore sent no vote or acknowledgement in
-            // that term, and the term can be recorded without a vote.
+            // The checkpoint was installed before its term was stored durably. This member therefore sent no vote or
+            // acknowledgement in that term, and the term can be recorded without a vote.
             batch.push((WriteSeq(1), Record::HardState(HardState { term: checkpoint.term, vote: None })));
         }
         batch.push((WriteSeq(2), Record::SnapshotMark(checkpoint.clone())));
@@ -326,7 +329,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Checks the order of the records and encodes them after the space reserved for the header. Changes only the buffer.
+    /// Checks the order of the records and encodes them after the space reserved for the header. Changes only the
+    /// buffer.
     fn stage(&mut self, batch: &[(WriteSeq, Record)]) -> Result<StagedBatch, LogError> {
         let mut staged = StagedBatch {
             terms: self.terms.clone(),
@@ -359,8 +363,8 @@ impl<D: Disk> Log<D> {
         self.buffer.resize(len_bytes, 0);
         let crc = header.encode_into(&mut self.buffer, &self.tail.header);
         let name = segment_name(self.tail.header.segment_id);
-        // An earlier batch that ran out of space may have left a partial write that is longer than this batch. Pad this batch with
-        // zeros to overwrite it.
+        // An earlier batch that ran out of space may have left a partial write that is longer than this batch. Pad this
+        // batch with zeros to overwrite it.
         let end_bytes = self.tail.offset_bytes + len_bytes as u64;
         self.buffer.resize(len_bytes + self.remains_end.saturating_sub(end_bytes) as usize, 0);
         let buffer = std::mem::take(&mut self.buffer);
@@ -402,8 +406,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Overwrites bytes that are already allocated. On a copy-on-write file system, even an overwrite needs free space. If the volume
-    /// is full, this therefore removes the preallocated next segment and then the reserve file, and retries after each removal.
+    /// Overwrites bytes that are already allocated. On a copy-on-write file system, even an overwrite needs free space.
+    /// If the volume is full, this therefore removes the preallocated next segment and then the reserve file, and
+    /// retries after each removal.
     fn write_inside(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.disk.write_at(file, offset_bytes, bytes) {
@@ -478,9 +483,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Records in the meta file that the last batch is durable. Recovery then treats damage to that batch as corruption, instead of
-    /// discarding the batch as a torn write. Call this when the log is idle. It costs up to two flushes, or none if the meta file
-    /// already records the batch.
+    /// Records in the meta file that the last batch is durable. Recovery then treats damage to that batch as
+    /// corruption, instead of discarding the batch as a torn write. Call this when the log is idle. It costs up to two
+    /// flushes, or none if the meta file already records the batch.
     pub fn seal_tail(&mut self) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);
@@ -496,10 +501,12 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Checks that a restart would find the files of this log. Writes to an open file succeed even after it was deleted.
+    /// Checks that a restart would find the files of this log. Writes to an open file succeed even after it was
+    /// deleted.
     ///
     /// # Errors
-    /// Returns `Vanished` if a file was removed or replaced, or the active segment was truncated. The log has then stopped.
+    /// Returns `Vanished` if a file was removed or replaced, or the active segment was truncated. The log has then
+    /// stopped.
     pub fn check_files(&mut self) -> Result<(), LogError> {
         let active = segment_name(self.tail.header.segment_id);
         let is_truncated = self.disk.len_bytes(self.tail.file).is_ok_and(|len_bytes| len_bytes < self.tail.len_bytes);
@@ -545,7 +552,8 @@ impl<D: Disk> Log<D> {
     pub fn hard_state(&self) -> HardState {
         self.hard
     }
-    /// Consumes the log and returns its disk. A partly preallocated segment stays on the disk and is removed at the next open.
+    /// Consumes the log and returns its disk. A partly preallocated segment stays on the disk and is removed at the
+    /// next open.
     pub fn into_disk(self) -> D {
         self.disk
     }

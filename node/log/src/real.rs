@@ -17,8 +17,8 @@ const LOCK_NAME: &str = "lock";
 /// Zeros are written in pieces of this size, so that filling a segment needs little memory.
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
 
-/// A locked file, which is unlocked when this value is dropped. Closing the file is not enough, because a child process that is being
-/// started shares the lock until it calls `exec`.
+/// A locked file, which is unlocked when this value is dropped. Closing the file is not enough, because a child process
+/// that is being started shares the lock until it calls `exec`.
 #[derive(Debug)]
 struct DirectoryLock(File);
 
@@ -63,8 +63,8 @@ impl RealDisk {
         })
     }
 
-    /// Opens a second handle to the directory in a process that already holds its lock. The background corruption check (`Scrub`) uses
-    /// this handle to read finished segments.
+    /// Opens a second handle to the directory in a process that already holds its lock. The background corruption check
+    /// (`Scrub`) uses this handle to read finished segments.
     pub fn beside(dir: &Path) -> io::Result<RealDisk> {
         let dir_handle = File::open(dir)?;
         Ok(RealDisk {
@@ -185,7 +185,8 @@ impl Disk for RealDisk {
         }
         let handle = self.file(file)?;
         fdatasync(handle)?;
-        // Cached pages are evicted only on Linux. That is sufficient, because other systems run only the tools, not members.
+        // Cached pages are evicted only on Linux. That is sufficient, because other systems run only the tools, not
+        // members.
         #[cfg(target_os = "linux")]
         rustix::fs::fadvise(handle, 0, None, rustix::fs::Advice::DontNeed)?;
         Ok(())

@@ -41,8 +41,8 @@ struct Replay {
     hard: HardState,
     hard_seq: u64,
     mark: Option<SnapshotMeta>,
-    /// The entries replayed so far, with consecutive indexes. During replay there may be a gap before the first entry, if earlier
-    /// entries were in segments that have been removed.
+    /// The entries replayed so far, with consecutive indexes. During replay there may be a gap before the first entry,
+    /// if earlier entries were in segments that have been removed.
     entries: Vec<Entry>,
     segments: Segments,
 }
@@ -95,8 +95,8 @@ pub(crate) fn recover<D: Disk>(
     check_vote(&hard, replay.hard_seq, &newest)?;
     remove_leftovers(disk, &names, &ids)?;
     let has_reserve = keep_reserve(disk, options, &names)?;
-    // If a slot of the meta file is unreadable, it may have held a generation one higher than the readable slot. Skip a generation in
-    // that case, so that no generation is used twice.
+    // If a slot of the meta file is unreadable, it may have held a generation one higher than the readable slot. Skip a
+    // generation in that case, so that no generation is used twice.
     let step = if unreadable.is_some() { 2 } else { 1 };
     Ok(Found {
         hard,
@@ -154,9 +154,9 @@ pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Resu
     Ok((at, newest))
 }
 
-/// Returns the longest sequence of consecutive segment IDs that ends at the newest segment. Segments before a gap are ignored, because
-/// segment removals are not flushed and obsolete segments can reappear after a power loss. If the gap is a missing segment that is
-/// still needed, the end of the replay detects that.
+/// Returns the longest sequence of consecutive segment IDs that ends at the newest segment. Segments before a gap are
+/// ignored, because segment removals are not flushed and obsolete segments can reappear after a power loss. If the gap
+/// is a missing segment that is still needed, the end of the replay detects that.
 pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id_of(name)).collect();
     ids.sort_unstable();
@@ -167,7 +167,8 @@ pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     Ok(ids.split_off(first))
 }
 
-/// Returns whether a usable reserve file exists. Removes the reserve file if its length differs from the configured segment length.
+/// Returns whether a usable reserve file exists. Removes the reserve file if its length differs from the configured
+/// segment length.
 fn keep_reserve<D: Disk>(disk: &mut D, options: &Options, names: &[String]) -> Result<bool, LogError> {
     if !names.iter().any(|name| name == RESERVE_NAME) {
         return Ok(false);
@@ -384,8 +385,8 @@ fn conclude(
     Ok((mark, entries, hard))
 }
 
-/// Fails if the term or vote in the meta file is newer than the one in the log. That indicates corruption, because the meta file is
-/// updated only after the corresponding log record is durable.
+/// Fails if the term or vote in the meta file is newer than the one in the log. That indicates corruption, because the
+/// meta file is updated only after the corresponding log record is durable.
 fn check_vote(hard: &HardState, hard_seq: u64, newest: &MetaSlot) -> Result<(), LogError> {
     if newest.hard.term > hard.term
         || (newest.hard.term == hard.term && newest.durable_seq >= hard_seq && newest.hard != *hard)

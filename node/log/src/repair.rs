@@ -1,10 +1,10 @@
-//! Rebuilds corrupt batches byte for byte, using their readable parts, the headers of neighboring batches, and entries from other
-//! members.
-//!
-//! A rebuilt batch is accepted only if it matches a stored checksum: either the checksum in its own header, or the copy in the `chain`
-//! field of the next batch's header. Otherwise the log stays corrupt and cannot be opened. Repair therefore never invents a vote, a
-//! snapshot position or a truncation, and does not affect Raft's safety. This module accesses only the disk; the caller fetches entries
+//! Rebuilds corrupt batches byte for byte, using their readable parts, the headers of neighboring batches, and entries
 //! from other members.
+//!
+//! A rebuilt batch is accepted only if it matches a stored checksum: either the checksum in its own header, or the copy
+//! in the `chain` field of the next batch's header. Otherwise the log stays corrupt and cannot be opened. Repair
+//! therefore never invents a vote, a snapshot position or a truncation, and does not affect Raft's safety. This module
+//! accesses only the disk; the caller fetches entries from other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +27,8 @@ pub const ASIDE_SUFFIX: &str = ".damaged";
 const TRIES_MAX: u32 = 20_000;
 /// Maximum number of lost votes, truncations and snapshot marks that the repair infers for one batch.
 const INFERRED_MAX: u32 = 2;
-/// Limits the work spent on large batches. Checking a candidate batch body counts as one extra attempt toward `TRIES_MAX` for every
-/// `COST_BYTES` of its length.
+/// Limits the work spent on large batches. Checking a candidate batch body counts as one extra attempt toward
+/// `TRIES_MAX` for every `COST_BYTES` of its length.
 const COST_BYTES: usize = 64 << 10;
 /// The maximum number of terms to try when rebuilding a lost vote record that has been superseded by later votes.
 const TERMS_MAX: u64 = 64;
@@ -53,7 +53,8 @@ pub struct RepairNote {
 pub enum RepairStatus {
     /// No durable data is damaged.
     Intact,
-    /// The repair needs entries from another member. Pass them to [`Repair::offer`], then call [`Repair::examine`] again.
+    /// The repair needs entries from another member. Pass them to [`Repair::offer`], then call [`Repair::examine`]
+    /// again.
     NeedsEntries(Vec<MissingEntries>),
     /// [`Repair::write`] can repair every damaged file.
     Repairable(Vec<RepairNote>),
@@ -63,8 +64,8 @@ pub enum RepairStatus {
 #[derive(Debug)]
 pub struct Repair {
     options: Options,
-    /// Snapshot positions to try when a lost snapshot mark record must be rebuilt. The caller derives them from the initial
-    /// configuration and the checkpoints.
+    /// Snapshot positions to try when a lost snapshot mark record must be rebuilt. The caller derives them from the
+    /// initial configuration and the checkpoints.
     hints: Vec<SnapshotMeta>,
     offered: BTreeMap<Index, Vec<Entry>>,
     rebuilt: Vec<(String, Vec<u8>)>,
@@ -97,8 +98,8 @@ impl Repair {
         self.identity
     }
 
-    /// Adds entries from another member as candidate replacements for damaged entries. They are used only if they match this log's
-    /// checksums.
+    /// Adds entries from another member as candidate replacements for damaged entries. They are used only if they match
+    /// this log's checksums.
     pub fn offer(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             let known = self.offered.entry(entry.index).or_default();
@@ -340,9 +341,9 @@ impl<'a> KnownLog<'a> {
         self.state.next = None;
     }
 
-    /// Whether a batch that could not be rebuilt is no longer needed. Two conditions must hold. A later snapshot mark covers all
-    /// entries up to the end of the batch. In addition, both slots of the meta file are readable, and the file's term and vote are at
-    /// least as recent as the batch.
+    /// Whether a batch that could not be rebuilt is no longer needed. Two conditions must hold. A later snapshot mark
+    /// covers all entries up to the end of the batch. In addition, both slots of the meta file are readable, and the
+    /// file's term and vote are at least as recent as the batch.
     fn is_dead(&self, forgotten: &Forgotten) -> bool {
         let mark = self.state.mark.as_ref().map_or(0, |mark| mark.index);
         self.mark_seq > forgotten.seq
@@ -382,8 +383,8 @@ impl<'a> KnownLog<'a> {
     }
 }
 
-/// A segment that replaces a damaged log. It contains the vote, a snapshot mark record that discards all earlier entries, and every
-/// entry after the snapshot's index.
+/// A segment that replaces a damaged log. It contains the vote, a snapshot mark record that discards all earlier
+/// entries, and every entry after the snapshot's index.
 #[derive(Debug)]
 struct Rewrite {
     identity: DirectoryOwner,
@@ -396,8 +397,8 @@ struct Rewrite {
 }
 
 impl Rewrite {
-    /// Writes the new segment. The old segments stay in effect until the new segment is renamed into place. If the process crashes
-    /// before all old segments are removed, the repair runs again.
+    /// Writes the new segment. The old segments stay in effect until the new segment is renamed into place. If the
+    /// process crashes before all old segments are removed, the repair runs again.
     fn write<D: Disk>(self, disk: &mut D, options: &Options) -> Result<(), LogError> {
         for name in &self.damaged {
             let bytes = read_whole(disk, name)?;
@@ -414,8 +415,8 @@ impl Rewrite {
     }
 }
 
-/// The next entry index, the term and vote, and the snapshot position, as they stand after a given record. A field is `None` if its
-/// value is unknown.
+/// The next entry index, the term and vote, and the snapshot position, as they stand after a given record. A field is
+/// `None` if its value is unknown.
 #[derive(Clone, Debug, Default)]
 struct RecordedState {
     next: Option<Index>,
@@ -468,8 +469,8 @@ impl After {
     }
 }
 
-/// Decodes or reconstructs the segment header. A reconstructed header must match either its own stored CRC or the CRC of the segment's
-/// first batch.
+/// Decodes or reconstructs the segment header. A reconstructed header must match either its own stored CRC or the CRC
+/// of the segment's first batch.
 fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>) -> Option<SegmentHeader> {
     let block = bytes.get(..BLOCK_BYTES)?;
     let ours = |header: &SegmentHeader| header.identity == known.identity && header.segment_id == id;
@@ -496,8 +497,8 @@ fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>
             }
         }
     }
-    // No candidate header matches the stored header CRC. Derive a salt from the first batch instead, because that batch's CRC is seeded
-    // with the segment's salt.
+    // No candidate header matches the stored header CRC. Derive a salt from the first batch instead, because that
+    // batch's CRC is seeded with the segment's salt.
     let first = bytes.get(BLOCK_BYTES..)?;
     salts.extend(first_batch_seed(first).map(u64::from));
     salts.into_iter().find_map(|salt| {
@@ -528,8 +529,8 @@ struct Lost {
 enum LostKind {
     /// The batch's body is damaged. Its header is intact and gives the length and CRC of the body.
     Body { header: BatchHeader, crc: u32 },
-    /// The batch's header is damaged, but the next batch's header records the damaged header's CRC and a summary of the batch's
-    /// entries. `end` is the offset of the next batch, if that batch is in this segment.
+    /// The batch's header is damaged, but the next batch's header records the damaged header's CRC and a summary of the
+    /// batch's entries. `end` is the offset of the next batch, if that batch is in this segment.
     Header { end: Option<usize>, crc: u32, held: BatchEntries, term_max: Term },
 }
 
@@ -579,8 +580,8 @@ impl SegmentRepair<'_, '_> {
         Ok(end)
     }
 
-    /// Classifies the invalid data at offset `at`. Returns the damaged batch that must be rebuilt, or `None` if the data is the end of
-    /// the segment or a torn last write.
+    /// Classifies the invalid data at offset `at`. Returns the damaged batch that must be rebuilt, or `None` if the
+    /// data is the end of the segment or a torn last write.
     fn judge(
         &self,
         at: usize,
@@ -705,8 +706,8 @@ fn whole_batch(
     records.ok().map(|records| (header, crc, records))
 }
 
-/// A backtracking search for a batch body that matches the stored checksums. It keeps the readable records and tries candidates for the
-/// damaged records.
+/// A backtracking search for a batch body that matches the stored checksums. It keeps the readable records and tries
+/// candidates for the damaged records.
 struct BodySearch<'a> {
     found: Bytes,
     lost: &'a Lost,
@@ -817,8 +818,8 @@ impl BodySearch<'_> {
         }
         if let Some((record, bytes)) = self.as_found(at) {
             let is_certain = matches!(&record, StoredRecord::Append(entries) if !entries.is_empty());
-            // Try no alternatives to a readable append record. It is known to be correct, because each entry has its own checksum.
-            // Other kinds of record have no checksum.
+            // Try no alternatives to a readable append record. It is known to be correct, because each entry has its
+            // own checksum. Other kinds of record have no checksum.
             if self.with(draft, &record, &bytes) || is_certain {
                 return self.answer.is_some();
             }
@@ -869,7 +870,8 @@ impl BodySearch<'_> {
         self.with(draft, &stored, &bytes)
     }
 
-    /// Tries an append record built from readable entries, with entries from other members in place of the damaged ones.
+    /// Tries an append record built from readable entries, with entries from other members in place of the damaged
+    /// ones.
     fn with_entries(&mut self, draft: &BodyDraft) -> bool {
         let head = draft.body.len();
         let Some(first) = draft.state.next.or(Some(self.held.first_index).filter(|index| *index != 0)) else {
@@ -925,8 +927,8 @@ impl BodySearch<'_> {
         };
         as_found().or_else(|| {
             let given = self.offered.get(&index)?;
-            // Prefer the offered entry that matches the stored CRC. Otherwise use the last offered entry whose term is possible at this
-            // position.
+            // Prefer the offered entry that matches the stored CRC. Otherwise use the last offered entry whose term is
+            // possible at this position.
             let crc = self.found.get(at + 4..at + 8).and_then(|four| four.try_into().ok()).map(u32::from_le_bytes);
             let encoded = |entry: &Entry| {
                 let mut bytes = BytesMut::new();
@@ -970,9 +972,9 @@ impl BodySearch<'_> {
     }
 }
 
-/// Returns the candidate terms and votes for a lost vote record. The previous term and vote are always a candidate. Other candidates
-/// are added only if both slots of the meta file are readable and the file is at least as recent as the batch. This ensures that a
-/// guessed record never determines the member's current vote.
+/// Returns the candidate terms and votes for a lost vote record. The previous term and vote are always a candidate.
+/// Other candidates are added only if both slots of the meta file are readable and the file is at least as recent as
+/// the batch. This ensures that a guessed record never determines the member's current vote.
 fn hards(known: &KnownLog<'_>, seq: u64, (term_min, term_max): (Term, Term)) -> Vec<HardState> {
     let mut hards: Vec<HardState> = known.state.hard.into_iter().collect();
     if !known.has_both_slots || known.newest.durable_seq < seq {

@@ -1,7 +1,7 @@
 //! Verifies finished segments in the background, to find corruption while it can still be repaired.
 //!
-//! The caller controls the rate of verification by calling `step`. Verification writes nothing, and holds at most part of one batch in
-//! memory.
+//! The caller controls the rate of verification by calling `step`. Verification writes nothing, and holds at most part
+//! of one batch in memory.
 
 use std::io;
 
@@ -43,7 +43,8 @@ struct ScrubPosition {
     chain: u32,
     offset_bytes: u64,
     len_bytes: u64,
-    /// The batch whose body is being read: its header, the header's CRC, the number of body bytes read so far, and their CRC.
+    /// The batch whose body is being read: its header, the header's CRC, the number of body bytes read so far, and
+    /// their CRC.
     body: Option<(BatchHeader, u32, u64, u32)>,
 }
 

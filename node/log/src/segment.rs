@@ -1,7 +1,8 @@
-//! Creates log segments. A new segment uses the preallocated spare file if it is ready, and otherwise a new file. On a full volume it
-//! uses the reserve file.
+//! Creates log segments. A new segment uses the preallocated spare file if it is ready, and otherwise a new file. On a
+//! full volume it uses the reserve file.
 //!
-//! A file is not part of the log until it has its final name, so an attempt that runs out of space can be discarded and retried.
+//! A file is not part of the log until it has its final name, so an attempt that runs out of space can be discarded and
+//! retried.
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::types::{Entry, HardState, Record, SnapshotMeta};
@@ -25,7 +26,8 @@ pub(crate) struct SegmentStart {
     pub(crate) held: BatchEntries,
 }
 
-/// Creates a segment. Its first batch repeats the current term, vote and snapshot position, so that older segments can be removed.
+/// Creates a segment. Its first batch repeats the current term, vote and snapshot position, so that older segments can
+/// be removed.
 #[allow(clippy::too_many_arguments, reason = "callers keep these values in separate variables")]
 pub(crate) fn start_segment<D: Disk>(
     disk: &mut D,
@@ -87,8 +89,8 @@ pub(crate) fn start_segment<D: Disk>(
 /// Maximum bytes of entries per batch in a rewritten log.
 const REWRITE_BATCH_BYTES: usize = 16 << 20;
 
-/// Writes a segment that supersedes all earlier segments. It contains the term and vote, a snapshot mark record that discards earlier
-/// entries, and the entries after the snapshot's index. The segment is durable on return.
+/// Writes a segment that supersedes all earlier segments. It contains the term and vote, a snapshot mark record that
+/// discards earlier entries, and the entries after the snapshot's index. The segment is durable on return.
 pub(crate) fn replace_log<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -140,8 +142,9 @@ pub(crate) fn replace_log<D: Disk>(
     disk.sync_dir().map_err(failed("flushing the directory after creating", &name))
 }
 
-/// Writes `front` to the start of a file for a new segment, flushes the file, and returns it with its temporary name. A full volume may
-/// not be reported until the flush. In that case, the file is removed and the reserve file is used instead.
+/// Writes `front` to the start of a file for a new segment, flushes the file, and returns it with its temporary name. A
+/// full volume may not be reported until the flush. In that case, the file is removed and the reserve file is used
+/// instead.
 fn begin_file<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -178,8 +181,8 @@ pub(crate) fn fill_unnamed<D: Disk>(
     }
 }
 
-/// Selects the file for a new segment: the preallocated spare if it is ready and long enough, otherwise a new file. On a full volume it
-/// uses the reserve file.
+/// Selects the file for a new segment: the preallocated spare if it is ready and long enough, otherwise a new file. On
+/// a full volume it uses the reserve file.
 fn take_file<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -196,8 +199,8 @@ fn take_file<D: Disk>(
     match disk.create(&name, len_bytes) {
         Ok(file) => Ok((file, name)),
         Err(source) if is_shortage(&source) => {
-            // Remove the file so that a retry can reuse its name. If the removal fails, the next attempt to create the file reports an
-            // error.
+            // Remove the file so that a retry can reuse its name. If the removal fails, the next attempt to create the
+            // file reports an error.
             let _ = disk.remove(&name);
             let reserve = take_reserve(disk, options, len_bytes, has_reserve)?;
             reserve.ok_or(LogError::NoSpace { file: name, wanted_bytes: len_bytes, source })

@@ -1,12 +1,13 @@
 //! Decides when queued writes are proposed or forwarded: immediately, or together with writes that are about to arrive.
 //!
-//! Each batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send their next
-//! write soon after they get a response. Waiting for most of those writes therefore greatly reduces the number of batches. The number
-//! of writes to expect is called the *concurrency*. It is estimated from the recent peak number of outstanding writes.
+//! Each batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send
+//! their next write soon after they get a response. Waiting for most of those writes therefore greatly reduces the
+//! number of batches. The number of writes to expect is called the *concurrency*. It is estimated from the recent peak
+//! number of outstanding writes.
 //!
-//! Writes are never delayed while the concurrency is below [`CONCURRENCY_MIN`]. Examples are a single client, two clients that respond
-//! to each other through a watch, and a lock that passes from one holder to the next. If the wait for more writes times out, the
-//! concurrency estimate drops to the current number of outstanding writes.
+//! Writes are never delayed while the concurrency is below [`CONCURRENCY_MIN`]. Examples are a single client, two
+//! clients that respond to each other through a watch, and a lock that passes from one holder to the next. If the wait
+//! for more writes times out, the concurrency estimate drops to the current number of outstanding writes.
 
 use quorate_raft::types::Time;
 
@@ -57,7 +58,8 @@ impl BatchSizes {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Batches {
     limits: BatchLimits,
-    /// The concurrency estimate: the recent peak number of outstanding writes, whether queued or sent. The estimate decays over time.
+    /// The concurrency estimate: the recent peak number of outstanding writes, whether queued or sent. The estimate
+    /// decays over time.
     concurrency: f64,
     decayed_at: Time,
     /// When the last batch was sent.
@@ -96,8 +98,8 @@ impl Batches {
         waiting >= self.enough()
     }
 
-    /// Returns the number of further writes that would complete the batch, and the deadline for sending the batch if they do not
-    /// arrive. Returns `None` if the next write would complete the batch.
+    /// Returns the number of further writes that would complete the batch, and the deadline for sending the batch if
+    /// they do not arrive. Returns `None` if the next write would complete the batch.
     pub(crate) fn lacks(&self, now: Time, waiting: usize) -> Option<(usize, Time)> {
         let (lacking, due) = (self.enough().saturating_sub(waiting), self.last.after(self.limits.delay_max_us));
         (lacking > 1 && now < due).then_some((lacking, due))
@@ -127,8 +129,8 @@ mod tests {
     struct Clients {
         batches: Batches,
         now: u64,
-        /// `arrivals` maps each point in time to the number of writes that arrive then. `answers` maps each point in time to the number
-        /// of responses sent then.
+        /// `arrivals` maps each point in time to the number of writes that arrive then. `answers` maps each point in
+        /// time to the number of responses sent then.
         arrivals: BTreeMap<u64, usize>,
         answers: BTreeMap<u64, usize>,
         waiting: Vec<u64>,
@@ -156,8 +158,8 @@ mod tests {
             *self.arrivals.entry(self.now + after_us).or_default() += writes;
         }
 
-        /// Runs the simulation up to the time `until`. `next` is called with the size of each completed batch, and schedules the
-        /// clients' next writes.
+        /// Runs the simulation up to the time `until`. `next` is called with the size of each completed batch, and
+        /// schedules the clients' next writes.
         fn run(&mut self, until: u64, next: &mut dyn FnMut(&mut Clients, usize)) {
             loop {
                 let due = (!self.waiting.is_empty()).then(|| self.batches.due(self.waiting.len()).0.max(self.now));
@@ -232,8 +234,8 @@ mod tests {
         assert_eq!(clients.longest_wait(), 0);
     }
 
-    /// Fifty clients request a lock at once. After that burst, writes arrive one at a time, as each holder releases the lock to the
-    /// next client.
+    /// Fifty clients request a lock at once. After that burst, writes arrive one at a time, as each holder releases the
+    /// lock to the next client.
     #[test]
     fn lock_handoffs_stop_waiting_for_a_batch_soon_after_a_burst_of_writes() {
         let mut clients = Clients::new();

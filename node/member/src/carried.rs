@@ -1,5 +1,5 @@
-//! Formats and parses the values that clients pass from one call to the next: session tokens, fences (the fencing tokens of locks) and
-//! request IDs.
+//! Formats and parses the values that clients pass from one call to the next: session tokens, fences (the fencing
+//! tokens of locks) and request IDs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -43,8 +43,8 @@ pub struct Malformed {
     column: usize,
 }
 
-/// Parses a header value from left to right. An error is the 1-based column at which parsing failed. Columns count bytes, because
-/// header values are ASCII.
+/// Parses a header value from left to right. An error is the 1-based column at which parsing failed. Columns count
+/// bytes, because header values are ASCII.
 struct CarriedText<'a> {
     text: &'a str,
     at: usize,
@@ -96,9 +96,9 @@ fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
 /// The bits of a token's cluster field that come from the founding ID.
 const FOUNDING_BITS: u64 = 0xffff_ffff;
 
-/// Returns the cluster field of the tokens that a cluster issues. Its upper half is from the cluster ID and its lower half is from the
-/// founding ID, so that a cluster recognizes the tokens of its replicas and of a predecessor with the same flags. Released clients
-/// accept no further field.
+/// Returns the cluster field of the tokens that a cluster issues. Its upper half is from the cluster ID and its lower
+/// half is from the founding ID, so that a cluster recognizes the tokens of its replicas and of a predecessor with the
+/// same flags. Released clients accept no further field.
 fn issuer(cluster_id: u64, founding_id: Option<u64>) -> u64 {
     founding_id.map_or(cluster_id, |founding_id| (cluster_id & !FOUNDING_BITS) | (founding_id & FOUNDING_BITS))
 }
@@ -113,8 +113,8 @@ pub fn check_founding(seen: u64, state: &Overview) -> Result<(), CarriedError> {
     if is_same { Ok(()) } else { Err(CarriedError::Recreated) }
 }
 
-/// The latest state that a client has seen, identified by a cluster, an incarnation and a log index. The token is valid on every
-/// member and for any client.
+/// The latest state that a client has seen, identified by a cluster, an incarnation and a log index. The token is valid
+/// on every member and for any client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionToken {
     /// The cluster ID, combined with the founding ID if the issuer knew it.
@@ -146,13 +146,15 @@ impl FromStr for SessionToken {
 /// The state that a session token refers to, as interpreted by the cluster that receives the token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SeenState {
-    /// The token refers to this index of the receiving cluster's own log. A member has the state once it has applied that index.
+    /// The token refers to this index of the receiving cluster's own log. A member has the state once it has applied
+    /// that index.
     Own(Index),
-    /// The token was issued by this cluster's primary or by a replica, so its index does not refer to this cluster's log. Only a
-    /// linearizable read is certain to include the token's state.
+    /// The token was issued by this cluster's primary or by a replica, so its index does not refer to this cluster's
+    /// log. Only a linearizable read is certain to include the token's state.
     Unknown,
-    /// The token has this cluster's ID and a founding ID, but the member has no founding ID. Either the member lags, or the cluster has
-    /// lost the token's state, for example to a copy of etcd's data. Only the latest state can tell which.
+    /// The token has this cluster's ID and a founding ID, but the member has no founding ID. Either the member lags, or
+    /// the cluster has lost the token's state, for example to a copy of etcd's data. Only the latest state can tell
+    /// which.
     UnknownFounding,
 }
 
@@ -166,7 +168,8 @@ impl SessionToken {
     /// Like [`SessionToken::index_in`], but also accepts tokens from the cluster's primary and replicas.
     ///
     /// # Errors
-    /// Fails if the token is from an unrelated cluster, from before the cluster was re-created, or from another incarnation.
+    /// Fails if the token is from an unrelated cluster, from before the cluster was re-created, or from another
+    /// incarnation.
     pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, CarriedError> {
         let (site, founding_id) = (state.catalog().site(), state.catalog().founding_id());
         let is_from = |cluster_id| [cluster_id, issuer(cluster_id, founding_id)].contains(&self.cluster_id);
@@ -180,8 +183,8 @@ impl SessionToken {
         }
         let is_peer = is_from(site.peer_cluster_id);
         let has_same_data = founding_id.is_some_and(|own| (self.cluster_id ^ own) & FOUNDING_BITS == 0);
-        // A cluster that is not the primary accepts tokens from any cluster. Such a token turns the read into a linearizable read. This
-        // cluster rejects that read with an error that redirects the client to the primary.
+        // A cluster that is not the primary accepts tokens from any cluster. Such a token turns the read into a
+        // linearizable read. This cluster rejects that read with an error that redirects the client to the primary.
         if site.is_primary() && !(is_peer || has_same_data) {
             return self.index_in(issuer(cluster_id, founding_id), incarnation).map(SeenState::Own);
         }
@@ -191,8 +194,8 @@ impl SessionToken {
         Ok(if is_reached { SeenState::Own(state.applied_index()) } else { SeenState::Unknown })
     }
 
-    /// Returns the session token for the response to a request that carried the token `sent`. The result is never older than `sent`,
-    /// even on a lagging member.
+    /// Returns the session token for the response to a request that carried the token `sent`. The result is never older
+    /// than `sent`, even on a lagging member.
     #[must_use]
     pub fn at_least(self, sent: SessionToken) -> SessionToken {
         let is_ahead = (sent.incarnation, sent.index) > (self.incarnation, self.index);
@@ -211,8 +214,8 @@ impl SessionToken {
     }
 }
 
-/// Formats a fence (a lock key with its fencing token) as `LOCK-KEY@INCARNATION.TOKEN`. Key bytes that are not allowed in a header are
-/// percent-encoded.
+/// Formats a fence (a lock key with its fencing token) as `LOCK-KEY@INCARNATION.TOKEN`. Key bytes that are not allowed
+/// in a header are percent-encoded.
 pub fn fence_text(fence: &Fence, incarnation: u64) -> String {
     let key = percent_encode(&fence.lock_key, ESCAPED);
     format!("{key}@{incarnation}.{}", fence.token)

@@ -26,7 +26,8 @@ impl Member {
         }
     }
 
-    /// Handles a membership change that another member forwarded. `from` holds that member's ID and its request token for the change.
+    /// Handles a membership change that another member forwarded. `from` holds that member's ID and its request token
+    /// for the change.
     pub(crate) fn on_forwarded_change(
         &mut self,
         now: Time,

@@ -1,7 +1,7 @@
 //! Decides when a checkpoint is due, which kind fits on the volume, and how fast the log may grow meanwhile.
 //!
-//! The *backlog* is the part of the log that no durable checkpoint covers. It stays in memory and on disk, and is replayed after a
-//! restart, so it must remain within its shares of both.
+//! The *backlog* is the part of the log that no durable checkpoint covers. It stays in memory and on disk, and is
+//! replayed after a restart, so it must remain within its shares of both.
 
 use std::collections::VecDeque;
 use std::ops::{Add, Sub};
@@ -93,8 +93,8 @@ impl LogBacklog {
         steps.checked_sub(1).map_or(LogBytes::default(), |at| self.steps[at].1 - self.covered)
     }
 
-    /// Whether writes must wait for the checkpoint at `index`, of which `percent` are written. The log may grow in proportion to the
-    /// checkpoint's progress, so that writes slow down evenly instead of stopping.
+    /// Whether writes must wait for the checkpoint at `index`, of which `percent` are written. The log may grow in
+    /// proportion to the checkpoint's progress, so that writes slow down evenly instead of stopping.
     pub fn outruns(&self, index: Index, percent: u64, sizing: &Sizing) -> bool {
         let allowed = |overlap: u64| overlap / 400 * (100 + 3 * percent.min(100));
         let LogBytes { memory, disk } = sizing.checkpoint_overlap;
@@ -129,7 +129,8 @@ impl VolumeUse {
 
     /// What prevents a checkpoint that takes `bytes` and then frees `freed_bytes`.
     fn obstacle(&self, bytes: u64, freed_bytes: u64) -> Option<CheckpointPlan> {
-        // The preallocated files let a full member store deletions, so they are lent only to a checkpoint that returns their space.
+        // The preallocated files let a full member store deletions, so they are lent only to a checkpoint that returns
+        // their space.
         let lent_bytes = if freed_bytes > bytes { self.reserved_bytes } else { 0 };
         (bytes > self.free_bytes).then(|| {
             match bytes.saturating_sub(self.free_bytes + self.retiring_bytes + lent_bytes) {
@@ -173,9 +174,11 @@ impl CheckpointCosts {
             && !matches!(self.plan_full(volume), CheckpointPlan::NoSpace(_))
     }
 
-    /// Chooses a checkpoint that fits. An attempt that fails would fill the volume, and take the space that the log needs.
+    /// Chooses a checkpoint that fits. An attempt that fails would fill the volume, and take the space that the log
+    /// needs.
     pub fn plan(&self, volume: &VolumeUse, sizing: &Sizing) -> CheckpointPlan {
-        // A snapshot transfer can hold a replaced checkpoint for long. Extend the current one meanwhile, if that leaves enough space.
+        // A snapshot transfer can hold a replaced checkpoint for long. Extend the current one meanwhile, if that leaves
+        // enough space.
         let can_postpone = |bytes: u64| {
             let is_waiting = self.full_bytes > volume.free_bytes && volume.retiring_bytes > 0;
             is_waiting && bytes <= volume.free_bytes && volume.shortfall(self.full_bytes + bytes) == 0

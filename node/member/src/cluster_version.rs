@@ -1,9 +1,9 @@
 //! Raises the cluster version to the highest version that all members support.
 //!
-//! When a member connects to a peer, it announces the highest version that it supports. The announcement is valid only while that
-//! connection is open, so peers notice if the member restarts with an older build. The leader waits until it knows the version of every
-//! member, including members that were added but have not joined yet. It then proposes the lowest of those versions.
-//! [`quorate_state::ClusterVersion`] describes which features depend on the version.
+//! When a member connects to a peer, it announces the highest version that it supports. The announcement is valid only
+//! while that connection is open, so peers notice if the member restarts with an older build. The leader waits until it
+//! knows the version of every member, including members that were added but have not joined yet. It then proposes the
+//! lowest of those versions. [`quorate_state::ClusterVersion`] describes which features depend on the version.
 //!
 //! A new cluster does not wait for an initial member that has never started: see [`PeerVersions::for_new_cluster`].
 
@@ -17,14 +17,15 @@ use crate::member::Member;
 
 /// The version of the first release. Every supported build understands it.
 pub const FIRST_RELEASE: ClusterVersion = ClusterVersion::new(0, 1);
-/// How long the leader of a new cluster waits for the remaining initial members before it chooses a version without them.
+/// How long the leader of a new cluster waits for the remaining initial members before it chooses a version without
+/// them.
 pub const INITIAL_MEMBERS_WAIT_US: u64 = 1_000_000;
 
 /// The versions that connected members have announced.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerVersions {
-    /// Announced versions, keyed by member and connection number. A member can briefly have several connections, which can close in any
-    /// order.
+    /// Announced versions, keyed by member and connection number. A member can briefly have several connections, which
+    /// can close in any order.
     versions: BTreeMap<(MemberId, u64), ClusterVersion>,
     connections: u64,
 }
@@ -55,11 +56,11 @@ impl PeerVersions {
         others.chain([Some(ClusterVersion::SUPPORTED)]).min().flatten()
     }
 
-    /// Returns the initial version of a new cluster, based on the versions of the connected members. Returns `None` if fewer than a
-    /// majority of the voters are connected.
+    /// Returns the initial version of a new cluster, based on the versions of the connected members. Returns `None` if
+    /// fewer than a majority of the voters are connected.
     ///
-    /// A member that is not connected is assumed to support only the first release, because it may run any release or be configured
-    /// with a lower version.
+    /// A member that is not connected is assumed to support only the first release, because it may run any release or
+    /// be configured with a lower version.
     pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
         let of = |id: MemberId| if id == own { Some(ClusterVersion::SUPPORTED) } else { self.of(id) };
         let connected = config.voters.iter().filter_map(|id| of(*id)).count();
@@ -69,7 +70,8 @@ impl PeerVersions {
 }
 
 impl Member {
-    /// Whether this member leads a cluster that has no cluster version yet. Clients wait until the initial version is set.
+    /// Whether this member leads a cluster that has no cluster version yet. Clients wait until the initial version is
+    /// set.
     pub fn needs_first_version(&self) -> bool {
         self.overview.cluster_version() < FIRST_RELEASE && self.is_serving_leader()
     }
@@ -124,8 +126,8 @@ mod tests {
         assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SUPPORTED));
     }
 
-    /// A peer can accept an abandoned connection attempt later than the connection that replaced it. The test therefore closes the two
-    /// connections in both orders.
+    /// A peer can accept an abandoned connection attempt later than the connection that replaced it. The test therefore
+    /// closes the two connections in both orders.
     #[test]
     fn closing_one_connection_to_a_peer_keeps_the_version_reported_on_its_other_connection() {
         for ends_first in [0, 1] {

@@ -1,4 +1,5 @@
-//! Defines the consistency levels that a client can request for a read, and the state that a member must have to serve each level.
+//! Defines the consistency levels that a client can request for a read, and the state that a member must have to serve
+//! each level.
 
 use std::sync::Arc;
 
@@ -56,8 +57,8 @@ impl Default for ReadDefaults {
 pub enum ReadLevel {
     /// The member must have applied every write that was acknowledged before the read began.
     Latest(ReadMode),
-    /// The member must have applied the entry at index `from`. It must also have applied every write that was acknowledged at least
-    /// `age_us` before the read began.
+    /// The member must have applied the entry at index `from`. It must also have applied every write that was
+    /// acknowledged at least `age_us` before the read began.
     Within { age_us: u64, from: Index },
     /// The member must have applied the entry at index `from`. If `from` is 0, any state suffices.
     From { from: Index },
@@ -66,19 +67,19 @@ pub enum ReadLevel {
 impl ReadLevel {
     pub const LINEARIZABLE: ReadLevel = ReadLevel::Latest(ReadMode::Index);
 
-    /// Returns the read that a member must complete before it answers a client from its state or its settings. `has_read_latest` is
-    /// whether a [`ReadLevel::Latest`] read has completed since the process started.
+    /// Returns the read that a member must complete before it answers a client from its state or its settings.
+    /// `has_read_latest` is whether a [`ReadLevel::Latest`] read has completed since the process started.
     ///
-    /// A member starts from its checkpoint, and its disk does not show how much more it had served: the commit index is not stored, a
-    /// follower applies entries before it flushes them, and the data directory may have been emptied. Only a read index is certain to
-    /// cover all of that.
+    /// A member starts from its checkpoint, and its disk does not show how much more it had served: the commit index is
+    /// not stored, a follower applies entries before it flushes them, and the data directory may have been emptied.
+    /// Only a read index is certain to cover all of that.
     pub fn needed_after_start(has_read_latest: bool) -> Option<ReadLevel> {
         (!has_read_latest).then_some(ReadLevel::LINEARIZABLE)
     }
 
     /// # Errors
-    /// Fails if this level guarantees freshness and the cluster is not the primary, because only the primary knows which writes have
-    /// been acknowledged.
+    /// Fails if this level guarantees freshness and the cluster is not the primary, because only the primary knows
+    /// which writes have been acknowledged.
     pub fn check_role(self, site: &ClusterSite) -> Result<(), ReplicaRefusal> {
         match self {
             ReadLevel::Latest(_) | ReadLevel::Within { .. } => site.require_primary(),
@@ -86,8 +87,8 @@ impl ReadLevel {
         }
     }
 
-    /// Decides how to serve a read, given a view of the state that is fresh enough for this level. `now_ms` is called only if the read
-    /// has to wait.
+    /// Decides how to serve a read, given a view of the state that is fresh enough for this level. `now_ms` is called
+    /// only if the read has to wait.
     pub fn start(
         self,
         query: ReadQuery<'_>,
@@ -97,8 +98,8 @@ impl ReadLevel {
     ) -> ReadStart {
         match (query.authorize(&view, caller), self) {
             (Err(denied), ReadLevel::Latest(_)) => ReadStart::Deny(denied),
-            // Retry with the latest state instead of denying the read, because this member may not have applied a recent permission
-            // grant yet.
+            // Retry with the latest state instead of denying the read, because this member may not have applied a
+            // recent permission grant yet.
             (Err(_), _) => ReadStart::Escalate,
             (Ok(()), ReadLevel::From { from: 0 }) => ReadStart::Answer(view),
             (Ok(()), _) => match query.writers(view.catalog()) {
@@ -115,14 +116,15 @@ impl RequestedConsistency {
         self.is_serializable || self.consistency.is_some()
     }
 
-    /// Whether a learner may serve this read. As in etcd, a learner serves only reads that can be answered from its local state.
+    /// Whether a learner may serve this read. As in etcd, a learner serves only reads that can be answered from its
+    /// local state.
     pub fn allows_learner(&self, level: ReadLevel) -> bool {
         self.is_serializable || !matches!(level, ReadLevel::Latest(_))
     }
 
-    /// Determines the consistency level of the read. A read that specifies no level and is not marked `serializable` is linearizable,
-    /// whatever the cluster's settings are. The lock recipes of etcd's clients rely on this. With stale reads from a lagging member,
-    /// two clients could both conclude that they hold the lock.
+    /// Determines the consistency level of the read. A read that specifies no level and is not marked `serializable` is
+    /// linearizable, whatever the cluster's settings are. The lock recipes of etcd's clients rely on this. With stale
+    /// reads from a lagging member, two clients could both conclude that they hold the lock.
     pub fn level(&self, defaults: ReadDefaults) -> ReadLevel {
         let unsaid = if self.is_serializable { defaults.serializable } else { Consistency::Linearizable };
         let latest = ReadLevel::Latest(ReadMode::Index);

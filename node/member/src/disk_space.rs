@@ -1,9 +1,9 @@
 //! Stops the data from growing when members run out of space.
 //!
-//! A follower cannot refuse log entries, so only the leader can stop the data from growing. Each member reports to the leader whether
-//! its disk or memory is nearly full, and whether its state has reached its quota. While too few members have space, the leader rejects
-//! commands that add data. Deletions, compactions, votes and the leader's own entries are still accepted. A leader whose own
-//! volume is full first hands over, if a majority has space.
+//! A follower cannot refuse log entries, so only the leader can stop the data from growing. Each member reports to the
+//! leader whether its disk or memory is nearly full, and whether its state has reached its quota. While too few members
+//! have space, the leader rejects commands that add data. Deletions, compactions, votes and the leader's own entries
+//! are still accepted. A leader whose own volume is full first hands over, if a majority has space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,9 +55,10 @@ impl DiskSpaceReports {
         config.members.keys().any(|id| self.is_low(*id))
     }
 
-    /// Whether the leader must reject writes that add data. This is true if the leader itself is low on space, or if fewer than a
-    /// majority of the voters have space. A member that has sent no report counts as having space, unless it is `inactive`
-    /// and another voter is low. Every commit would then depend on that voter, and so would the deletions that free space.
+    /// Whether the leader must reject writes that add data. This is true if the leader itself is low on space, or if
+    /// fewer than a majority of the voters have space. A member that has sent no report counts as having space, unless
+    /// it is `inactive` and another voter is low. Every commit would then depend on that voter, and so would the
+    /// deletions that free space.
     pub fn must_refuse_growth(&self, leader: MemberId, config: &Membership, inactive: &[MemberId]) -> bool {
         let is_low = |id: &MemberId| self.is_low(*id);
         let is_gone = |id: &MemberId| inactive.contains(id) && !self.reports.contains_key(id);
@@ -157,8 +158,9 @@ impl Space {
 }
 
 impl Member {
-    /// Whether there is enough space to propose or forward a command. The check runs before the command gets a log index, so a rejected
-    /// command never takes effect. On the leader, the size of an admitted command is counted against the quota.
+    /// Whether there is enough space to propose or forward a command. The check runs before the command gets a log
+    /// index, so a rejected command never takes effect. On the leader, the size of an admitted command is counted
+    /// against the quota.
     pub(crate) fn has_capacity_for(&mut self, token: Token, payload: &Bytes) -> bool {
         let Some(growth) = growth(&self.state, payload) else { return true };
         let is_leader = self.node().is_leader();
@@ -173,7 +175,8 @@ impl Member {
         fits
     }
 
-    /// Charges all unapplied log entries to the quota when this member becomes the leader, regardless of which leader appended them.
+    /// Charges all unapplied log entries to the quota when this member becomes the leader, regardless of which leader
+    /// appended them.
     pub(crate) fn inherit_growth(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let node = self.node();
         let unapplied = (self.overview.applied_index() + 1..).map_while(|index| node.entry_at(index));
@@ -185,8 +188,8 @@ impl Member {
             .collect();
         self.space.quota.inherit(coming);
         self.space.leading_since = now;
-        // Discard the existing reports. They came from former leaders, so they describe the whole cluster and not individual members.
-        // Followers send new reports to a new leader immediately.
+        // Discard the existing reports. They came from former leaders, so they describe the whole cluster and not
+        // individual members. Followers send new reports to a new leader immediately.
         self.space.full = DiskSpaceReports::default();
         self.report_space(now, out);
     }
@@ -229,8 +232,9 @@ impl Member {
         }
     }
 
-    /// Sends this member's space report. A follower reports to the leader whether it is low on space or has reached its quota. The
-    /// leader reports to the other members whether it rejects writes that add data, so that every member can show that status.
+    /// Sends this member's space report. A follower reports to the leader whether it is low on space or has reached its
+    /// quota. The leader reports to the other members whether it rejects writes that add data, so that every member can
+    /// show that status.
     pub(crate) fn report_space(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.space.report_due = now.after(DISK_SPACE_REPORT_EVERY_US);
         let (own, is_low) = (self.node().id(), self.space.is_low());
@@ -252,8 +256,9 @@ impl Member {
         }
     }
 
-    /// Updates the limits on writes that add data. Low disk space blocks such writes if it affects the leader or too many voters. An
-    /// exhausted quota on any member blocks them too, because that member's state would otherwise grow without bound.
+    /// Updates the limits on writes that add data. Low disk space blocks such writes if it affects the leader or too
+    /// many voters. An exhausted quota on any member blocks them too, because that member's state would otherwise grow
+    /// without bound.
     fn update_limits(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.space.successor = self.hand_over_if_full(now, out);
         let (own, is_leader) = (self.node().id(), self.node().is_leader());
@@ -282,8 +287,8 @@ impl Member {
         }
     }
 
-    /// Transfers leadership if this member's volume is full and another leader would accept writes. Returns the target of a transfer
-    /// that is in progress.
+    /// Transfers leadership if this member's volume is full and another leader would accept writes. Returns the target
+    /// of a transfer that is in progress.
     fn hand_over_if_full(&mut self, now: Time, out: &mut Vec<MemberEffect>) -> Option<MemberId> {
         if !self.space.own.is_disk_low || !self.node().is_leader() {
             return None;

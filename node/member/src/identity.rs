@@ -1,19 +1,21 @@
 //! Detects stale and duplicated data directories.
 //!
-//! Each time a member starts, it increments its data directory's generation number and generates a random nonce. The directory also
-//! records the generation and nonce of earlier starts. Before a peer accepts messages from the member, the peer durably records the
-//! member's newest known start. Peers share these records with each other.
+//! Each time a member starts, it increments its data directory's generation number and generates a random nonce. The
+//! directory also records the generation and nonce of earlier starts. Before a peer accepts messages from the member,
+//! the peer durably records the member's newest known start. Peers share these records with each other.
 //!
-//! If a member presents a generation below the one that its peers recorded, it runs on an old copy of its directory. If it presents a
-//! different nonce for the recorded generation, it runs on a second copy, or it lost its disk and restarted under its old ID. In all
-//! these cases the member must halt permanently, because it may have lost votes and acknowledgements.
+//! If a member presents a generation below the one that its peers recorded, it runs on an old copy of its directory. If
+//! it presents a different nonce for the recorded generation, it runs on a second copy, or it lost its disk and
+//! restarted under its old ID. In all these cases the member must halt permanently, because it may have lost votes and
+//! acknowledgements.
 
 use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 
 /// The start of the message of [`IdentityError::StaleCopy`] in every release.
 const STALE_COPY: &str = "its data directory is at generation";
 
-/// Whether a peer's reason for a refusal is [`IdentityError::StaleCopy`]. Releases before 0.6 send it without the instruction to halt.
+/// Whether a peer's reason for a refusal is [`IdentityError::StaleCopy`]. Releases before 0.6 send it without the
+/// instruction to halt.
 pub fn is_stale_copy_refusal(why: &str) -> bool {
     why.starts_with(STALE_COPY)
 }
@@ -29,26 +31,26 @@ pub enum IdentityError {
     Duplicate { generation: u64 },
 }
 
-/// Whether the process start `seen` is too old to appear in the start history `before`. This is the case if the history has reached its
-/// maximum length and `seen` is older than every start in it. The member must then search for `seen` in the file that records all of
-/// its starts.
+/// Whether the process start `seen` is too old to appear in the start history `before`. This is the case if the history
+/// has reached its maximum length and `seen` is older than every start in it. The member must then search for `seen` in
+/// the file that records all of its starts.
 pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
     before.boots().nth(LINEAGE_MAX - 1).is_some_and(|oldest| seen.generation < oldest.generation)
 }
 
-/// Checks a member's current process start (`claimed`) and its earlier starts (`before`) against the newest start that its peers have
-/// recorded (`seen`).
+/// Checks a member's current process start (`claimed`) and its earlier starts (`before`) against the newest start that
+/// its peers have recorded (`seen`).
 ///
 /// # Errors
-/// Fails if the directory is a copy. A copy is not detected if it was made after the start `seen`, or if `before` has no entry for the
-/// generation of `seen`.
+/// Fails if the directory is a copy. A copy is not detected if it was made after the start `seen`, or if `before` has
+/// no entry for the generation of `seen`.
 pub fn check_identity(seen: Option<Boot>, claimed: Boot, before: &Lineage) -> Result<(), IdentityError> {
     let Some(seen) = seen else { return Ok(()) };
     if seen.generation > claimed.generation {
         return Err(IdentityError::StaleCopy { claimed: claimed.generation, seen: seen.generation });
     }
-    // Accept a history that lacks this generation, because that is not evidence of a copy. A start is also missing from the history if
-    // the meta file slot that recorded it was damaged.
+    // Accept a history that lacks this generation, because that is not evidence of a copy. A start is also missing from
+    // the history if the meta file slot that recorded it was damaged.
     let then = if seen.generation == claimed.generation { Some(claimed) } else { before.at(seen.generation) };
     match then {
         Some(then) if then.nonce != seen.nonce => Err(IdentityError::Duplicate { generation: seen.generation }),

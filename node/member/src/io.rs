@@ -7,8 +7,8 @@
 //! - Committed entries are applied in order. The shell publishes the new state, passes `Applied` with the tokens of the
 //!   applied writes, and then responds to those writes.
 //! - Each client request ends exactly once. It can end with [`MemberEffect::Fail`]. Otherwise a write ends when it is
-//!   applied, a read with [`MemberEffect::ReadAt`], a wait for replication with [`MemberEffect::Replicated`], and a change
-//!   or transfer with its own effect.
+//!   applied, a read with [`MemberEffect::ReadAt`], a wait for replication with [`MemberEffect::Replicated`], and a
+//!   change or transfer with its own effect.
 //! - Snapshots follow the contract of `quorate_raft::io`.
 
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::slowness::DelayReport;
 pub enum MemberInput {
     Tick,
 
-    // A write from one of this member's clients. `token` identifies the request. The tokens of client requests are below
-    // [`crate::OWN_TOKENS`], always increase, and are not reused after a restart.
+    // A write from one of this member's clients. `token` identifies the request. The tokens of client requests are
+    // below [`crate::OWN_TOKENS`], always increase, and are not reused after a restart.
     /// `payload` is the command as encoded by [`crate::encode_proposal`].
     Write {
         token: Token,
@@ -58,10 +58,10 @@ pub enum MemberInput {
         demand: Arc<ReplicationDemand>,
         within_us: u64,
     },
-    /// Waits up to `within_us` for a pending write to be executed or discarded. A pending write is logged first, and is executed only
-    /// after enough members have stored it. `kept` is the token of the write request that logs the pending write, and that request's
-    /// command contains `token`. The caller must pass this input before it passes that write request. If the write request fails, no
-    /// separate response is sent for `token`.
+    /// Waits up to `within_us` for a pending write to be executed or discarded. A pending write is logged first, and is
+    /// executed only after enough members have stored it. `kept` is the token of the write request that logs the
+    /// pending write, and that request's command contains `token`. The caller must pass this input before it passes
+    /// that write request. If the write request fails, no separate response is sent for `token`.
     AwaitDecision {
         token: Token,
         kept: Token,
@@ -121,8 +121,8 @@ pub enum MemberInput {
     /// The measured disk space, memory or quota has changed.
     Space(OwnSpace),
 
-    /// Starts a graceful shutdown, which transfers leadership and then disconnects clients. A second `Stop` stops the member
-    /// immediately.
+    /// Starts a graceful shutdown, which transfers leadership and then disconnects clients. A second `Stop` stops the
+    /// member immediately.
     Stop,
     /// The last client's connection is closed.
     ClientsGone,
@@ -140,8 +140,8 @@ pub enum MemberEffect {
         msg: Msg,
         after: Option<WriteSeq>,
     },
-    /// Sends a message to a peer. If a `Forward` message cannot be sent, the caller must pass a `NotLeading` refusal back to this
-    /// member. Other messages may be dropped without notice.
+    /// Sends a message to a peer. If a `Forward` message cannot be sent, the caller must pass a `NotLeading` refusal
+    /// back to this member. Other messages may be dropped without notice.
     SendPeerMessage {
         to: MemberId,
         message: PeerMessage,
@@ -169,8 +169,8 @@ pub enum MemberEffect {
     Transferred {
         token: Token,
     },
-    /// The result of [`MemberInput::AwaitReplication`]. `None` means that the entry is committed, but no leader reported in time which
-    /// members have it.
+    /// The result of [`MemberInput::AwaitReplication`]. `None` means that the entry is committed, but no leader
+    /// reported in time which members have it.
     Replicated {
         token: Token,
         report: Option<ReplicationReport>,
@@ -189,8 +189,8 @@ pub enum MemberEffect {
     End,
 }
 
-/// A message between members that is not part of the Raft protocol. Each message is sent once, and can be lost if its connection
-/// breaks.
+/// A message between members that is not part of the Raft protocol. Each message is sent once, and can be lost if its
+/// connection breaks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
     /// A client's write. Only the leader of `term` may accept it.
@@ -219,8 +219,8 @@ pub enum PeerMessage {
         number: u64,
         answer: ChangeAnswer,
     },
-    /// Asks the leader to send a replication report as soon as this entry meets its replication requirement, or after `within_us` at
-    /// the latest. The request is repeated until it is answered.
+    /// Asks the leader to send a replication report as soon as this entry meets its replication requirement, or after
+    /// `within_us` at the latest. The request is repeated until it is answered.
     ReplicationAsked {
         number: u64,
         index: Index,
@@ -238,11 +238,11 @@ pub enum PeerMessage {
     ApplyReported {
         index: Index,
     },
-    /// How much of the committed log each member has stored, from the leader's [`quorate_raft::Node::sealed_indexes`]. Sent only in
-    /// cluster version 0.4 and later.
+    /// How much of the committed log each member has stored, from the leader's [`quorate_raft::Node::sealed_indexes`].
+    /// Sent only in cluster version 0.4 and later.
     SealedIndexes(Vec<(MemberId, Index)>),
-    /// Measures a round trip between two voters. `sent` is on the sender's clock, and `is_busy` asks the receiver to probe often too.
-    /// Sent only in cluster version 0.5 and later.
+    /// Measures a round trip between two voters. `sent` is on the sender's clock, and `is_busy` asks the receiver to
+    /// probe often too. Sent only in cluster version 0.5 and later.
     Probe {
         sent: Time,
         is_busy: bool,
@@ -274,7 +274,8 @@ impl ForwardRefusal {
         }
     }
 
-    /// Converts this refusal to a reason that the peer's version understands. Builds before 0.1 knew only `NotLeading` and `NoSpace`.
+    /// Converts this refusal to a reason that the peer's version understands. Builds before 0.1 knew only `NotLeading`
+    /// and `NoSpace`.
     #[must_use]
     pub fn for_version(self, version: Option<ClusterVersion>) -> ForwardRefusal {
         let is_known = version.is_some_and(|version| version >= ClusterVersion::new(0, 1));

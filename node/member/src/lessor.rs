@@ -1,27 +1,30 @@
 //! Decides when leases expire, given the time, the term and the state.
 //!
-//! Only the leader counts down the leases. Before any other call, it confirms its leadership and calls [`Lessor::advance_clock`]. Three
-//! rules keep a lease from expiring early:
+//! Only the leader counts down the leases. Before any other call, it confirms its leadership and calls
+//! [`Lessor::advance_clock`]. Three rules keep a lease from expiring early:
 //!
-//! - A new leader does not know about earlier renewals, so it starts from the full TTL unless the log records a remainder.
-//! - Time counts only while the leader could receive renewals. After a pause of any length, the clock advances by at most a second.
+//! - A new leader does not know about earlier renewals, so it starts from the full TTL unless the log records a
+//!   remainder.
+//! - Time counts only while the leader could receive renewals. After a pause of any length, the clock advances by at
+//!   most a second.
 //! - A renewal never cancels an expiry that has been issued, because that expiry may already be in the log.
 //!
 //! # Remainders
 //!
-//! If every new leader restarted the countdowns from the full TTL, frequent leader changes would keep abandoned leases alive forever.
-//! The leader therefore records the remaining time of a lease in the log ([`Lessor::note`]) in two cases:
+//! If every new leader restarted the countdowns from the full TTL, frequent leader changes would keep abandoned leases
+//! alive forever. The leader therefore records the remaining time of a lease in the log ([`Lessor::note`]) in two
+//! cases:
 //!
-//! - The lease has not been renewed for half of its TTL, or for five minutes. Clients normally renew after a third of the TTL, so
-//!   their renewals write nothing.
-//! - The lease is from an earlier term and has not been renewed in this one. The first record is written after a quarter of the
-//!   previous term's duration, and then whenever the current term has grown by a quarter. Most of each term therefore counts,
-//!   however short the terms are, and a single failover of a stable cluster writes nothing.
+//! - The lease has not been renewed for half of its TTL, or for five minutes. Clients normally renew after a third of
+//!   the TTL, so their renewals write nothing.
+//! - The lease is from an earlier term and has not been renewed in this one. The first record is written after a
+//!   quarter of the previous term's duration, and then whenever the current term has grown by a quarter. Most of each
+//!   term therefore counts, however short the terms are, and a single failover of a stable cluster writes nothing.
 //!
-//! Once the leader has issued a command that logs a lease's remaining time, a renewal of that lease needs a log entry that clears the
-//! logged time ([`Renewal::command`]). The renewal is acknowledged only after that entry is applied. Otherwise the next leader could
-//! expire a lease that was renewed. These commands carry sequence numbers, so they may reach the log in any order
-//! ([`quorate_state::LeaseRemainders`]).
+//! Once the leader has issued a command that logs a lease's remaining time, a renewal of that lease needs a log entry
+//! that clears the logged time ([`Renewal::command`]). The renewal is acknowledged only after that entry is applied.
+//! Otherwise the next leader could expire a lease that was renewed. These commands carry sequence numbers, so they may
+//! reach the log in any order ([`quorate_state::LeaseRemainders`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +38,8 @@ const SECOND_US: u64 = 1_000_000;
 const STEP_US_MAX: u64 = SECOND_US;
 /// An expiry command that has not taken effect after this time is assumed to be lost and is issued again.
 const LOST_AFTER_US: u64 = 10 * SECOND_US;
-/// If a lease's TTL is below this many seconds, its remaining time is logged only after a leader change. Clients often renew such short
-/// leases late, so the usual rule would log their remaining time too often.
+/// If a lease's TTL is below this many seconds, its remaining time is logged only after a leader change. Clients often
+/// renew such short leases late, so the usual rule would log their remaining time too often.
 const NOTED_TTL_MIN: u64 = 5;
 /// The maximum delay before the remaining time of a lease is logged.
 const NOTE_US_MAX: u64 = 300 * SECOND_US;
@@ -53,8 +56,8 @@ struct Countdown {
     is_carried_over: bool,
     /// When the remaining time is next written to the log.
     note_us: u64,
-    /// The sequence number of the last command that logged this lease's remaining time. That command is in the log or may still be
-    /// appended.
+    /// The sequence number of the last command that logged this lease's remaining time. That command is in the log or
+    /// may still be appended.
     noted: Option<u64>,
 }
 
@@ -69,8 +72,8 @@ pub struct LeaseTime {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Renewal {
     pub time: LeaseTime,
-    /// A command that clears the lease's logged remaining time. If there is such a command, the caller must wait until it is applied
-    /// and pass it to [`Lessor::renewed`] before acknowledging the renewal.
+    /// A command that clears the lease's logged remaining time. If there is such a command, the caller must wait until
+    /// it is applied and pass it to [`Lessor::renewed`] before acknowledging the renewal.
     pub command: Option<LeaseRemainders>,
 }
 
@@ -102,14 +105,14 @@ pub struct Lessor {
 }
 
 impl Lessor {
-    /// Advances the lease clock, and starts or stops the countdowns of leases that were granted or revoked in `overview`. Returns false
-    /// if `term` has ended, in which case the caller must not act as the leader.
+    /// Advances the lease clock, and starts or stops the countdowns of leases that were granted or revoked in
+    /// `overview`. Returns false if `term` has ended, in which case the caller must not act as the leader.
     pub fn advance_clock(&mut self, now: Time, term: Term, overview: &Overview) -> bool {
         if term < self.term {
             return false;
         }
-        // Also test `applied` to detect the first call of a term. Comparing terms is not enough, because [`Lessor::rest`] may already
-        // have set `self.term` to the new term.
+        // Also test `applied` to detect the first call of a term. Comparing terms is not enough, because
+        // [`Lessor::rest`] may already have set `self.term` to the new term.
         if term > self.term || self.applied == 0 {
             let previous_term_us = self.followed.map_or(0, |(_, since)| now.since(since));
             *self =
@@ -117,8 +120,8 @@ impl Lessor {
         }
         self.clock_us += now.since(self.advanced_at).min(STEP_US_MAX);
         self.advanced_at = self.advanced_at.max(now);
-        // Ignore older states. Calls can arrive out of order, and a lease that is missing from an older state must not be treated as
-        // revoked.
+        // Ignore older states. Calls can arrive out of order, and a lease that is missing from an older state must not
+        // be treated as revoked.
         if overview.applied_index() > self.applied {
             let is_first = std::mem::replace(&mut self.applied, overview.applied_index()) == 0;
             self.catalog = overview.catalog().clone();
@@ -133,14 +136,14 @@ impl Lessor {
         true
     }
 
-    /// Whether [`Lessor::advance_clock`] has been called in this term. Leases that exist at the first call of a term count as inherited
-    /// from the previous leader.
+    /// Whether [`Lessor::advance_clock`] has been called in this term. Leases that exist at the first call of a term
+    /// count as inherited from the previous leader.
     pub fn has_started(&self, term: Term) -> bool {
         self.term == term && self.applied > 0
     }
 
-    /// How long the leader should wait before it next expires leases and logs their remaining times. The interval is short early in a
-    /// term, so that leases still expire if terms are short.
+    /// How long the leader should wait before it next expires leases and logs their remaining times. The interval is
+    /// short early in a term, so that leases still expire if terms are short.
     pub fn check_interval_us(term_age_us: u64) -> u64 {
         (term_age_us / 8).clamp(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1)
     }
@@ -152,8 +155,8 @@ impl Lessor {
         }
     }
 
-    /// Drops the lease countdowns because this member is not the leader of `term`. Countdowns that belong to a later term are kept.
-    /// Afterward, [`Lessor::advance_clock`] rejects calls for a term that has ended.
+    /// Drops the lease countdowns because this member is not the leader of `term`. Countdowns that belong to a later
+    /// term are kept. Afterward, [`Lessor::advance_clock`] rejects calls for a term that has ended.
     pub fn rest(&mut self, term: Term) {
         if self.term <= term && (!self.leases.is_empty() || self.applied > 0) {
             *self = Lessor { term: self.term + 1, followed: self.followed, ..Lessor::default() };
@@ -167,8 +170,8 @@ impl Lessor {
         let ends_us = self.clock_us.saturating_add(left_us);
         let mut wait_us = if remainder.is_some() { between_notes_us(ttl) } else { part_us(ttl, 2) };
         if is_carried_over {
-            // A term may be too short to log the remaining time of every lease. Vary the order by term, so that the same leases are not
-            // always last.
+            // A term may be too short to log the remaining time of every lease. Vary the order by term, so that the
+            // same leases are not always last.
             let shuffle_us = (id.cast_unsigned() ^ self.term).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54;
             wait_us = wait_us.min((self.previous_term_us / 4).max(self.note_interval_min_us()) - shuffle_us);
         }
@@ -223,15 +226,16 @@ impl Lessor {
         LeaseRemainders { term: self.term, number: self.commands, remainders }
     }
 
-    /// Records that a renewal's command has been applied. Returns false if the lease has expired or been revoked in the meantime.
+    /// Records that a renewal's command has been applied. Returns false if the lease has expired or been revoked in the
+    /// meantime.
     pub fn renewed(&mut self, command: &LeaseRemainders) -> bool {
         let is_of_term = command.term == self.term;
         command.remainders.iter().all(|renewed| {
             let is_meant =
                 |countdown: &&mut Countdown| countdown.lease.granted_at == renewed.granted_at && !countdown.is_expiring;
             let Some(countdown) = self.countdowns.get_mut(&renewed.id).filter(is_meant) else { return false };
-            // Keep `noted` if a command issued after this renewal logged the remaining time again. The next renewal must then clear
-            // that time.
+            // Keep `noted` if a command issued after this renewal logged the remaining time again. The next renewal
+            // must then clear that time.
             countdown.noted = countdown.noted.filter(|noted| !is_of_term || *noted > command.number);
             true
         })
@@ -244,7 +248,8 @@ impl Lessor {
         Some(LeaseTime { remaining: i64::try_from(left).unwrap_or(i64::MAX), granted: countdown.lease.ttl })
     }
 
-    /// Returns up to `most` commands that expire overdue leases, oldest first. The commands are valid only in the current term.
+    /// Returns up to `most` commands that expire overdue leases, oldest first. The commands are valid only in the
+    /// current term.
     pub fn expire(&mut self, most: usize) -> Vec<Command> {
         let mut commands = Vec::new();
         while commands.len() < most
@@ -262,8 +267,8 @@ impl Lessor {
         commands
     }
 
-    /// Returns a command that logs the remaining time of each lease whose logging deadline has passed. Leases that do not fit in the
-    /// command wait for the next call.
+    /// Returns a command that logs the remaining time of each lease whose logging deadline has passed. Leases that do
+    /// not fit in the command wait for the next call.
     pub fn note(&mut self) -> Option<Command> {
         if self.version < Feature::LeaseRemainders.since() {
             return None;

@@ -1,8 +1,10 @@
-//! The logic of a member other than consensus: request handling, the storage quota, the cluster version, leases and shutdown.
+//! The logic of a member other than consensus: request handling, the storage quota, the cluster version, leases and
+//! shutdown.
 //!
-//! A [`Member`] owns the consensus core (`quorate_raft::Node`). It sits between that core and a *shell*, which is the code that manages
-//! threads, disks and sockets. The member receives [`MemberInput`]s together with the current time, and returns [`MemberEffect`]s. The
-//! node's driver and the simulator can therefore run the same code. [`io`] describes the contract between the member and its shell.
+//! A [`Member`] owns the consensus core (`quorate_raft::Node`). It sits between that core and a *shell*, which is the
+//! code that manages threads, disks and sockets. The member receives [`MemberInput`]s together with the current time,
+//! and returns [`MemberEffect`]s. The node's driver and the simulator can therefore run the same code. [`io`] describes
+//! the contract between the member and its shell.
 //!
 //! # The life of a write
 //!
@@ -19,7 +21,8 @@
 //!   └────► WaitingForLeader ◄──────────────────────────────────────┘        no leader, or the leader is busy
 //! ```
 //!
-//! A write must never be executed twice, and an executed write must never be reported as not executed. Four rules ensure this:
+//! A write must never be executed twice, and an executed write must never be reported as not executed. Four rules
+//! ensure this:
 //!
 //! 1. **A forwarded write names a term, and only that term's leader accepts it.** However late the message arrives, the
 //!    write is in an entry of that term or in no entry.
@@ -50,10 +53,12 @@
 //!
 //! - `reads` and [`Consistency`] decide how fresh a read must be and which state can serve it.
 //! - [`SessionToken`], fences and request IDs are values that clients pass from one call to the next.
-//! - `batches` groups writes, so that they share a flush, a message and a wake-up. [`ReadBatches`] does the same for reads.
+//! - `batches` groups writes, so that they share a flush, a message and a wake-up. [`ReadBatches`] does the same for
+//!   reads.
 //! - [`disk_space`] and `quota` refuse growth. They decide before a command gets an index, so a refused write never
 //!   takes effect.
-//! - [`sizing`] divides the memory and the volume, and [`checkpointing`] keeps the log and the checkpoints within their shares.
+//! - [`sizing`] divides the memory and the volume, and [`checkpointing`] keeps the log and the checkpoints within their
+//!   shares.
 //! - [`cluster_version`] finds the version that all members support, which gates new kinds of entries.
 //! - [`Lessor`] decides when leases expire.
 //! - [`replication`] delays the acknowledgement of writes that need more than a majority.
@@ -64,9 +69,9 @@
 //! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
 //! - [`check_identity`] and `sealed` detect members that run on a copied or older data directory.
 //!
-//! New leader-only logic also belongs in this crate. Such logic should check [`Member::is_serving_leader`] and take the time as an
-//! argument. It should propose commands with [`Request::OwnCommand`], which is valid only in the term in which it was issued. If the
-//! logic needs to send a request to the leader, add a [`PeerMessage`] variant.
+//! New leader-only logic also belongs in this crate. Such logic should check [`Member::is_serving_leader`] and take the
+//! time as an argument. It should propose commands with [`Request::OwnCommand`], which is valid only in the term in
+//! which it was issued. If the logic needs to send a request to the leader, add a [`PeerMessage`] variant.
 
 mod batches;
 mod carried;
@@ -99,7 +104,8 @@ mod stopping;
 #[cfg(feature = "test-support")]
 pub mod trace;
 
-/// The words with which a member that is not ready reports that it cannot resolve a peer's name. The operator recognizes them.
+/// The words with which a member that is not ready reports that it cannot resolve a peer's name. The operator
+/// recognizes them.
 pub const DNS_FAILURE: &str = "DNS does not resolve";
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};

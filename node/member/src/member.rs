@@ -18,7 +18,8 @@ use crate::sealed::SealedReport;
 use crate::slowness::Slowness;
 use crate::stopping::Stopping;
 
-/// The lowest request token that the member may use for its own requests. The tokens of client requests are below this value.
+/// The lowest request token that the member may use for its own requests. The tokens of client requests are below this
+/// value.
 pub const OWN_TOKENS: u64 = 1 << 62;
 /// How often waiting requests are checked for timeouts.
 const EXPIRE_EVERY_US: u64 = 100_000;
@@ -29,13 +30,13 @@ pub struct MemberSettings {
     pub incarnation: u64,
     /// The minimum election timeout.
     pub election_us: u64,
-    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`]. It must also be far from the tokens that were
-    /// used before a restart, because log entries that carry those tokens may still be applied.
+    /// The first token for the member's own requests. It must be at least [`OWN_TOKENS`]. It must also be far from the
+    /// tokens that were used before a restart, because log entries that carry those tokens may still be applied.
     pub first_token: u64,
     pub timeouts: RequestTimeouts,
     pub batches: BatchLimits,
-    /// The size limit of a write that this member proposes as the leader. Replica commands are exempt, because they carry writes that
-    /// the source has accepted under its own limit.
+    /// The size limit of a write that this member proposes as the leader. Replica commands are exempt, because they
+    /// carry writes that the source has accepted under its own limit.
     pub write_bytes_max: usize,
     pub space: OwnSpace,
     /// The highest cluster version that this member proposes as the leader.
@@ -71,8 +72,8 @@ impl Default for MemberSettings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestTimeouts {
     pub whole_us: u64,
-    /// The request timeout while there is no leader. It is shorter than the normal timeout, because many clients give up after five
-    /// seconds and would otherwise never receive the error.
+    /// The request timeout while there is no leader. It is shorter than the normal timeout, because many clients give
+    /// up after five seconds and would otherwise never receive the error.
     pub leaderless_us: u64,
 }
 
@@ -82,14 +83,15 @@ impl RequestTimeouts {
         RequestTimeouts { whole_us, leaderless_us: (3 * election_us).clamp(3_000_000, whole_us) }
     }
 
-    /// How long a pending write with a replication timeout of `timeout_us` waits for its decision. A new leader restarts that timeout.
+    /// How long a pending write with a replication timeout of `timeout_us` waits for its decision. A new leader
+    /// restarts that timeout.
     pub fn decision_us(self, timeout_us: u64) -> u64 {
         self.whole_us + 2 * timeout_us
     }
 }
 
-/// The conditions under which the driver should next wake up to pass client requests to the member. Waking earlier would use CPU time
-/// without serving the requests any sooner.
+/// The conditions under which the driver should next wake up to pass client requests to the member. Waking earlier
+/// would use CPU time without serving the requests any sooner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WakeCondition {
     /// Wake once this many writes have arrived.
@@ -114,7 +116,8 @@ pub struct Member {
     pub(crate) settings: MemberSettings,
     /// The newest applied state that the driver has reported.
     pub(crate) overview: Arc<Overview>,
-    /// A reader of the state machine. It is used only to find the length of the existing value when a put keeps that value.
+    /// A reader of the state machine. It is used only to find the length of the existing value when a put keeps that
+    /// value.
     pub(crate) state: StateReader,
     /// The newest configuration in the log.
     pub(crate) config: Arc<Membership>,
@@ -134,8 +137,8 @@ pub struct Member {
     pub(crate) asking: ReplicationQuestions,
     /// The leader's state for requests that wait for replication.
     pub(crate) watching: Watching,
-    /// The leader that asked for this member's applied index, and the index that ends the request. This member keeps reporting its
-    /// applied index until it reaches that index.
+    /// The leader that asked for this member's applied index, and the index that ends the request. This member keeps
+    /// reporting its applied index until it reaches that index.
     pub(crate) applied_asked: Option<(MemberId, Index)>,
     /// The last term in which this member became the leader and was ready to serve requests.
     serving: Option<Term>,
@@ -239,7 +242,8 @@ impl Member {
         self.answer_awaited(now, out);
     }
 
-    /// Returns when the next [`MemberInput::Tick`] is due. Inputs that have arrived by then must be passed before the tick.
+    /// Returns when the next [`MemberInput::Tick`] is due. Inputs that have arrived by then must be passed before the
+    /// tick.
     pub fn deadline(&self) -> Time {
         let mut due = self.node.deadline().min(self.space.report_due);
         if !self.requests.is_empty() {
@@ -249,9 +253,10 @@ impl Member {
         others.into_iter().flatten().chain(self.slowness_due()).fold(due, Time::min)
     }
 
-    /// Returns when the driver must next pass client requests to the member. Writes can stay queued until their batch is full. Reads
-    /// can stay queued while a read index request is outstanding. The response to that request triggers the next read index request.
-    /// The driver must therefore pass any queued reads to the member before it passes that response.
+    /// Returns when the driver must next pass client requests to the member. Writes can stay queued until their batch
+    /// is full. Reads can stay queued while a read index request is outstanding. The response to that request triggers
+    /// the next read index request. The driver must therefore pass any queued reads to the member before it passes that
+    /// response.
     pub fn wake_condition(&self, now: Time) -> WakeCondition {
         let (writes, due) = self.batches.lacks(now, self.queue.len()).map_or((1, None), |(n, due)| (n, Some(due)));
         WakeCondition { writes, reads: !self.node.is_confirming_reads(), due }
@@ -272,7 +277,8 @@ impl Member {
         self.retry_waiting(now, out);
         self.send_batch(now, out);
         self.report_sealed_indexes(now, out);
-        // Re-evaluate the requests that wait for replication, because a member may have become unreachable since the last tick.
+        // Re-evaluate the requests that wait for replication, because a member may have become unreachable since the
+        // last tick.
         self.watching.note_change();
         if self.end_due().is_some_and(|due| now >= due) {
             out.push(MemberEffect::End);
@@ -400,8 +406,8 @@ impl Member {
         out.push(MemberEffect::Event(event));
     }
 
-    /// Records the leader's own durable index. The leader's copy counts toward a replication policy in the same way as a follower's
-    /// copy.
+    /// Records the leader's own durable index. The leader's copy counts toward a replication policy in the same way as
+    /// a follower's copy.
     fn note_own_copy(&mut self, now: Time) {
         if self.node.is_leader() {
             self.watching.note_held(now, self.node.id(), self.node.durable_index());
@@ -444,9 +450,9 @@ impl Member {
     }
 }
 
-/// Returns how many bytes of log a leader keeps for a lagging member. The limit grows with the size of the state. A large state takes
-/// so long to load that, without the extra log, a restarted member would always need a snapshot. A small state needs no extra log,
-/// because its snapshot is cheap to send.
+/// Returns how many bytes of log a leader keeps for a lagging member. The limit grows with the size of the state. A
+/// large state takes so long to load that, without the extra log, a restarted member would always need a snapshot. A
+/// small state needs no extra log, because its snapshot is cheap to send.
 fn retained_log_bytes(state_bytes: u64) -> usize {
     const SMALL_STATE_BYTES: u64 = 256 << 20;
     usize::try_from(state_bytes.saturating_sub(SMALL_STATE_BYTES) / 8).unwrap_or(usize::MAX)

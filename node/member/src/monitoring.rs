@@ -9,9 +9,9 @@ const SECOND_US: u64 = 1_000_000;
 
 /// The lag thresholds that raise alerts, by severity.
 pub const LAG_LIMITS_US: [(&str, u64); 2] = [("warning", 5 * SECOND_US), ("critical", 60 * SECOND_US)];
-/// The maximum number of samples of the leader's last log index. Above this limit, one sample is dropped. The dropped sample is the one
-/// whose two neighbors are closest together in time, relative to the sample's age. This keeps every measured lag accurate to a few
-/// percent, however long the lag is.
+/// The maximum number of samples of the leader's last log index. Above this limit, one sample is dropped. The dropped
+/// sample is the one whose two neighbors are closest together in time, relative to the sample's age. This keeps every
+/// measured lag accurate to a few percent, however long the lag is.
 const INSTANTS_MAX: usize = 512;
 /// The minimum time between samples.
 const APART_US: u64 = 100_000;
@@ -29,7 +29,8 @@ pub struct MemberLag {
 #[derive(Debug, Default)]
 pub struct MemberLags {
     term: Term,
-    /// Samples of the leader's last log index, each with the time at which that index was first seen, in ascending order.
+    /// Samples of the leader's last log index, each with the time at which that index was first seen, in ascending
+    /// order.
     ends: VecDeque<(Index, Time)>,
     /// The lag of each peer. Empty unless this member is the leader.
     members: BTreeMap<MemberId, MemberLag>,

@@ -1,15 +1,16 @@
 //! Detects that a member is about to begin a second history of its cluster.
 //!
-//! Peers [check a member's data directory](crate::check_identity) when the member connects to them. That is not enough if the directory
-//! lets the member elect a leader without them: the first member of a cluster lists only itself, so after the loss of its disk it
-//! connects to no peer. Its peers still connect to it, and each such call is evidence that the member weighs here. Until they have had
-//! time to call, the member neither votes nor campaigns.
+//! Peers [check a member's data directory](crate::check_identity) when the member connects to them. That is not enough
+//! if the directory lets the member elect a leader without them: the first member of a cluster lists only itself, so
+//! after the loss of its disk it connects to no peer. Its peers still connect to it, and each such call is evidence
+//! that the member weighs here. Until they have had time to call, the member neither votes nor campaigns.
 
 use quorate_raft::Node;
 use quorate_raft::types::{Index, MemberId, Membership, Recovered};
 use quorate_state::history::FIRST_INCARNATION;
 
-/// The longest pause of a member between two attempts to connect to a peer. Releases before 0.6 pause for 3 s after a refusal.
+/// The longest pause of a member between two attempts to connect to a peer. Releases before 0.6 pause for 3 s after a
+/// refusal.
 pub const REDIAL_US: u64 = 500_000;
 /// The default wait of a member whose peers are on the same machine, where no connection attempt is lost.
 pub const LOOPBACK_WAIT_US: u64 = 2 * REDIAL_US;
@@ -71,7 +72,8 @@ impl StartingPoint {
         }
     }
 
-    /// Whether the member must wait for objections. Any other member needs the vote of a peer that can check its directory.
+    /// Whether the member must wait for objections. Any other member needs the vote of a peer that can check its
+    /// directory.
     pub fn must_wait(&self) -> bool {
         self.must_wait
     }
@@ -90,8 +92,9 @@ impl StartingPoint {
                 std::cmp::Ordering::Less => None,
             };
         }
-        // The cluster ID differs from that of a predecessor if the cluster was restored, or if this member's flags have changed. It also
-        // differs for another cluster, which must not stop a cluster that has had other members. The tests below are therefore narrow.
+        // The cluster ID differs from that of a predecessor if the cluster was restored, or if this member's flags have
+        // changed. It also differs for another cluster, which must not stop a cluster that has had other members. The
+        // tests below are therefore narrow.
         let is_restored = self.incarnation > FIRST_INCARNATION;
         let is_caller_restored = call.incarnation > FIRST_INCARNATION;
         let is_successor = is_caller_restored && call.callee == status.id;
@@ -102,8 +105,8 @@ impl StartingPoint {
         if !is_restored && call.has_met_callee && call.has_same_token && is_alone && config.members.len() == 1 {
             return config.removed.is_empty().then_some(Objection::AddressInUse);
         }
-        // A restore is expected to meet the members of the cluster that it replaces, unless it has already replaced them once. Initial
-        // members are expected to meet a fellow whose list of members has a mistake.
+        // A restore is expected to meet the members of the cluster that it replaces, unless it has already replaced
+        // them once. Initial members are expected to meet a fellow whose list of members has a mistake.
         let is_predecessor =
             if is_restored { is_successor } else { is_alone || is_caller_restored || call.has_met_callee };
         (is_unused && call.has_same_token && is_predecessor).then_some(Objection::AddressInUse)

@@ -25,7 +25,8 @@ pub fn encode_proposal(origin: MemberId, token: Token, command: &Command) -> Byt
     Vec::from(payload).into_boxed_slice().into()
 }
 
-/// Decodes the payload of a log entry. Returns `None` if the payload is malformed. A correct member never produces such a payload.
+/// Decodes the payload of a log entry. Returns `None` if the payload is malformed. A correct member never produces such
+/// a payload.
 pub fn decode_proposal(mut payload: Bytes) -> Option<Proposal> {
     if payload.len() < HEADER_BYTES {
         return None;

@@ -1,8 +1,9 @@
-//! The follower process copies a source cluster's log to a replica cluster. This module converts one request from that process into the
-//! commands that the replica cluster proposes.
+//! The follower process copies a source cluster's log to a replica cluster. This module converts one request from that
+//! process into the commands that the replica cluster proposes.
 //!
-//! Each command names the position in the source's log that must directly precede it. If a command is lost or reordered, the later
-//! commands therefore have no effect. The follower process then resumes from the position that the replica has reached.
+//! Each command names the position in the source's log that must directly precede it. If a command is lost or
+//! reordered, the later commands therefore have no effect. The follower process then resumes from the position that the
+//! replica has reached.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +15,14 @@ use quorate_state::replica::{
 
 use crate::proposal::decode_proposal;
 
-/// The commands that apply the changes in one request from the follower process. The status report of that process is proposed after
-/// these commands.
+/// The commands that apply the changes in one request from the follower process. The status report of that process is
+/// proposed after these commands.
 #[derive(Clone, Debug)]
 pub struct PushPlan {
     commands: Vec<ReplicaCommand>,
     is_whole: bool,
-    /// The status report of the follower process. Its `position` is the position in the source's log that is reached after the last
-    /// command.
+    /// The status report of the follower process. Its `position` is the position in the source's log that is reached
+    /// after the last command.
     pub report: FollowerReport,
 }
 
@@ -38,12 +39,12 @@ impl PushPlan {
             .ok_or_else(|| "`source` or `after` is missing from the request: set both".to_owned())
     }
 
-    /// Adds entries of the source's log, each given as a position and a payload. Entries at or below the index `applied` are skipped.
-    /// `checks` maps a log index to the data check to attach to that entry.
+    /// Adds entries of the source's log, each given as a position and a payload. Entries at or below the index
+    /// `applied` are skipped. `checks` maps a log index to the data check to attach to that entry.
     ///
-    /// An older member stops at an entry that it cannot decode, so the replica's log must receive nothing from a source whose cluster
-    /// version is above `own_version`. The plan therefore ends, with a halt, before the entry that raises the source's version. It also
-    /// omits entries that start beyond `applied`, because that entry could be in the gap.
+    /// An older member stops at an entry that it cannot decode, so the replica's log must receive nothing from a source
+    /// whose cluster version is above `own_version`. The plan therefore ends, with a halt, before the entry that raises
+    /// the source's version. It also omits entries that start beyond `applied`, because that entry could be in the gap.
     ///
     /// # Errors
     /// Fails if the entries are not consecutive, or the report has no source or position.
@@ -92,8 +93,9 @@ impl PushPlan {
         Ok(())
     }
 
-    /// Adds a change from an etcd source. All changes of one request share `nonce`, which takes the place of the term in their
-    /// positions. This keeps them from being applied as a continuation of the changes that another follower process sent.
+    /// Adds a change from an etcd source. All changes of one request share `nonce`, which takes the place of the term
+    /// in their positions. This keeps them from being applied as a continuation of the changes that another follower
+    /// process sent.
     ///
     /// # Errors
     /// Fails if the report has no source or position.

@@ -1,8 +1,9 @@
 //! Enforces the storage quota before a command is appended to the log.
 //!
-//! The leader admits a command only if the quota covers three amounts together: the current state, all admitted commands that are not
-//! applied yet, and the new command. The quota is therefore never exceeded, regardless of concurrent writes or unfinished compactions.
-//! This holds on every member, because identical logs produce states of identical size.
+//! The leader admits a command only if the quota covers three amounts together: the current state, all admitted
+//! commands that are not applied yet, and the new command. The quota is therefore never exceeded, regardless of
+//! concurrent writes or unfinished compactions. This holds on every member, because identical logs produce states of
+//! identical size.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,11 +18,13 @@ pub struct StorageQuota {
     /// The size of the state at the most recently observed applied index.
     size: u64,
     taken: BTreeMap<Token, u64>,
-    /// The log index of each committed but unapplied command, with the number of bytes that it will add, ordered by index. The list
-    /// also includes the entries that a new leader found in its log, because they will commit if it stays the leader.
+    /// The log index of each committed but unapplied command, with the number of bytes that it will add, ordered by
+    /// index. The list also includes the entries that a new leader found in its log, because they will commit if it
+    /// stays the leader.
     committed: VecDeque<(Index, u64)>,
     coming: u64,
-    /// The space that a rejected command needed. No command is admitted until that much is free, as with etcd's NOSPACE alarm.
+    /// The space that a rejected command needed. No command is admitted until that much is free, as with etcd's NOSPACE
+    /// alarm.
     missing: u64,
 }
 
@@ -49,8 +52,8 @@ impl StorageQuota {
         self.size.saturating_add(self.coming).saturating_add(growth) <= self.limit
     }
 
-    /// True if a rejected command still does not fit, or if a leader with a larger quota has grown the state beyond this member's
-    /// quota.
+    /// True if a rejected command still does not fit, or if a leader with a larger quota has grown the state beyond
+    /// this member's quota.
     pub fn is_exceeded(&self) -> bool {
         self.missing > 0 || self.size > self.limit
     }
@@ -59,8 +62,8 @@ impl StorageQuota {
     pub fn admits(&mut self, growth: u64) -> bool {
         let fits = !self.is_exceeded() && self.has_capacity_for(growth);
         if !fits {
-            // Cap the required free space at half of the quota. Otherwise a rejected command that is larger than the quota would block
-            // all other commands forever.
+            // Cap the required free space at half of the quota. Otherwise a rejected command that is larger than the
+            // quota would block all other commands forever.
             self.missing = self.missing.max(growth.min(self.limit / 2));
         }
         fits
@@ -74,7 +77,8 @@ impl StorageQuota {
         }
     }
 
-    /// Charges the unapplied entries to the quota when this member becomes the leader. Pass an empty list when it steps down.
+    /// Charges the unapplied entries to the quota when this member becomes the leader. Pass an empty list when it steps
+    /// down.
     pub fn inherit(&mut self, unapplied: impl IntoIterator<Item = (Index, u64)>) {
         let of = |committed: &VecDeque<(Index, u64)>| committed.iter().map(|(_, growth)| growth).sum::<u64>();
         self.coming -= of(&self.committed);

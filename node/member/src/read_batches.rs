@@ -1,8 +1,9 @@
 //! Collects concurrent linearizable reads, so that they share one read index request.
 //!
-//! Without batching, a busy member starts the next heartbeat round as soon as the previous round ends. Each round then confirms only
-//! the few reads that arrived in the meantime. Reads can safely share a read index request, because the request is sent only after all
-//! reads in the batch have arrived. Read batches are sized by the same rule as write batches, so a single client never waits.
+//! Without batching, a busy member starts the next heartbeat round as soon as the previous round ends. Each round then
+//! confirms only the few reads that arrived in the meantime. Reads can safely share a read index request, because the
+//! request is sent only after all reads in the batch have arrived. Read batches are sized by the same rule as write
+//! batches, so a single client never waits.
 //!
 //! The simulator passes each read to the `Member` separately, so it does not run these batches. A
 //! unit test of the driver checks that a later read does not get the result of a closed batch.
@@ -37,8 +38,8 @@ impl<Caller> ReadBatches<Caller> {
         self.batches.add(now, self.waiting.len() + self.in_flight);
     }
 
-    /// Removes and returns the batch of waiting reads if it is complete or has waited long enough. Call [`ReadBatches::finish`] once
-    /// that batch has been answered.
+    /// Removes and returns the batch of waiting reads if it is complete or has waited long enough. Call
+    /// [`ReadBatches::finish`] once that batch has been answered.
     pub fn take_due(&mut self, now: Time) -> Option<Vec<Caller>> {
         let size = self.waiting.len();
         if size == 0 || self.batches.due(size) > now {
@@ -53,7 +54,8 @@ impl<Caller> ReadBatches<Caller> {
         self.in_flight -= size;
     }
 
-    /// Returns how many more reads would complete the batch, and the time at which the batch is due even if they do not arrive.
+    /// Returns how many more reads would complete the batch, and the time at which the batch is due even if they do not
+    /// arrive.
     pub fn wake_condition(&self, now: Time) -> (usize, Option<Time>) {
         let size = self.waiting.len();
         match self.batches.lacks(now, size) {

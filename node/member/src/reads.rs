@@ -15,7 +15,8 @@ use crate::member::Member;
 use crate::read_batches::ReadBatches;
 use crate::requests::Request;
 
-/// The maximum number of reads that wait for an entry to be applied. A limit is needed because a session token can contain any index.
+/// The maximum number of reads that wait for an entry to be applied. A limit is needed because a session token can
+/// contain any index.
 const AHEAD_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
@@ -45,8 +46,8 @@ impl Member {
             ReadLevel::Within { age_us, from } => {
                 match self.reads.confirmed.filter(|known| now.since(known.asked) <= age_us) {
                     Some(known) => self.await_entry(now, token, known.index.max(from), out),
-                    // No confirmed read index is recent enough, so request a new one. The Raft core combines concurrent reads into one
-                    // request.
+                    // No confirmed read index is recent enough, so request a new one. The Raft core combines concurrent
+                    // reads into one request.
                     None => self.ask_for_index(now, token, ReadMode::Index, out),
                 }
             }

@@ -1,5 +1,5 @@
-//! Tracks each request until it ends. The crate documentation explains why a write is never executed twice, and why an executed write
-//! is never reported as not executed.
+//! Tracks each request until it ends. The crate documentation explains why a write is never executed twice, and why an
+//! executed write is never reported as not executed.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -14,8 +14,8 @@ use crate::io::{CallError, ForwardRefusal, MemberEffect, PeerMessage};
 use crate::member::{Member, OWN_TOKENS};
 use crate::proposal::{encode_proposal, is_replica_proposal};
 
-/// The initial and the maximum delay before retrying a request that found no leader. The delay grows with each retry, because every
-/// attempt to forward a write sends its whole payload again.
+/// The initial and the maximum delay before retrying a request that found no leader. The delay grows with each retry,
+/// because every attempt to forward a write sends its whole payload again.
 const RETRY_US: (u64, u64) = (20_000, 320_000);
 
 /// How long a read waits for this member to apply an entry that the client has already seen on another member.
@@ -64,9 +64,11 @@ pub enum Request {
 pub struct Write {
     pub payload: Bytes,
     pub since: Time,
-    /// Whether a caller still waits for the write. It is false if the caller has given up but the Raft core still tracks the write.
+    /// Whether a caller still waits for the write. It is false if the caller has given up but the Raft core still
+    /// tracks the write.
     pub has_caller: bool,
-    /// Whether a leader has refused the write because too many entries were waiting. The write is retried until it times out.
+    /// Whether a leader has refused the write because too many entries were waiting. The write is retried until it
+    /// times out.
     pub met_overload: bool,
     pub state: WriteState,
 }
@@ -99,7 +101,8 @@ impl WriteState {
         }
     }
 
-    /// Whether the write's outcome is still unknown. A later log entry, a snapshot or a rejection by the leader will resolve it.
+    /// Whether the write's outcome is still unknown. A later log entry, a snapshot or a rejection by the leader will
+    /// resolve it.
     fn is_open(self) -> bool {
         matches!(self, WriteState::Forwarded { .. } | WriteState::InDoubt { .. })
     }
@@ -196,8 +199,8 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    /// Schedules a retry. If the previous attempt was made less than one retry delay ago, the delay doubles, up to its maximum.
-    /// Otherwise the delay returns to its initial value.
+    /// Schedules a retry. If the previous attempt was made less than one retry delay ago, the delay doubles, up to its
+    /// maximum. Otherwise the delay returns to its initial value.
     fn plan(&mut self, now: Time) {
         if self.due.is_none() {
             let is_again = now.since(self.tried) < self.pause_us;
@@ -234,8 +237,8 @@ impl Member {
         self.enqueue(now, token);
     }
 
-    /// Removes a request whose caller has given up. If the Raft core still tracks a write, that write is removed only when the core
-    /// reports its outcome.
+    /// Removes a request whose caller has given up. If the Raft core still tracks a write, that write is removed only
+    /// when the core reports its outcome.
     pub(crate) fn give_up(&mut self, token: Token) {
         self.asking.remove(token);
         self.asking.remove_kept(token);
@@ -266,8 +269,8 @@ impl Member {
         }
     }
 
-    /// Returns the timeout error of a request, if it has expired. Called only for requests that have waited for at least
-    /// `leaderless_us`. Slow disks add `extension_us` to the timeouts.
+    /// Returns the timeout error of a request, if it has expired. Called only for requests that have waited for at
+    /// least `leaderless_us`. Slow disks add `extension_us` to the timeouts.
     fn why_expired(&self, now: Time, request: &Request, extension_us: u64) -> Option<CallError> {
         let waited_us = now.since(request.since()?);
         let is_over = waited_us >= self.settings.timeouts.whole_us + extension_us;
@@ -307,8 +310,8 @@ impl Member {
         self.batches.add(now, self.requests.writes());
     }
 
-    /// Returns the time at which the queued writes must be proposed or forwarded. The same rule applies to both, because a batch costs
-    /// about the same either way.
+    /// Returns the time at which the queued writes must be proposed or forwarded. The same rule applies to both,
+    /// because a batch costs about the same either way.
     pub(crate) fn batch_due(&self) -> Option<Time> {
         (!self.queue.is_empty()).then(|| self.batches.due(self.queue.len()))
     }
@@ -333,8 +336,8 @@ impl Member {
         for token in queue {
             let payload = match self.requests.get(&token) {
                 Some(Request::Write(write)) => write.payload.clone(),
-                // Refuse a write that was forwarded for another term. The forwarding member can determine the outcome only if the write
-                // is appended in the term that its request names.
+                // Refuse a write that was forwarded for another term. The forwarding member can determine the outcome
+                // only if the write is appended in the term that its request names.
                 Some(Request::ForwardedWrite { term: meant, .. }) if *meant != term => {
                     self.refuse_forward(token, ForwardRefusal::NotLeading, out);
                     continue;
@@ -391,8 +394,8 @@ impl Member {
 
     // Forwarding of writes to the leader.
 
-    /// Forwards a write from one of this member's clients to the leader. A write that another member forwarded to this member is
-    /// rejected instead, so that the original member finds the leader itself.
+    /// Forwards a write from one of this member's clients to the leader. A write that another member forwarded to this
+    /// member is rejected instead, so that the original member finds the leader itself.
     fn forward(&mut self, now: Time, token: Token, out: &mut Vec<MemberEffect>) {
         let payload = match self.requests.get(&token) {
             Some(Request::Write(write)) => write.payload.clone(),
@@ -417,7 +420,8 @@ impl Member {
         }
     }
 
-    /// Queues a forwarded write. `attempt` holds the write's token on the forwarding member and the term in which it may be appended.
+    /// Queues a forwarded write. `attempt` holds the write's token on the forwarding member and the term in which it
+    /// may be appended.
     pub(crate) fn on_forward(&mut self, now: Time, origin: MemberId, attempt: (u64, Term), payload: Bytes) {
         let (token, (number, term)) = (self.next_token(), attempt);
         self.requests.insert(token, Request::ForwardedWrite { origin, number, term, payload });
@@ -433,8 +437,8 @@ impl Member {
         }
     }
 
-    /// Handles the rejection of a forwarded write. The rejection proves that the attempt in `term` was not executed. It proves nothing
-    /// about later attempts.
+    /// Handles the rejection of a forwarded write. The rejection proves that the attempt in `term` was not executed. It
+    /// proves nothing about later attempts.
     pub(crate) fn on_forward_refused(
         &mut self,
         now: Time,
@@ -465,8 +469,8 @@ impl Member {
             Some(Request::Write(_)) => self.on_write_outcome(now, token, outcome, out),
             Some(Request::ForwardedWrite { .. }) => match outcome {
                 RequestOutcome::Refused(refusal) => self.refuse_forward(token, ForwardRefusal::of(&refusal), out),
-                // Send no response. The forwarding member learns the outcome when it applies either the write or an entry of a later
-                // term.
+                // Send no response. The forwarding member learns the outcome when it applies either the write or an
+                // entry of a later term.
                 _ => drop(self.requests.remove(&token)),
             },
             Some(Request::Read { .. }) => self.on_read_outcome(now, token, outcome, out),
@@ -577,16 +581,16 @@ impl Member {
 
     // Resolution of writes whose outcome is unknown.
 
-    /// Resends the unresolved writes from terms before `term`. This is called when an entry of `term` is applied. By then, every entry
-    /// of an earlier term that will ever commit has been applied. A write from an earlier term that is still unresolved was therefore
-    /// not executed.
+    /// Resends the unresolved writes from terms before `term`. This is called when an entry of `term` is applied. By
+    /// then, every entry of an earlier term that will ever commit has been applied. A write from an earlier term that
+    /// is still unresolved was therefore not executed.
     pub(crate) fn settle_in_doubt(&mut self, now: Time, term: Term) {
         let settled = self.writes_that(|state| state.is_open() && state.sent_in().is_some_and(|sent| sent < term));
         self.send_again(now, &settled);
     }
 
-    /// Fails the unresolved writes that were sent in or before the last term of an installed snapshot. The snapshot may or may not
-    /// include these writes, so their outcome is unknown.
+    /// Fails the unresolved writes that were sent in or before the last term of an installed snapshot. The snapshot may
+    /// or may not include these writes, so their outcome is unknown.
     pub(crate) fn close_by_snapshot(&mut self, out: &mut Vec<MemberEffect>) {
         let last_term = self.overview.applied_term();
         let closed = self.writes_that(|state| state.sent_in().is_some_and(|sent| sent <= last_term));

@@ -1,7 +1,7 @@
 //! Halves the heartbeat rate of a cluster without writes. Heartbeats are most of what an idle cluster costs.
 //!
-//! No message announces this. Each follower lengthens its election timeout once its log has been unchanged for some time, and the leader
-//! slows down only well after every follower has reached that point.
+//! No message announces this. Each follower lengthens its election timeout once its log has been unchanged for some
+//! time, and the leader slows down only well after every follower has reached that point.
 //!
 //! The probe writes of the consistency check do not count as changes, because they never stop.
 //!
@@ -38,7 +38,8 @@ impl Member {
         if self.is_resting() { 2 * self.node().settings().heartbeat_us } else { 0 }
     }
 
-    /// Returns to the usual heartbeat rate as soon as the term changes, or an entry other than a probe write is applied.
+    /// Returns to the usual heartbeat rate as soon as the term changes, or an entry other than a probe write is
+    /// applied.
     pub(crate) fn note_position(&mut self, now: Time) {
         let position = (self.node().term(), self.overview.applied_index());
         let (term, index) = std::mem::replace(&mut self.resting.position, position);
@@ -48,8 +49,8 @@ impl Member {
         }
     }
 
-    /// The leader does not notice a broken connection between two followers, and keeps its lower rate. Those followers therefore keep
-    /// their longer election timeout.
+    /// The leader does not notice a broken connection between two followers, and keeps its lower rate. Those followers
+    /// therefore keep their longer election timeout.
     pub(crate) fn note_peer_gone(&mut self, now: Time, peer: MemberId) {
         if self.node().is_leader() || self.node().leader() == Some(peer) {
             self.stop_resting(now);

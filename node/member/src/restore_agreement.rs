@@ -1,14 +1,15 @@
 //! Lets members that restore the same snapshot, each on its own machine, agree on the identity of the restored cluster.
 //!
-//! A restore draws a cluster ID, and derives its incarnation and revision from the clock. Members can share a log only if they start
-//! from the same state, so they choose these values with one round of Paxos before they write anything.
+//! A restore draws a cluster ID, and derives its incarnation and revision from the clock. Members can share a log only
+//! if they start from the same state, so they choose these values with one round of Paxos before they write anything.
 //!
-//! The acceptors keep their promises only in memory. A crash can therefore make members choose different identities, but it cannot
-//! split the cluster: each member writes one identity to its data directory, and only an identity that a majority has written can
-//! elect a leader.
+//! The acceptors keep their promises only in memory. A crash can therefore make members choose different identities,
+//! but it cannot split the cluster: each member writes one identity to its data directory, and only an identity that a
+//! majority has written can elect a leader.
 //!
-//! A member whose flags list only itself needs no agreement, but several such members would become several clusters. Each therefore
-//! asks the members that it knows of whether it can join one of them. If none has begun, the one with the lowest ID restores.
+//! A member whose flags list only itself needs no agreement, but several such members would become several clusters.
+//! Each therefore asks the members that it knows of whether it can join one of them. If none has begun, the one with
+//! the lowest ID restores.
 
 use quorate_raft::types::MemberId;
 use quorate_state::RestoreStamp;
@@ -52,7 +53,8 @@ pub enum RestoreReply {
         round: u64,
     },
     Decided(RestoreIdentity),
-    /// The caller has already run in the cluster with this identity, so it would return without its votes and acknowledgements.
+    /// The caller has already run in the cluster with this identity, so it would return without its votes and
+    /// acknowledgements.
     AlreadyRan(RestoreIdentity),
     OtherSnapshot,
     OtherSetup,
@@ -131,8 +133,8 @@ pub enum RestoreStep {
     Restore(RestoreIdentity),
 }
 
-/// Decides the step that follows `request`. `replies` has one reply from each member that answered, including the proposer. `fresh` is
-/// proposed if no member has accepted a proposal.
+/// Decides the step that follows `request`. `replies` has one reply from each member that answered, including the
+/// proposer. `fresh` is proposed if no member has accepted a proposal.
 pub fn next_step(
     request: RestoreRequest,
     replies: &[RestoreReply],

@@ -1,9 +1,9 @@
 //! Recovers as much state as possible from one member's checkpoint and log, after all of its peers are lost.
 //!
-//! A member does not know how much of its log was committed. It also does not know whether its pending writes (writes that wait for
-//! members) were executed or discarded. Any of these entries and writes may have been acknowledged, so the recovery applies all of
-//! them. The result can therefore include writes whose clients saw an error. Decisions to commit a cross-cluster transaction are an
-//! exception: see [`unconfirmed_decisions`].
+//! A member does not know how much of its log was committed. It also does not know whether its pending writes (writes
+//! that wait for members) were executed or discarded. Any of these entries and writes may have been acknowledged, so
+//! the recovery applies all of them. The result can therefore include writes whose clients saw an error. Decisions to
+//! commit a cross-cluster transaction are an exception: see [`unconfirmed_decisions`].
 
 use bytes::Bytes;
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, Recovered, Term};
@@ -20,8 +20,8 @@ pub struct Salvaged {
     pub last_index: Index,
     /// The number of pending writes that the leader had not yet decided and that the recovery executed.
     pub pending_writes: usize,
-    /// The number of pending writes that failed when the recovery executed them. Such a write may have succeeded in the original
-    /// cluster, because that cluster may have rolled back an earlier write that the recovery executed.
+    /// The number of pending writes that failed when the recovery executed them. Such a write may have succeeded in the
+    /// original cluster, because that cluster may have rolled back an earlier write that the recovery executed.
     pub failed_writes: usize,
 }
 
@@ -44,7 +44,8 @@ pub fn position(machine: &Machine) -> LogPosition {
     LogPosition { term: machine.overview().applied_term(), index: machine.applied_index() }
 }
 
-/// Applies the rest of `log` to `machine`, and then executes every pending write. `machine` and `log` must come from the same member.
+/// Applies the rest of `log` to `machine`, and then executes every pending write. `machine` and `log` must come from
+/// the same member.
 ///
 /// # Errors
 /// See [`SalvageError`].
@@ -84,8 +85,8 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
     Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes, failed_writes })
 }
 
-/// Returns the log entries after the position given by `index` and `term`. Returns no entries if the log has a different term at that
-/// position, because a snapshot has then superseded the log.
+/// Returns the log entries after the position given by `index` and `term`. Returns no entries if the log has a
+/// different term at that position, because a snapshot has then superseded the log.
 fn tail(log: &Recovered, index: Index, term: Term) -> &[Entry] {
     let (covered, rest) = log.entries.split_at(log.entries.partition_point(|entry| entry.index <= index));
     if covered.last().map_or(log.snapshot.term, |entry| entry.term) == term { rest } else { &[] }

@@ -1,6 +1,6 @@
-//! A member's sealed index is the leader's record of how much of the committed log that member has stored. This module sends the sealed
-//! indexes from the leader to the other members. They can then detect a member that has lost log entries, even after the leader has
-//! failed.
+//! A member's sealed index is the leader's record of how much of the committed log that member has stored. This module
+//! sends the sealed indexes from the leader to the other members. They can then detect a member that has lost log
+//! entries, even after the leader has failed.
 
 use quorate_raft::types::{Index, MemberId, Time};
 use quorate_state::ClusterVersion;
@@ -21,8 +21,8 @@ pub(crate) struct SealedReport {
 }
 
 impl Member {
-    /// Sends the leader's sealed indexes to its peers. This is called on every tick. It needs no timer of its own, because a leader
-    /// already ticks regularly to send heartbeats.
+    /// Sends the leader's sealed indexes to its peers. This is called on every tick. It needs no timer of its own,
+    /// because a leader already ticks regularly to send heartbeats.
     pub(crate) fn report_sealed_indexes(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let age_us = now.since(self.sealed_report.sent_at);
         if age_us < INTERVAL_US || !self.node().is_leader() || self.overview.cluster_version() < ClusterVersion::V0_4 {

@@ -11,8 +11,9 @@
 //! | 1/27 | Older entries, which are kept for slow followers |
 //! | 1/16 | Two partly used segments, the next segment and the reserve file |
 //!
-//! The remaining 9% are left to the file system. In memory, data can take a quarter more than its nominal size, because the allocator
-//! rounds sizes up. Buffers and client budgets therefore shrink as the data grows beyond a third of the memory.
+//! The remaining 9% are left to the file system. In memory, data can take a quarter more than its nominal size, because
+//! the allocator rounds sizes up. Buffers and client budgets therefore shrink as the data grows beyond a third of the
+//! memory.
 
 use quorate_raft::settings::BufferLimits;
 pub use quorate_state::ClusterVersion;
@@ -68,7 +69,8 @@ pub struct LogBytes {
 pub struct Sizing {
     pub limits: MemberLimits,
     pub quota_bytes: u64,
-    /// The most data that the memory allows, and the most that the volume allows. They are higher if the quota is explicit.
+    /// The most data that the memory allows, and the most that the volume allows. They are higher if the quota is
+    /// explicit.
     pub data_by_memory: u64,
     pub data_by_volume: u64,
 
@@ -112,7 +114,8 @@ impl Sizing {
             data_by_volume,
             reserve_bytes,
             working_bytes,
-            // Commands in flight are still written after the volume has filled up, so they must fit in the log's reserve.
+            // Commands in flight are still written after the volume has filled up, so they must fit in the log's
+            // reserve.
             large_commands_bytes: (memory / 32).min((memory / 64).clamp(32 * MIB, 128 * MIB)).min(volume / 128),
             registers_bytes: (memory / 16).min(256 * MIB),
             // A repair of the log reads whole segments into memory.
@@ -136,24 +139,26 @@ impl Sizing {
         self.limits.quota_bytes.is_some_and(|bytes| bytes != u64::MAX && bytes > self.data_bytes_max())
     }
 
-    /// The size at which the data stops growing. Beyond it, the volume could not hold the next full checkpoint, and so deleting keys
-    /// could not free any space. A full checkpoint of `data_bytes` of data takes `checkpoint_bytes`, which is less for small keys.
+    /// The size at which the data stops growing. Beyond it, the volume could not hold the next full checkpoint, and so
+    /// deleting keys could not free any space. A full checkpoint of `data_bytes` of data takes `checkpoint_bytes`,
+    /// which is less for small keys.
     pub fn growth_limit(&self, data_bytes: u64, checkpoint_bytes: u64) -> u64 {
         self.quota_bytes.min(self.data_by_volume.saturating_add(data_bytes.saturating_sub(checkpoint_bytes)))
     }
 
-    /// The memory that a running member needs to install an upload. It then holds `kept_bytes` of other data, the upload, and the keys
-    /// that the upload becomes.
+    /// The memory that a running member needs to install an upload. It then holds `kept_bytes` of other data, the
+    /// upload, and the keys that the upload becomes.
     pub fn install_bytes(&self, kept_bytes: u64, upload_bytes: u64, installed_bytes: u64) -> u64 {
         let buffers = self.limits.memory_bytes / 32 + BASE_BYTES * 3 / 4;
         [kept_bytes, upload_bytes, installed_bytes, installed_bytes / 4].into_iter().fold(buffers, u64::saturating_add)
     }
 
-    /// Lowers the `configured` limits of the Raft core to their shares. Only the log that is held during a snapshot transfer can rise
-    /// above its default, because a larger state takes longer to transfer.
+    /// Lowers the `configured` limits of the Raft core to their shares. Only the log that is held during a snapshot
+    /// transfer can rise above its default, because a larger state takes longer to transfer.
     pub fn buffer_limits(&self, configured: BufferLimits, write_bytes_max: usize) -> BufferLimits {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
-        // A few writes of the maximum size always fit. The core accepts a larger replica command when its buffers are empty.
+        // A few writes of the maximum size always fit. The core accepts a larger replica command when its buffers are
+        // empty.
         let share = |of: u64| size(self.working_bytes / of).max(write_bytes_max.saturating_mul(4));
         let volume = self.limits.volume_bytes;
         BufferLimits {
@@ -185,8 +190,8 @@ fn data_bounds(limits: MemberLimits) -> (u64, u64) {
     (by_memory, volume / 3)
 }
 
-/// The number from which a member derives the sizes of its thread pools: half of its cores. The driver, log and apply threads need the
-/// others. It is fixed when the member starts.
+/// The number from which a member derives the sizes of its thread pools: half of its cores. The driver, log and apply
+/// threads need the others. It is fixed when the member starts.
 pub fn worker_threads(cores: usize) -> usize {
     (cores / 2).max(1)
 }

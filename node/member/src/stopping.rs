@@ -21,8 +21,8 @@ pub(crate) struct Stopping {
 }
 
 impl Stopping {
-    /// Whether the member is shutting down and no more requests can arrive. The absence of clients is not enough, because a member that
-    /// was removed from the cluster also has no clients but keeps running until it is stopped.
+    /// Whether the member is shutting down and no more requests can arrive. The absence of clients is not enough,
+    /// because a member that was removed from the cluster also has no clients but keeps running until it is stopped.
     pub(crate) fn is_draining(self) -> bool {
         self.are_clients_gone && self.due.is_some()
     }
@@ -40,15 +40,15 @@ impl Member {
         self.step_core(now, core::Input::Transfer { token, to }, out);
     }
 
-    /// Asks clients to disconnect. The member keeps serving requests until the clients have disconnected, because a client would not
-    /// retry a write that a stopping member rejected.
+    /// Asks clients to disconnect. The member keeps serving requests until the clients have disconnected, because a
+    /// client would not retry a write that a stopping member rejected.
     pub(crate) fn disconnect_clients(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.stopping.due = Some(now.after(DRAIN_US));
         out.push(MemberEffect::DisconnectClients);
     }
 
-    /// Returns the time at which the stopping member exits. It exits before its shutdown deadline if all clients have disconnected and
-    /// no caller is waiting for a response.
+    /// Returns the time at which the stopping member exits. It exits before its shutdown deadline if all clients have
+    /// disconnected and no caller is waiting for a response.
     pub(crate) fn end_due(&self) -> Option<Time> {
         let is_waited_for = self.requests.values().any(Request::has_caller) || !self.asking.is_empty();
         let is_done = self.stopping.is_draining() && !is_waited_for;

@@ -4,7 +4,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// The category of an abort. The numbers are stored in the log and match `quorate.v1.AbortCause.Kind`, which documents each category.
+/// The category of an abort. The numbers are stored in the log and match `quorate.v1.AbortCause.Kind`, which documents
+/// each category.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 #[repr(u8)]
 pub enum AbortKind {

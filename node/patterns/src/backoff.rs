@@ -3,8 +3,8 @@
 const FIRST_MS: u64 = 1_000;
 const LONGEST_MS: u64 = 30_000;
 
-/// Returns the retry delay after `tries` failures. The delay starts at one second and doubles with each failure, up to 30 seconds.
-/// `random` selects a jitter of up to half of the delay, which is subtracted.
+/// Returns the retry delay after `tries` failures. The delay starts at one second and doubles with each failure, up to
+/// 30 seconds. `random` selects a jitter of up to half of the delay, which is subtracted.
 pub fn pause_ms(tries: u32, random: u64) -> u64 {
     let whole = FIRST_MS.saturating_mul(1_u64.checked_shl(tries).unwrap_or(u64::MAX)).min(LONGEST_MS);
     whole - random % (whole / 2)

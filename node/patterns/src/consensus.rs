@@ -1,10 +1,10 @@
 //! Decides a three-phase transaction with single-decree Paxos, using the participants as acceptors.
 //!
-//! Once all participants have voted yes, the coordinator proposes *commit* with the lowest [`Ballot`]. If the coordinator fails, any
-//! participant can take over with a higher ballot. That participant first collects promises from a majority. It adopts the value that
-//! was accepted with the highest ballot, or *abort* if no value was accepted. It then asks a majority to accept the adopted value. Any
-//! two majorities intersect, so all ballots reach the same decision. Source: Lamport, "The part-time parliament"; Gray and Lamport,
-//! "Consensus on transaction commit".
+//! Once all participants have voted yes, the coordinator proposes *commit* with the lowest [`Ballot`]. If the
+//! coordinator fails, any participant can take over with a higher ballot. That participant first collects promises from
+//! a majority. It adopts the value that was accepted with the highest ballot, or *abort* if no value was accepted. It
+//! then asks a majority to accept the adopted value. Any two majorities intersect, so all ballots reach the same
+//! decision. Source: Lamport, "The part-time parliament"; Gray and Lamport, "Consensus on transaction commit".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,13 +46,13 @@ pub enum AcceptorAnswer {
     Decided(bool),
 }
 
-/// Starts to take over the decision from the coordinator, and returns a ballot that this cluster has never used. This cluster must have
-/// prepared the transaction with three-phase commit, under its current ID and incarnation. Returns `None` if it has not, or if the
-/// ballot's round number would overflow.
+/// Starts to take over the decision from the coordinator, and returns a ballot that this cluster has never used. This
+/// cluster must have prepared the transaction with three-phase commit, under its current ID and incarnation. Returns
+/// `None` if it has not, or if the ballot's round number would overflow.
 pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Option<Ballot> {
     let known = tables.participation(message.id).filter(|known| known.state == ParticipantState::Prepared)?;
-    // Do not take over if this cluster was restored after it prepared the transaction. It may already have used the next ballot for
-    // another value, in log entries that the restore discarded.
+    // Do not take over if this cluster was restored after it prepared the transaction. It may already have used the
+    // next ballot for another value, in log entries that the restore discarded.
     let acceptor = known.acceptor.as_ref().filter(|_| known.history == message.own)?;
     let ballot = Ballot { round: acceptor.promised.round.checked_add(1)?, proposer: message.own.cluster };
     let acceptor = Acceptor { promised: ballot, ..acceptor.clone() };
@@ -60,7 +60,8 @@ pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Op
     Some(ballot)
 }
 
-/// Paxos phase 1: promises to reject lower ballots. A participant that has not voted yes aborts the transaction instead.
+/// Paxos phase 1: promises to reject lower ballots. A participant that has not voted yes aborts the transaction
+/// instead.
 ///
 /// # Errors
 /// Returns [`Unresolvable`] without changing any state.
@@ -111,7 +112,8 @@ fn answer<T: ParticipantTables>(
     match known.state {
         ParticipantState::Committed => Ok(AcceptorAnswer::Decided(true)),
         ParticipantState::Aborted | ParticipantState::Active => Ok(AcceptorAnswer::Decided(false)),
-        // Do not act as an acceptor after a restore, because the restore may have discarded Paxos promises that this cluster had made.
+        // Do not act as an acceptor after a restore, because the restore may have discarded Paxos promises that this
+        // cluster had made.
         ParticipantState::Prepared if known.history != message.to || message.to != message.own => {
             Err(unresolvable(message, known.history))
         }
@@ -127,8 +129,8 @@ fn answer<T: ParticipantTables>(
     }
 }
 
-/// The state of a participant that is taking over from the coordinator as the Paxos proposer. This state need not be durable, because
-/// any later takeover uses a higher ballot.
+/// The state of a participant that is taking over from the coordinator as the Paxos proposer. This state need not be
+/// durable, because any later takeover uses a higher ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Takeover {
     pub ballot: Ballot,
@@ -141,8 +143,8 @@ pub struct Takeover {
     is_outbid: bool,
 }
 
-/// The proposer's next action. Each variant that sends requests lists the participants that have not responded yet, by their index in
-/// the list of acceptors.
+/// The proposer's next action. Each variant that sends requests lists the participants that have not responded yet, by
+/// their index in the list of acceptors.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeoverMove {
     AskForPromises(Vec<usize>),

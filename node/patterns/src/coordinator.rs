@@ -1,8 +1,8 @@
 //! The transaction coordinator: its replicated record, and the logic that chooses its next action.
 //!
-//! The coordinator's only durable state for a transaction is its [`TransactionRecord`]. The leader of the coordinating cluster also
-//! tracks the participants' responses in an in-memory [`Attempt`], which may be lost at any time. The leader calls [`next`] after every
-//! change to the record, every response and every timeout.
+//! The coordinator's only durable state for a transaction is its [`TransactionRecord`]. The leader of the coordinating
+//! cluster also tracks the participants' responses in an in-memory [`Attempt`], which may be lost at any time. The
+//! leader calls [`next`] after every change to the record, every response and every timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,8 @@ pub enum TransactionState {
     Initiated = 1,
     /// Participants may have been asked to prepare.
     Preparing = 2,
-    /// Every participant has voted yes. In two-phase commit this is the decision to commit; in three-phase commit it is not.
+    /// Every participant has voted yes. In two-phase commit this is the decision to commit; in three-phase commit it is
+    /// not.
     Prepared = 3,
     /// The commit is being sent to the participants.
     Committing = 4,
@@ -32,7 +33,8 @@ pub enum TransactionState {
     Aborted = 7,
     /// Three-phase commit only: participants are asked to accept the decision to commit.
     PreCommitting = 8,
-    /// A majority of the participants has durably accepted the proposal to commit. This makes the decision to commit final.
+    /// A majority of the participants has durably accepted the proposal to commit. This makes the decision to commit
+    /// final.
     PreCommitted = 9,
 }
 
@@ -86,13 +88,15 @@ pub struct Enlisted {
     /// The participant's name in the coordinating cluster's settings.
     pub name: String,
     pub history: ClusterHistory,
-    /// The participant's encoded operations, which are opaque to this crate. They are cleared when the transaction finishes.
+    /// The participant's encoded operations, which are opaque to this crate. They are cleared when the transaction
+    /// finishes.
     pub operations: Bytes,
     /// The results of the participant's reads, recorded once all participants have voted yes.
     pub results: Bytes,
     /// The revision at which the participant committed in its own cluster, or 0 until it is known.
     pub revision: i64,
-    /// Whether an administrator has declared the participant destroyed. If so, the coordinator no longer waits for that participant.
+    /// Whether an administrator has declared the participant destroyed. If so, the coordinator no longer waits for that
+    /// participant.
     pub is_abandoned: bool,
 }
 
@@ -101,7 +105,8 @@ pub struct Enlisted {
 pub struct TransactionRecord {
     pub state: TransactionState,
     pub protocol: Protocol,
-    /// The Raft term in which the transaction started. A leader of a later term has not received the participants' votes.
+    /// The Raft term in which the transaction started. A leader of a later term has not received the participants'
+    /// votes.
     pub term: u64,
     /// The start time, by the clock of the member that received the request.
     pub began_ms: u64,
@@ -110,7 +115,8 @@ pub struct TransactionRecord {
     /// The client's idempotency key, which makes retries safe.
     pub client_id: Option<u128>,
     pub participants: Vec<Enlisted>,
-    /// A message that explains why the transaction was aborted, or why a decision was imposed outside the commit protocol.
+    /// A message that explains why the transaction was aborted, or why a decision was imposed outside the commit
+    /// protocol.
     pub why: String,
     /// The structured cause of an abort. It is stored only from cluster version 0.4 on, and is never stored in backups.
     pub cause: Option<Box<AbortCause>>,
@@ -121,16 +127,18 @@ pub struct TransactionRecord {
 pub enum CoordinatorStep {
     /// Starts the voting phase.
     Prepare,
-    /// Records that all participants voted yes, with their read results. In two-phase commit this is the decision to commit.
+    /// Records that all participants voted yes, with their read results. In two-phase commit this is the decision to
+    /// commit.
     Decide { results: Vec<Bytes> },
     /// Three-phase commit only: starts asking the participants to accept the decision to commit.
     PreCommit,
-    /// Records the decision that the participants reached. Either a majority accepted the commit, or the participants aborted without
-    /// the coordinator.
+    /// Records the decision that the participants reached. Either a majority accepted the commit, or the participants
+    /// aborted without the coordinator.
     Learn { commits: bool },
     /// Starts sending the commit to the participants.
     Commit,
-    /// Records that all participants have applied the decision. `revisions` holds the revision at which each participant applied it.
+    /// Records that all participants have applied the decision. `revisions` holds the revision at which each
+    /// participant applied it.
     Finish { revisions: Vec<i64> },
     /// Aborts the transaction. Valid only while votes are being collected.
     Abort { why: AbortReason },
@@ -157,8 +165,8 @@ impl TransactionRecord {
     }
 
     /// # Errors
-    /// Applies a state transition. If the transition is not valid in the current state, this changes nothing and returns the current
-    /// state as the error.
+    /// Applies a state transition. If the transition is not valid in the current state, this changes nothing and
+    /// returns the current state as the error.
     pub fn take(&mut self, step: CoordinatorStep) -> Result<(), TransactionState> {
         use TransactionState::{
             Aborted, Aborting, Committed, Committing, Initiated, PreCommitted, PreCommitting, Prepared, Preparing,
@@ -240,7 +248,8 @@ pub enum Vote {
 pub struct Attempt {
     /// Whether this leader has driven the transaction from its start.
     pub is_from_start: bool,
-    /// The votes, keyed by the participant's index in the transaction record. Only the first vote of each participant counts.
+    /// The votes, keyed by the participant's index in the transaction record. Only the first vote of each participant
+    /// counts.
     pub votes: BTreeMap<usize, Vote>,
     /// The reason for the coordinator's own vote to abort, if any.
     pub refusal: Option<AbortReason>,
@@ -268,22 +277,23 @@ impl Attempt {
         match answer {
             AcceptorAnswer::Accepted => drop(self.accepts.insert(participant)),
             AcceptorAnswer::Decided(commits) => self.learned = Some(commits),
-            // Ignore these responses. They mean that a participant is taking over from the coordinator, and a later response will
-            // report its decision.
+            // Ignore these responses. They mean that a participant is taking over from the coordinator, and a later
+            // response will report its decision.
             AcceptorAnswer::Outbid(_) | AcceptorAnswer::Promised { .. } => {}
         }
     }
 }
 
-/// The leader's next actions for a transaction: a state transition to propose, and the requests that still need a response.
+/// The leader's next actions for a transaction: a state transition to propose, and the requests that still need a
+/// response.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NextMoves {
     pub step: Option<CoordinatorStep>,
     pub questions: Vec<(usize, Question)>,
 }
 
-/// Chooses the coordinator's next actions from the transaction record as committed in the Raft log. `is_late` is true once the voting
-/// deadline has passed.
+/// Chooses the coordinator's next actions from the transaction record as committed in the Raft log. `is_late` is true
+/// once the voting deadline has passed.
 pub fn next(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> NextMoves {
     let step = |step| NextMoves { step: Some(step), questions: Vec::new() };
     match record.state {
@@ -335,9 +345,9 @@ fn count_votes(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> 
     NextMoves { step: None, questions: due.into_iter().map(|at| (at, Question::Prepare)).collect() }
 }
 
-/// Selects which of the participants that have not voted should be asked to prepare now. Participants that deferred their vote are
-/// asked last, one at a time, in order of cluster ID. All coordinators use this same order, so no deadlock can span two deferred
-/// participants.
+/// Selects which of the participants that have not voted should be asked to prepare now. Participants that deferred
+/// their vote are asked last, one at a time, in order of cluster ID. All coordinators use this same order, so no
+/// deadlock can span two deferred participants.
 fn due_to_vote(record: &TransactionRecord, attempt: &Attempt, silent: Vec<usize>) -> Vec<usize> {
     let (deferred, mut due): (Vec<_>, Vec<_>) = silent.into_iter().partition(|at| attempt.deferred.contains(at));
     if due.is_empty() {
@@ -368,22 +378,24 @@ fn finish(record: &TransactionRecord, attempt: &Attempt, question: Question) -> 
     NextMoves { step, questions }
 }
 
-/// The outcome that the coordinator reports to a participant in doubt, that is, a participant that has prepared the transaction and
-/// does not know the decision.
+/// The outcome that the coordinator reports to a participant in doubt, that is, a participant that has prepared the
+/// transaction and does not know the decision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Fate {
     Commit,
     Abort,
     /// The transaction is not decided yet, so the participant must ask again.
     Undecided,
-    /// The coordinator or the participant was restored or replaced after the transaction began. An administrator must decide.
+    /// The coordinator or the participant was restored or replaced after the transaction began. An administrator must
+    /// decide.
     Unknowable,
 }
 
-/// Determines a transaction's outcome from a linearizable read of its record. A missing record normally means that the transaction
-/// aborted (presumed abort), because a record is kept until every participant has acknowledged the decision. The exception is a
-/// transaction number above `newest`, the highest number that this cluster can have issued. Such a transaction comes from an earlier
-/// cluster with the same identity, whose records are lost, so its outcome is unknowable.
+/// Determines a transaction's outcome from a linearizable read of its record. A missing record normally means that the
+/// transaction aborted (presumed abort), because a record is kept until every participant has acknowledged the
+/// decision. The exception is a transaction number above `newest`, the highest number that this cluster can have
+/// issued. Such a transaction comes from an earlier cluster with the same identity, whose records are lost, so its
+/// outcome is unknowable.
 pub fn fate_of(
     id: TransactionId,
     own: ClusterHistory,
@@ -391,8 +403,8 @@ pub fn fate_of(
     newest: u64,
     record: Option<&TransactionRecord>,
 ) -> Fate {
-    // If the coordinator was restored from a backup, trust the record only if it contains a decision. An undecided transaction may have
-    // been decided after the backup was taken.
+    // If the coordinator was restored from a backup, trust the record only if it contains a decision. An undecided
+    // transaction may have been decided after the backup was taken.
     let is_decided = record.is_some_and(|record| record.decision().is_some());
     if id.coordinator != own && !is_decided {
         return Fate::Unknowable;

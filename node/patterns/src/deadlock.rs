@@ -1,11 +1,13 @@
 //! Detects and prevents deadlocks between transactions.
 //!
-//! A cluster knows the lock waits of the transactions that it coordinates. If they form a cycle, it aborts the youngest transaction in
-//! the cycle. No cluster can see a cycle that includes another coordinator's transactions, so such cycles are prevented with
-//! wound-wait. Under wound-wait, a transaction may wait for an older transaction, but it *wounds* (aborts) a younger transaction
-//! instead of waiting for it. Source: Rosenkrantz, Stearns, Lewis, "System level concurrency control for distributed database systems".
+//! A cluster knows the lock waits of the transactions that it coordinates. If they form a cycle, it aborts the youngest
+//! transaction in the cycle. No cluster can see a cycle that includes another coordinator's transactions, so such
+//! cycles are prevented with wound-wait. Under wound-wait, a transaction may wait for an older transaction, but it
+//! *wounds* (aborts) a younger transaction instead of waiting for it. Source: Rosenkrantz, Stearns, Lewis, "System
+//! level concurrency control for distributed database systems".
 //!
-//! A deadlock victim can be aborted only before its outcome is decided. A decided transaction finishes and releases its locks anyway.
+//! A deadlock victim can be aborted only before its outcome is decided. A decided transaction finishes and releases its
+//! locks anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +15,8 @@ use crate::abort::{AbortKind, AbortReason};
 use crate::coordinator::CoordinatorStep;
 use crate::id::TransactionId;
 
-/// The age of a transaction, which orders transactions from oldest to youngest. The order compares timestamps from different clusters.
-/// Clock skew is harmless, because it affects only which transaction is aborted.
+/// The age of a transaction, which orders transactions from oldest to youngest. The order compares timestamps from
+/// different clusters. Clock skew is harmless, because it affects only which transaction is aborted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct TransactionAge {
     pub began_ms: u64,
@@ -68,8 +70,8 @@ impl WaitGraph {
         self.0.get(&who).into_iter().flatten().copied()
     }
 
-    /// Returns a wait-for cycle that starts at the transaction `who`, if there is one. Each transaction in the result waits for the
-    /// next.
+    /// Returns a wait-for cycle that starts at the transaction `who`, if there is one. Each transaction in the result
+    /// waits for the next.
     fn cycle_through(&self, who: TransactionAge) -> Option<Vec<TransactionAge>> {
         let mut came_from = BTreeMap::new();
         let mut open = vec![who];
@@ -92,8 +94,8 @@ impl WaitGraph {
         None
     }
 
-    /// Whether the transaction `holder`, or any transaction that it transitively waits for, has a different coordinator than the
-    /// transaction `who`. If so, there may be a cycle that this cluster cannot see.
+    /// Whether the transaction `holder`, or any transaction that it transitively waits for, has a different coordinator
+    /// than the transaction `who`. If so, there may be a cycle that this cluster cannot see.
     fn reaches_another_cluster(&self, who: TransactionAge, holder: TransactionAge) -> bool {
         let (mut seen, mut open) = (BTreeSet::new(), vec![holder]);
         while let Some(one) = open.pop() {
@@ -115,7 +117,8 @@ mod tests {
 
     const COUNT: usize = 4;
 
-    /// Builds the age of transaction `number`, where 0 is the oldest. Bit `number` of `owners` selects one of two coordinators.
+    /// Builds the age of transaction `number`, where 0 is the oldest. Bit `number` of `owners` selects one of two
+    /// coordinators.
     fn age(number: usize, owners: usize) -> TransactionAge {
         let coordinator = ClusterHistory { cluster: (owners >> number & 1) as u64, incarnation: 1 };
         TransactionAge { began_ms: number as u64, id: TransactionId { coordinator, number: number as u64 } }

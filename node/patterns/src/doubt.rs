@@ -1,4 +1,5 @@
-//! Chooses the actions of a participant in doubt, that is, a participant that has prepared a transaction and does not know its outcome.
+//! Chooses the actions of a participant in doubt, that is, a participant that has prepared a transaction and does not
+//! know its outcome.
 
 use crate::consensus::is_majority;
 use crate::coordinator::Fate;
@@ -16,12 +17,13 @@ pub enum DoubtMove {
     End { commits: bool },
     /// Take over, so that the participants decide without the coordinator.
     TakeOver,
-    /// Ask the coordinator again later. With two-phase commit this is the only option, however long the coordinator is unavailable.
+    /// Ask the coordinator again later. With two-phase commit this is the only option, however long the coordinator is
+    /// unavailable.
     Wait,
 }
 
-/// Chooses a participant's next action after it has queried the coordinator. `fate` is the response, if any, and `now_ms` is wall-clock
-/// time.
+/// Chooses a participant's next action after it has queried the coordinator. `fate` is the response, if any, and
+/// `now_ms` is wall-clock time.
 pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -> DoubtMove {
     let is_old = now_ms.saturating_sub(prepared.since_ms) > TAKE_OVER_AFTER_MS;
     match fate {
@@ -35,7 +37,8 @@ pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -
 /// The cluster that a participant name resolves to. It is determined by querying all members of that cluster.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NamedCluster {
-    /// The identity of the cluster that currently responds under this participant name, or `None` if no member responded.
+    /// The identity of the cluster that currently responds under this participant name, or `None` if no member
+    /// responded.
     pub now: Option<ClusterHistory>,
     /// The identity of the cluster that last responded under this participant name.
     pub before: Option<ClusterHistory>,
@@ -60,16 +63,17 @@ fn whereabouts(cluster: u64, own: ClusterHistory, named: &[NamedCluster]) -> Acc
     if named.iter().any(may_be_it) { AcceptorReachability::Silent } else { AcceptorReachability::Unknown }
 }
 
-/// Returns the number of acceptors that can never vote again, because they were restored or declared destroyed. A restored acceptor has
-/// lost its Paxos promises, so it accepts nothing for transactions that began before its restore. An acceptor that is merely
-/// unreachable is not counted, because it may have decided during a partition.
+/// Returns the number of acceptors that can never vote again, because they were restored or declared destroyed. A
+/// restored acceptor has lost its Paxos promises, so it accepts nothing for transactions that began before its restore.
+/// An acceptor that is merely unreachable is not counted, because it may have decided during a partition.
 fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedCluster]) -> usize {
     let given_up = || named.iter().filter(|one| one.is_given_up && one.now.is_none());
-    // If a cluster was declared destroyed and its identity was never learned, it may have been any one of the unreachable acceptors.
+    // If a cluster was declared destroyed and its identity was never learned, it may have been any one of the
+    // unreachable acceptors.
     let mut nameless = given_up().filter(|one| one.before.is_none()).count();
     let is_lost = |one: &&ClusterHistory| match whereabouts(one.cluster, own, named) {
-        // An earlier incarnation does not prove that the acceptor is lost, because a member that is still replaying its log also
-        // reports an earlier incarnation.
+        // An earlier incarnation does not prove that the acceptor is lost, because a member that is still replaying its
+        // log also reports an earlier incarnation.
         AcceptorReachability::Answers(now) if now.incarnation < one.incarnation => {
             named.iter().any(|other| other.is_given_up && other.now == Some(now))
         }
@@ -89,8 +93,8 @@ fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedC
     acceptors.iter().filter(is_lost).count()
 }
 
-/// The reason for refusing an administrator's manual decision. A decision is refused if other clusters may have decided differently, or
-/// may still do so.
+/// The reason for refusing an administrator's manual decision. A decision is refused if other clusters may have decided
+/// differently, or may still do so.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ManualDecisionRefused {
     #[error("coordinator_is_gone: the coordinating cluster {0:x} still responds: omit this option")]
@@ -123,8 +127,8 @@ pub struct ManualDecision {
     pub coordinator_is_gone: bool,
 }
 
-/// Checks whether an administrator's manual decision is safe for a transaction that the cluster `own` has prepared. A manual decision
-/// is used when the coordinator does not know the outcome or has been declared destroyed.
+/// Checks whether an administrator's manual decision is safe for a transaction that the cluster `own` has prepared. A
+/// manual decision is used when the coordinator does not know the outcome or has been declared destroyed.
 ///
 /// # Errors
 /// Fails if a reachable cluster knows the outcome or can still decide it.

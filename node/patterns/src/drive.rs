@@ -1,7 +1,8 @@
 //! Drives one open transaction to completion on the coordinating cluster's leader.
 //!
-//! [`next`] determines from the transaction record which requests must be sent. This module adds the timing: it tracks requests in
-//! flight, retries, lock waits and the voting deadline. This timing state is not durable, so a new leader starts again from the record.
+//! [`next`] determines from the transaction record which requests must be sent. This module adds the timing: it tracks
+//! requests in flight, retries, lock waits and the voting deadline. This timing state is not durable, so a new leader
+//! starts again from the record.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,8 @@ use crate::id::TransactionId;
 
 /// The transaction aborts if a participant has not voted within this time.
 pub const PREPARE_TIMEOUT_MS: u64 = 10_000;
-/// The minimum and maximum interval between retries of a prepare request that is blocked by a lock. The interval starts short, because
-/// most locks are released within a few commits, and grows with the age of the transaction.
+/// The minimum and maximum interval between retries of a prepare request that is blocked by a lock. The interval starts
+/// short, because most locks are released within a few commits, and grows with the age of the transaction.
 const LOCK_POLL_MIN_MS: u64 = 4;
 const LOCK_POLL_MAX_MS: u64 = 50;
 
@@ -27,8 +28,8 @@ pub enum ParticipantResponse {
     Voted(Vote),
     /// The participant has not voted, because it is waiting for a lock that the given transaction holds.
     Behind(TransactionAge),
-    /// The participant has not prepared the transaction. It asks to receive the prepare request again after the other participants have
-    /// voted yes.
+    /// The participant has not prepared the transaction. It asks to receive the prepare request again after the other
+    /// participants have voted yes.
     Deferred,
     Acceptor(AcceptorAnswer),
     /// The participant applied the decision at this revision.
@@ -119,8 +120,8 @@ impl Drive {
         moves
     }
 
-    /// Handles a participant's response. Returns a transaction to abort if that is needed to avoid a deadlock. `random` adds
-    /// retry jitter.
+    /// Handles a participant's response. Returns a transaction to abort if that is needed to avoid a deadlock. `random`
+    /// adds retry jitter.
     pub fn hear(
         &mut self,
         DueQuestion { at, question, .. }: DueQuestion,
@@ -152,8 +153,8 @@ impl Drive {
         None
     }
 
-    /// Resets the backoff of all retries. This is called when a message arrives from another cluster, because that suggests that failed
-    /// connections are working again.
+    /// Resets the backoff of all retries. This is called when a message arrives from another cluster, because that
+    /// suggests that failed connections are working again.
     pub fn reset_backoff(&mut self) {
         for asked in self.asked.values_mut().filter(|asked| asked.failures > 0) {
             (asked.failures, asked.again_ms) = (0, 0);
@@ -165,7 +166,8 @@ impl Drive {
         self.attempt.refuse(why);
     }
 
-    /// Removes the transaction's lock waits from `waits`. Call this when the transaction finishes or this member loses leadership.
+    /// Removes the transaction's lock waits from `waits`. Call this when the transaction finishes or this member loses
+    /// leadership.
     pub fn end(&self, waits: &mut WaitGraph) {
         waits.end(self.age);
     }

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Identifies one incarnation of a cluster by the cluster ID and the incarnation number. A restore or recovery increases the
-/// incarnation number, because the cluster may have lost the votes that it cast in transactions.
+/// Identifies one incarnation of a cluster by the cluster ID and the incarnation number. A restore or recovery
+/// increases the incarnation number, because the cluster may have lost the votes that it cast in transactions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ClusterHistory {
     pub cluster: u64,

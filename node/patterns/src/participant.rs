@@ -1,7 +1,7 @@
 //! The participant's side of a transaction: its replicated state and its key locks.
 //!
-//! The functions that change state run while a log entry is applied. The caller provides the tables, so that they are replicated
-//! and checkpointed with the rest of the state.
+//! The functions that change state run while a log entry is applied. The caller provides the tables, so that they are
+//! replicated and checkpointed with the rest of the state.
 
 use bytes::Bytes;
 
@@ -10,8 +10,8 @@ use crate::consensus::Acceptor;
 use crate::deadlock::TransactionAge;
 use crate::id::{ClusterHistory, TransactionId};
 
-/// Maximum number of tombstones of finished transactions that are stored per coordinator. Once tombstones are evicted, only the highest
-/// of their transaction numbers is kept.
+/// Maximum number of tombstones of finished transactions that are stored per coordinator. Once tombstones are evicted,
+/// only the highest of their transaction numbers is kept.
 pub const TOMBSTONES_MAX: u64 = 512;
 
 /// Maximum number of transactions that wait for locks. Transactions above the limit are rejected.
@@ -40,7 +40,8 @@ impl ParticipantState {
     }
 }
 
-/// A participant's record of one transaction. Once the transaction finishes, the record becomes a tombstone without keys or operations.
+/// A participant's record of one transaction. Once the transaction finishes, the record becomes a tombstone without
+/// keys or operations.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Participation {
     pub state: ParticipantState,
@@ -85,7 +86,8 @@ pub trait ParticipantTables: LockTables {
     fn set_lock(&mut self, key: &[u8], holder: Option<TransactionId>);
 }
 
-/// Identifies the transaction that a coordinator's message is about, and the cluster incarnation to which the message is addressed.
+/// Identifies the transaction that a coordinator's message is about, and the cluster incarnation to which the message
+/// is addressed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Addressed {
     pub id: TransactionId,
@@ -105,16 +107,16 @@ impl Addressed {
 pub enum NoVote {
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Locked { key: Bytes, holder: TransactionAge },
-    /// The transaction is waiting for a lock, so the participant has not voted yet. A repeated prepare gets the lock once the
-    /// transactions ahead of this one have released it.
+    /// The transaction is waiting for a lock, so the participant has not voted yet. A repeated prepare gets the lock
+    /// once the transactions ahead of this one have released it.
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Waiting { key: Bytes, holder: TransactionAge },
     #[error("this cluster has history {own}, not {to}: it was restored or recovered after the first request")]
     OtherHistory { to: ClusterHistory, own: ClusterHistory },
     #[error("this cluster has already ended the transaction")]
     Ended,
-    /// The caller's `check` function rejected the operations, for example because of a failed comparison, a key with a lease, or a size
-    /// limit.
+    /// The caller's `check` function rejected the operations, for example because of a failed comparison, a key with a
+    /// lease, or a size limit.
     #[error("{0}")]
     Refused(AbortReason),
 }
@@ -168,8 +170,8 @@ pub struct WriteIntent<'a> {
 /// Locks the keys and votes yes. Calling this again for a prepared transaction returns the same vote.
 ///
 /// # Errors
-/// Returns [`NoVote`] if the participant does not vote yes. Once the locks are available, `check` determines whether the operations can
-/// be applied.
+/// Returns [`NoVote`] if the participant does not vote yes. Once the locks are available, `check` determines whether
+/// the operations can be applied.
 pub fn prepare<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
@@ -213,7 +215,8 @@ pub fn prepare<T: ParticipantTables>(
     Ok(())
 }
 
-/// Returns the response for a waiting transaction that is still blocked. Such a retry changes nothing, so it needs no log entry.
+/// Returns the response for a waiting transaction that is still blocked. Such a retry changes nothing, so it needs no
+/// log entry.
 pub fn still_waits<T: LockTables>(tables: &T, id: TransactionId) -> Option<NoVote> {
     let waiting = tables.participation(id).filter(|known| known.state == ParticipantState::Active)?;
     let age = TransactionAge { began_ms: waiting.began_ms, id };
@@ -221,8 +224,8 @@ pub fn still_waits<T: LockTables>(tables: &T, id: TransactionId) -> Option<NoVot
     Some(NoVote::Waiting { key, holder })
 }
 
-/// Finds a transaction that holds one of the keys, or an older transaction that waits for one of them. Younger transactions never
-/// overtake older transactions.
+/// Finds a transaction that holds one of the keys, or an older transaction that waits for one of them. Younger
+/// transactions never overtake older transactions.
 fn find_blocker<T: LockTables>(tables: &T, age: TransactionAge, keys: &[Bytes]) -> Option<(Bytes, TransactionAge)> {
     let held = keys.iter().find_map(|key| Some((key.clone(), tables.lock_holder(key)?)));
     if let Some((key, id)) = held {
@@ -270,8 +273,8 @@ fn stop_waiting<T: ParticipantTables>(tables: &mut T, id: TransactionId) {
     }
 }
 
-/// Commits a prepared transaction by calling `carry_out`, which returns the revision. A repeated commit returns the same
-/// revision, or 0 once the tombstone is evicted.
+/// Commits a prepared transaction by calling `carry_out`, which returns the revision. A repeated commit returns the
+/// same revision, or 0 once the tombstone is evicted.
 ///
 /// # Errors
 /// Returns [`Unresolvable`] without changing any state.
@@ -282,7 +285,8 @@ pub fn commit<T: ParticipantTables>(
 ) -> Result<i64, Unresolvable> {
     let Addressed { id, to, .. } = message;
     let known = tables.participation(id);
-    // A restored cluster can honor a vote from before the restore only if the backup contained the prepared operations or their commit.
+    // A restored cluster can honor a vote from before the restore only if the backup contained the prepared operations
+    // or their commit.
     let has_share = known.as_ref().is_some_and(|known| {
         matches!(known.state, ParticipantState::Prepared | ParticipantState::Committed) && known.history == to
     });
@@ -308,7 +312,8 @@ pub fn commit<T: ParticipantTables>(
     }
 }
 
-/// Aborts the transaction and releases its locks. A tombstone remains, so that the transaction can never be prepared later.
+/// Aborts the transaction and releases its locks. A tombstone remains, so that the transaction can never be prepared
+/// later.
 ///
 /// # Errors
 /// Returns [`Unresolvable`] without changing any state.

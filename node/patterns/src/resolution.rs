@@ -1,8 +1,8 @@
 //! Resolves transactions that the protocol cannot finish because a cluster was restored or destroyed.
 //!
-//! A decision that any cluster has recorded is final, and may be applied in the other clusters automatically. If no decision is
-//! recorded, an administrator decides. This module rejects a manual decision that a reachable cluster contradicts or could still
-//! contradict.
+//! A decision that any cluster has recorded is final, and may be applied in the other clusters automatically. If no
+//! decision is recorded, an administrator decides. This module rejects a manual decision that a reachable cluster
+//! contradicts or could still contradict.
 
 use crate::abort::{AbortKind, AbortReason};
 use crate::consensus::{Ballot, is_majority};
@@ -30,8 +30,8 @@ pub struct TransactionEvidence {
     pub history: ClusterHistory,
     /// The IDs and incarnations of the clusters that this cluster was restored from.
     pub predecessors: Vec<ClusterHistory>,
-    /// The recorded decision, where true means commit. It is `None` if the cluster has no record of the transaction, even where the
-    /// protocol would presume an abort.
+    /// The recorded decision, where true means commit. It is `None` if the cluster has no record of the transaction,
+    /// even where the protocol would presume an abort.
     pub decision: Option<bool>,
     pub share: ShareStatus,
     /// With three-phase commit, the last ballot and value that the cluster accepted.
@@ -79,15 +79,16 @@ pub enum ResolutionRefused {
     Unsafe(#[from] ManualDecisionRefused),
 }
 
-/// The decision that the clusters have recorded. `None` if they have recorded no decision, or if manual decisions conflict.
+/// The decision that the clusters have recorded. `None` if they have recorded no decision, or if manual decisions
+/// conflict.
 pub fn recorded_decision<'a>(evidence: impl IntoIterator<Item = &'a TransactionEvidence>) -> Option<bool> {
     let mut decisions = evidence.into_iter().filter_map(|one| one.decision);
     let first = decisions.next()?;
     decisions.all(|other| other == first).then_some(first)
 }
 
-/// Returns the transaction's outcome. A decision that the clusters in `evidence` have recorded takes precedence over the coordinator's
-/// `answer`, which is `None` if the coordinator is unreachable.
+/// Returns the transaction's outcome. A decision that the clusters in `evidence` have recorded takes precedence over
+/// the coordinator's `answer`, which is `None` if the coordinator is unreachable.
 pub fn fate_with_evidence(id: TransactionId, answer: Option<Fate>, evidence: &[TransactionEvidence]) -> Option<Fate> {
     let is_superseded = evidence.iter().any(|one| one.predecessors.contains(&id.coordinator));
     match recorded_decision(evidence) {
@@ -97,8 +98,8 @@ pub fn fate_with_evidence(id: TransactionId, answer: Option<Fate>, evidence: &[T
     }
 }
 
-/// Returns the state transition that applies another cluster's recorded decision to a transaction record that was restored from a
-/// backup.
+/// Returns the state transition that applies another cluster's recorded decision to a transaction record that was
+/// restored from a backup.
 pub fn adopt(commits: bool) -> CoordinatorStep {
     CoordinatorStep::Impose { commits, why: "the outcome was learned from a participant".to_owned() }
 }
@@ -134,8 +135,8 @@ impl ParticipantCase<'_> {
             (Fate::Undecided, _) if self.prepared.acceptor.is_none() => return Err(ResolutionRefused::Undecided),
             (_, Some(decided)) => return request.agree_with(decided),
             (Fate::Undecided, None) if request.commits.is_none() => return Err(ResolutionRefused::Undecided),
-            // A three-phase transaction stays undecided if a majority of its participants has been destroyed, so it may also need an
-            // administrator's decision.
+            // A three-phase transaction stays undecided if a majority of its participants has been destroyed, so it may
+            // also need an administrator's decision.
             (Fate::Undecided | Fate::Unknowable, None) => {}
         }
         check_reported(self.missing_reports)?;
@@ -147,8 +148,8 @@ impl ParticipantCase<'_> {
         Ok(commits)
     }
 
-    /// Returns the clusters of this transaction that were restored under a new cluster ID. Each is returned under its old cluster ID,
-    /// so that it counts as a later incarnation of the original cluster.
+    /// Returns the clusters of this transaction that were restored under a new cluster ID. Each is returned under its
+    /// old cluster ID, so that it counts as a later incarnation of the original cluster.
     fn successors(&self) -> impl Iterator<Item = NamedCluster> {
         let acceptors = self.prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         acceptors.chain([&self.id.coordinator]).filter_map(|old| {
@@ -164,8 +165,8 @@ fn check_reported(missing_reports: &[String]) -> Result<(), ResolutionRefused> {
     missing_reports.first().map_or(Ok(()), |name| Err(ResolutionRefused::ReportMissing(name.clone())))
 }
 
-/// Checks a manual decision against the Paxos value that was accepted with the highest ballot. A majority of the participants may
-/// already have chosen that value, even if some of them are now lost.
+/// Checks a manual decision against the Paxos value that was accepted with the highest ballot. A majority of the
+/// participants may already have chosen that value, even if some of them are now lost.
 fn check_accepted<'a>(
     evidence: impl IntoIterator<Item = &'a TransactionEvidence>,
     commits: bool,
@@ -191,14 +192,14 @@ pub struct CoordinatorCase<'a> {
 }
 
 impl CoordinatorCase<'_> {
-    /// Whether [`CoordinatorCase::resolve`] needs the participants' reports for this request. An ordinary abort does not need them, so
-    /// slow participants cannot delay it.
+    /// Whether [`CoordinatorCase::resolve`] needs the participants' reports for this request. An ordinary abort does
+    /// not need them, so slow participants cannot delay it.
     pub fn needs_evidence(&self, request: &ResolutionRequest) -> bool {
         self.id.coordinator != self.own || !request.gone.is_empty() || self.awaits_acceptors()
     }
 
-    /// Returns whether the transaction commits, and the state transitions to propose. The caller must skip the remaining transitions if
-    /// the transaction record shows a different decision after one of them.
+    /// Returns whether the transaction commits, and the state transitions to propose. The caller must skip the
+    /// remaining transitions if the transaction record shows a different decision after one of them.
     ///
     /// # Errors
     /// Fails if the request could contradict another cluster's decision.

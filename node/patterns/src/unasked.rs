@@ -1,4 +1,5 @@
-//! Determines which participants a cluster could not ask when it resolves a transaction. Any of them may have applied a decision.
+//! Determines which participants a cluster could not ask when it resolves a transaction. Any of them may have applied a
+//! decision.
 
 use std::fmt;
 
@@ -41,7 +42,8 @@ pub struct UnaskedClusters {
 }
 
 impl UnaskedClusters {
-    /// `participants` is empty if the resolving cluster does not know them. `own` is the ID under which it takes part itself.
+    /// `participants` is empty if the resolving cluster does not know them. `own` is the ID under which it takes part
+    /// itself.
     pub fn find(participants: &[NamedParticipant], own: u64, listed: &[ListedCluster<'_>]) -> UnaskedClusters {
         if participants.is_empty() {
             let clusters = listed.iter().filter_map(|one| Some((format!("cluster {:?}", one.name), one.cause()?)));

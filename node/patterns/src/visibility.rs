@@ -1,9 +1,10 @@
 //! Decides whether a read may ignore a prepared write and return the earlier values.
 //!
-//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked the transaction's fence (the lock
-//! that its client must hold). This happens before any cluster applies the commit. A read may therefore ignore a prepared write in only
-//! two cases: the transaction aborts, or it had not taken effect when the read obtained its view of the state. To prove this, the read
-//! must ask another cluster about the transaction after it has obtained its view.
+//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked the transaction's
+//! fence (the lock that its client must hold). This happens before any cluster applies the commit. A read may therefore
+//! ignore a prepared write in only two cases: the transaction aborts, or it had not taken effect when the read obtained
+//! its view of the state. To prove this, the read must ask another cluster about the transaction after it has obtained
+//! its view.
 
 use crate::coordinator::Fate;
 use crate::id::ClusterHistory;
@@ -22,9 +23,9 @@ pub enum WriterStatus {
     Unknown,
     /// The read may ignore the write.
     Uncommitted,
-    /// The transaction is decided, and the decision must be applied before the read. Even an abort must be applied first. A reported
-    /// abort does not prove that the write can be ignored, because a coordinator also reports an abort for a committed transaction
-    /// whose record it has deleted.
+    /// The transaction is decided, and the decision must be applied before the read. Even an abort must be applied
+    /// first. A reported abort does not prove that the write can be ignored, because a coordinator also reports an
+    /// abort for a committed transaction whose record it has deleted.
     Decided {
         commits: bool,
     },
@@ -41,7 +42,8 @@ pub struct WriterInquiry {
 }
 
 impl WriterInquiry {
-    /// Starts an inquiry about a prepared transaction. `incarnation` is the cluster's incarnation in the state that the read uses.
+    /// Starts an inquiry about a prepared transaction. `incarnation` is the cluster's incarnation in the state that the
+    /// read uses.
     pub fn new(prepared: &Participation, incarnation: u64) -> WriterInquiry {
         let acceptors = prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
         WriterInquiry {
@@ -56,7 +58,8 @@ impl WriterInquiry {
         self.status
     }
 
-    /// The participants that may not have voted yet. A report from one of them could still allow the read to ignore the prepared write.
+    /// The participants that may not have voted yet. A report from one of them could still allow the read to ignore the
+    /// prepared write.
     pub fn pending_acceptors(&self) -> &[ClusterHistory] {
         &self.unconfirmed
     }
@@ -69,28 +72,28 @@ impl WriterInquiry {
         self.status = match report {
             WriterReport::Coordinator(Fate::Commit) => WriterStatus::Decided { commits: true },
             WriterReport::Coordinator(Fate::Abort) => WriterStatus::Decided { commits: false },
-            // With three-phase commit, "undecided" does not prove that the transaction has not taken effect. The coordinator also
-            // reports it after the votes were counted.
+            // With three-phase commit, "undecided" does not prove that the transaction has not taken effect. The
+            // coordinator also reports it after the votes were counted.
             WriterReport::Coordinator(Fate::Undecided) if self.is_three_phase => WriterStatus::Unknown,
             WriterReport::Coordinator(Fate::Undecided) => WriterStatus::Uncommitted,
             // The coordinator has lost its record, but this cluster can still take over and decide the transaction.
             WriterReport::Coordinator(Fate::Unknowable) if self.is_three_phase && !self.is_restored => {
                 WriterStatus::Unknown
             }
-            // The outcome was lost in a restore, like any write made after the backup. The read does not wait for the outcome, because
-            // only an administrator can resolve the transaction.
+            // The outcome was lost in a restore, like any write made after the backup. The read does not wait for the
+            // outcome, because only an administrator can resolve the transaction.
             WriterReport::Coordinator(Fate::Unknowable) => WriterStatus::Uncommitted,
             WriterReport::Acceptor(evidence) => self.record_acceptor(&evidence),
         };
     }
 
-    /// Records another participant's report. The read may ignore the prepared write only if a vote is missing or the transaction has
-    /// aborted. Once all votes are cast, the read must wait even if no participant has accepted the commit yet. The coordinator may
-    /// already have checked the client's lock, and the next holder of that lock must see the write. This wait cannot deadlock, because
-    /// the transaction needs no further vote to finish.
+    /// Records another participant's report. The read may ignore the prepared write only if a vote is missing or the
+    /// transaction has aborted. Once all votes are cast, the read must wait even if no participant has accepted the
+    /// commit yet. The coordinator may already have checked the client's lock, and the next holder of that lock must
+    /// see the write. This wait cannot deadlock, because the transaction needs no further vote to finish.
     fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
-        // Ignore a restored participant, because it may have lost its vote. Such a participant reports a different cluster ID or
-        // incarnation.
+        // Ignore a restored participant, because it may have lost its vote. Such a participant reports a different
+        // cluster ID or incarnation.
         if !self.unconfirmed.contains(&evidence.history) {
             return WriterStatus::Unknown;
         }

@@ -14,7 +14,8 @@ use crate::wire::Msg;
 
 /// Largest command in one entry, in bytes. Well above etcd's default request limit of 1.5 MiB.
 pub const ENTRY_DATA_BYTES_MAX: usize = 16 << 20;
-/// The maximum number of entries in one append message. The sender's size limit keeps the actual number below this value.
+/// The maximum number of entries in one append message. The sender's size limit keeps the actual number below this
+/// value.
 pub const APPEND_ENTRIES_MAX: usize = 65_536;
 /// The maximum number of voters and learners in one configuration.
 pub const CONFIG_MEMBERS_MAX: usize = 128;
@@ -27,7 +28,8 @@ pub const MEMBER_URLS_MAX: usize = 16;
 /// Longest URL, in bytes.
 pub const URL_BYTES_MAX: usize = 2_048;
 
-/// The tag of the only member kind so far: a voter or learner with a log and state. The tag allows for other kinds, such as a witness.
+/// The tag of the only member kind so far: a voter or learner with a log and state. The tag allows for other kinds,
+/// such as a witness.
 const MEMBER_FULL: u8 = 0;
 /// The encoded size of an entry's term, index and kind.
 const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1;
@@ -76,8 +78,8 @@ fn get_bool(buf: &mut Bytes, field: &'static str) -> Result<bool> {
     }
 }
 
-/// Reads an item count, and checks that the input can hold that many items of at least `item_bytes` each. This bounds the caller's
-/// allocation.
+/// Reads an item count, and checks that the input can hold that many items of at least `item_bytes` each. This bounds
+/// the caller's allocation.
 fn get_count(buf: &mut Bytes, limit: usize, item_bytes: usize, field: &'static str) -> Result<usize> {
     need(buf, 4, field)?;
     let got = buf.get_u32_le() as usize;
@@ -204,8 +206,8 @@ pub(crate) fn check_config(config: &Membership) -> std::result::Result<(), &'sta
     Ok(())
 }
 
-/// Checks a member's name and URLs against the limits of this module. The error contains the size and the limit of the first field that
-/// is too large.
+/// Checks a member's name and URLs against the limits of this module. The error contains the size and the limit of the
+/// first field that is too large.
 pub(crate) fn check_info(info: &MemberInfo) -> std::result::Result<(), (usize, usize)> {
     if info.name.len() > MEMBER_NAME_BYTES_MAX {
         return Err((info.name.len(), MEMBER_NAME_BYTES_MAX));

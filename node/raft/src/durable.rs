@@ -1,7 +1,7 @@
 //! Tracks which log writes have completed, and the index up to which the log is therefore durable.
 //!
-//! Writes complete in the order of their sequence numbers. A completion identifies its write by sequence number and not by log index. A
-//! write that was issued before a truncation therefore never marks the replacement entries as durable.
+//! Writes complete in the order of their sequence numbers. A completion identifies its write by sequence number and not
+//! by log index. A write that was issued before a truncation therefore never marks the replacement entries as durable.
 
 use std::collections::VecDeque;
 
@@ -112,8 +112,8 @@ impl Durable {
         self.written == self.issued
     }
 
-    /// Returns the write that an acknowledgement of `index` must wait for, or `None` if it need not wait. Once that write completes,
-    /// both the entries up to `index` and the current term are durable.
+    /// Returns the write that an acknowledgement of `index` must wait for, or `None` if it need not wait. Once that
+    /// write completes, both the entries up to `index` and the current term are durable.
     pub(crate) fn promise(&self, index: Index) -> Option<WriteSeq> {
         let log = if index <= self.index {
             WriteSeq(0)

@@ -42,19 +42,19 @@ pub enum Input {
         from: MemberId,
         msg: Msg,
     },
-    /// Commands to append, in order. Each command has its own token and gets its own result. A member that is not the leader refuses
-    /// the commands with `Refusal::NotLeader`, and the caller forwards them to the leader.
+    /// Commands to append, in order. Each command has its own token and gets its own result. A member that is not the
+    /// leader refuses the commands with `Refusal::NotLeader`, and the caller forwards them to the leader.
     Propose {
         batch: Vec<(Token, Bytes)>,
     },
-    /// A linearizable read. The core answers it with `Effect::ReadAt` or `Effect::Resolve`. A follower asks the leader for the read
-    /// index.
+    /// A linearizable read. The core answers it with `Effect::ReadAt` or `Effect::Resolve`. A follower asks the leader
+    /// for the read index.
     Read {
         token: Token,
         mode: ReadMode,
     },
-    /// A membership change. If `expect` is given, it must match the committed configuration. Requests through etcd's API never set
-    /// `expect`.
+    /// A membership change. If `expect` is given, it must match the committed configuration. Requests through etcd's
+    /// API never set `expect`.
     Change {
         token: Token,
         expect: Option<ConfigId>,
@@ -93,8 +93,8 @@ pub enum Input {
     Dropped {
         to: MemberId,
     },
-    /// For each member, the highest committed index that the member has stored durably. A leader reports these indexes through
-    /// [`crate::Node::sealed_indexes`].
+    /// For each member, the highest committed index that the member has stored durably. A leader reports these indexes
+    /// through [`crate::Node::sealed_indexes`].
     SealedIndexes {
         indexes: Vec<(MemberId, Index)>,
     },
@@ -131,8 +131,8 @@ pub enum Change {
         id: MemberId,
         info: crate::types::MemberInfo,
     },
-    /// Promotes a learner to a voter. Refused if the learner is more than `lag_max` entries behind the commit index or has not
-    /// responded recently.
+    /// Promotes a learner to a voter. Refused if the learner is more than `lag_max` entries behind the commit index or
+    /// has not responded recently.
     Promote {
         id: MemberId,
         lag_max: u64,
@@ -143,14 +143,15 @@ pub enum Change {
     },
     /// Removes a voter or learner.
     ///
-    /// If the member is the leader, it starts a leadership transfer and refuses the change with `Refusal::Transferring`. The caller
-    /// then retries on the new leader. If there is no transfer target, the leader appends the change and steps down once the change is
-    /// committed. Demoting or swapping out the leader works the same way.
+    /// If the member is the leader, it starts a leadership transfer and refuses the change with
+    /// `Refusal::Transferring`. The caller then retries on the new leader. If there is no transfer target, the leader
+    /// appends the change and steps down once the change is committed. Demoting or swapping out the leader works the
+    /// same way.
     Remove {
         id: MemberId,
     },
-    /// Replaces the voter `old` with the caught-up learner `new`. The change passes through a joint configuration, which the leader
-    /// ends automatically.
+    /// Replaces the voter `old` with the caught-up learner `new`. The change passes through a joint configuration,
+    /// which the leader ends automatically.
     Swap {
         new: MemberId,
         old: MemberId,
@@ -169,7 +170,8 @@ pub enum Refusal {
     NotLeader {
         leader: Option<MemberId>,
     },
-    /// The leader has not applied the no-op entry of its term yet. Until it has, it refuses membership changes and delays reads.
+    /// The leader has not applied the no-op entry of its term yet. Until it has, it refuses membership changes and
+    /// delays reads.
     NotReady,
     /// The uncommitted entries exceed their size limit.
     Overloaded {
@@ -213,7 +215,8 @@ pub enum Refusal {
         behind: u64,
         lag_max: u64,
     },
-    /// The member has not responded within the election timeout, or has not acknowledged the no-op entry that precedes its promotion.
+    /// The member has not responded within the election timeout, or has not acknowledged the no-op entry that precedes
+    /// its promotion.
     MemberSilent {
         id: MemberId,
     },
@@ -232,13 +235,13 @@ pub enum Refusal {
 /// The result of a request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RequestOutcome {
-    /// The proposal or configuration is committed at this position. The result of a proposal becomes available when its entry is
-    /// applied.
+    /// The proposal or configuration is committed at this position. The result of a proposal becomes available when its
+    /// entry is applied.
     Committed { term: Term, index: Index },
     /// Leadership moved to the target.
     Transferred,
-    /// The leadership transfer did not finish within the election timeout. The proposals that were queued during the transfer have been
-    /// released.
+    /// The leadership transfer did not finish within the election timeout. The proposals that were queued during the
+    /// transfer have been released.
     TransferAborted,
     /// The request did not and will not take effect.
     Refused(Refusal),
@@ -271,8 +274,8 @@ pub enum Effect {
         token: Token,
         outcome: RequestOutcome,
     },
-    /// The index up to which a peer has durably stored the leader's log has advanced. The caller uses this to evaluate replication
-    /// policies and to report status.
+    /// The index up to which a peer has durably stored the leader's log has advanced. The caller uses this to evaluate
+    /// replication policies and to report status.
     Acked {
         peer: MemberId,
         durable: Index,
@@ -305,8 +308,8 @@ pub enum RaftEvent {
     BecameLeader {
         term: Term,
     },
-    /// The leader's no-op entry is committed and applied. `since_last_leader_contact_us` is the failover time, measured from this
-    /// member's last contact with the previous leader.
+    /// The leader's no-op entry is committed and applied. `since_last_leader_contact_us` is the failover time, measured
+    /// from this member's last contact with the previous leader.
     LeaderReady {
         term: Term,
         noop_index: Index,
@@ -332,14 +335,15 @@ pub enum RaftEvent {
         term: Term,
         why: StepDown,
     },
-    /// This member acknowledged entries up to `held`, but its log lacks them, which means that its disk was lost or replaced. The
-    /// member has stopped and must stay stopped after a restart. It has to be replaced by a member with a new ID.
+    /// This member acknowledged entries up to `held`, but its log lacks them, which means that its disk was lost or
+    /// replaced. The member has stopped and must stay stopped after a restart. It has to be replaced by a member with a
+    /// new ID.
     Reverted {
         held: Index,
         last_index: Index,
     },
-    /// `peer` acknowledged entries up to `held`, but its log now ends at `last_index`. The peer no longer counts toward any quorum, and
-    /// has to be replaced by a member with a new ID.
+    /// `peer` acknowledged entries up to `held`, but its log now ends at `last_index`. The peer no longer counts toward
+    /// any quorum, and has to be replaced by a member with a new ID.
     LogReverted {
         peer: MemberId,
         held: Index,

@@ -1,8 +1,9 @@
 //! The Raft consensus core, as a state machine from inputs to effects.
 //!
-//! A [`Node`] is one member of a Raft group. It has no clock, disk or socket. Its caller, the *shell*, passes [`io::Input`]s and the
-//! current time to the node, and carries out the [`io::Effect`]s that the node returns. The same deterministic code runs in production
-//! and in the simulator, which checks each step against the specification in `e2e/spec`. [`io`] states the contract with the shell.
+//! A [`Node`] is one member of a Raft group. It has no clock, disk or socket. Its caller, the *shell*, passes
+//! [`io::Input`]s and the current time to the node, and carries out the [`io::Effect`]s that the node returns. The same
+//! deterministic code runs in production and in the simulator, which checks each step against the specification in
+//! `e2e/spec`. [`io`] states the contract with the shell.
 //!
 //! The terminology follows Ongaro's thesis, "Consensus: Bridging Theory and Practice".
 //!
@@ -13,8 +14,9 @@
 //! entry is *committed* once the leader knows that it is durable on a majority of the voters. Every later leader then
 //! has it, and the state machine applies it.
 //!
-//! A member also stores its current term and its vote in that term ([`types::HardState`]). A vote or an acknowledgement is sent only
-//! after the state that it reports is durable, so each such message specifies the log write that must complete first.
+//! A member also stores its current term and its vote in that term ([`types::HardState`]). A vote or an acknowledgement
+//! is sent only after the state that it reports is durable, so each such message specifies the log write that must
+//! complete first.
 //!
 //! # Elections
 //!
@@ -29,9 +31,9 @@
 //!    applied, the leader is *ready*: it knows every entry that was committed before its term. Until then it accepts
 //!    writes, delays reads and refuses membership changes.
 //!
-//! A leader steps down if it has not heard from a majority for the maximum election timeout. During a leadership transfer
-//! ([`io::Input::Transfer`]), the leader queues new writes, waits until the target has the whole log, and then asks the target to start
-//! an election.
+//! A leader steps down if it has not heard from a majority for the maximum election timeout. During a leadership
+//! transfer ([`io::Input::Transfer`]), the leader queues new writes, waits until the target has the whole log, and then
+//! asks the target to start an election.
 //!
 //! # Writes
 //!
@@ -47,8 +49,8 @@
 //!    [`io::Effect::Commit`], and the proposer [`io::RequestOutcome::Committed`]. Followers learn the commit index from
 //!    the next message.
 //!
-//! If the leader steps down before the entry commits, the proposer receives [`io::RequestOutcome::Unknown`], because the next leader
-//! may still commit the entry.
+//! If the leader steps down before the entry commits, the proposer receives [`io::RequestOutcome::Unknown`], because
+//! the next leader may still commit the entry.
 //!
 //! # Reads
 //!
@@ -75,14 +77,14 @@
 //!
 //! # Snapshots
 //!
-//! The core discards entries that a checkpoint of the state machine covers, but keeps the most recent of them for slow followers. A
-//! member that needs older entries receives a snapshot ([`io::Effect::SendSnapshot`]). The core knows only the snapshot's position and
-//! configuration ([`types::SnapshotMeta`]).
+//! The core discards entries that a checkpoint of the state machine covers, but keeps the most recent of them for slow
+//! followers. A member that needs older entries receives a snapshot ([`io::Effect::SendSnapshot`]). The core knows only
+//! the snapshot's position and configuration ([`types::SnapshotMeta`]).
 //!
 //! # Further reading
 //!
-//! Each file in `node/` implements one of the topics above, and the scripts in `tests/scripts` show the protocol message by message.
-//! Storage, connections, the state machine and replication policies are in other crates.
+//! Each file in `node/` implements one of the topics above, and the scripts in `tests/scripts` show the protocol
+//! message by message. Storage, connections, the state machine and replication policies are in other crates.
 
 pub mod codec;
 mod durable;

@@ -78,8 +78,9 @@ impl Log {
         self.term_at(position.index) == Some(position.term)
     }
 
-    /// Returns the last position in this log whose index and term are both at most those of `other`. A log that contains `other` cannot
-    /// match this log beyond the returned position. Returns `None` if that position is compacted.
+    /// Returns the last position in this log whose index and term are both at most those of `other`. A log that
+    /// contains `other` cannot match this log beyond the returned position. Returns `None` if that position is
+    /// compacted.
     pub(crate) fn find_conflict(&self, other: LogPosition) -> Option<LogPosition> {
         let index = other.index.min(self.last_index());
         let not_above = self.entries.partition_point(|entry| entry.term <= other.term) as u64;
@@ -116,7 +117,8 @@ impl Log {
         }
     }
 
-    /// Copies as many of the entries in `from..=upto` as fit in `bytes_max`. The first entry is copied even if it does not fit.
+    /// Copies as many of the entries in `from..=upto` as fit in `bytes_max`. The first entry is copied even if it does
+    /// not fit.
     pub(crate) fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
         assert!(from > self.base.index, "compacted entries cannot be read");
         let upto = upto.min(self.last_index());

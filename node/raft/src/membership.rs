@@ -1,7 +1,7 @@
 //! The history of configurations, and the effect of each change on a configuration.
 //!
-//! A configuration is active as soon as it is appended. Earlier configurations are kept, so that the previous configuration can be
-//! restored if the entry is truncated. [`crate::node`] decides whether a change can be made now.
+//! A configuration is active as soon as it is appended. Earlier configurations are kept, so that the previous
+//! configuration can be restored if the entry is truncated. [`crate::node`] decides whether a change can be made now.
 //!
 //! Source: Ongaro, thesis §4.1 to §4.3.
 
@@ -68,7 +68,8 @@ impl ConfigHistory {
     }
 }
 
-/// Returns the configuration that results from applying `change` to `config`. `config` must be committed and must not be joint.
+/// Returns the configuration that results from applying `change` to `config`. `config` must be committed and must not
+/// be joint.
 ///
 /// # Errors
 /// Fails if a membership rule forbids the change. The error identifies the rule.
@@ -115,7 +116,8 @@ pub fn changed(config: &Membership, change: &Change) -> Result<Membership, Refus
     Ok(next)
 }
 
-/// Returns the configuration that follows a joint configuration. Voters that were only in the old voter set are removed.
+/// Returns the configuration that follows a joint configuration. Voters that were only in the old voter set are
+/// removed.
 pub(crate) fn left_joint(config: &Membership) -> Membership {
     let mut next = config.clone();
     next.voters_outgoing.clear();

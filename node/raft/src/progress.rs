@@ -1,11 +1,12 @@
 //! The leader's replication state for one peer.
 //!
-//! This module decides what can be sent next, but sends nothing itself. Only `matched` is used to advance the commit index. The other
-//! fields are estimates that a lost message or a restart can invalidate.
+//! This module decides what can be sent next, but sends nothing itself. Only `matched` is used to advance the commit
+//! index. The other fields are estimates that a lost message or a restart can invalidate.
 //!
-//! Appends travel in order on one connection. If an append is lost, the peer rejects the next append and reports where its log ends. If
-//! the transport reports a loss, the leader pauses until the peer has answered a *loss check*, which is an empty append. The leader
-//! also sends a loss check if entries in flight make no progress. If nothing was lost, the check causes no retransmission.
+//! Appends travel in order on one connection. If an append is lost, the peer rejects the next append and reports where
+//! its log ends. If the transport reports a loss, the leader pauses until the peer has answered a *loss check*, which
+//! is an empty append. The leader also sends a loss check if entries in flight make no progress. If nothing was lost,
+//! the check causes no retransmission.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,8 @@ use crate::types::{Index, Time};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum ReplicationState {
-    /// The leader sends one append at a time until the logs match. `under_way` is the `prev` index of the unanswered append.
+    /// The leader sends one append at a time until the logs match. `under_way` is the `prev` index of the unanswered
+    /// append.
     Probe { under_way: Option<Index> },
     /// Appends are pipelined within the flow control window.
     Pipeline,
@@ -32,16 +34,16 @@ pub(crate) struct Progress {
     /// The last index and the size of each append that is not durable on the peer yet.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
-    /// The highest index that the peer had received in this term, according to its last heartbeat response. The entries need not be
-    /// durable yet.
+    /// The highest index that the peer had received in this term, according to its last heartbeat response. The entries
+    /// need not be durable yet.
     received: Index,
     /// The earliest time at which the leader may send the next empty append to check for lost messages.
     pub(crate) loss_check_due: Time,
-    /// The number of a heartbeat round, and the highest committed index that the peer had stored when that round was sent. If the
-    /// response to the round reports a shorter log, the peer has lost data.
+    /// The number of a heartbeat round, and the highest committed index that the peer had stored when that round was
+    /// sent. If the response to the round reports a shorter log, the peer has lost data.
     held: Option<(u64, Index)>,
-    /// Set if the peer acknowledged this index and later reported a shorter log. The peer's responses are then ignored for the rest of
-    /// the term.
+    /// Set if the peer acknowledged this index and later reported a shorter log. The peer's responses are then ignored
+    /// for the rest of the term.
     pub(crate) reverted: Option<Index>,
     /// The highest round that the peer has answered. `acked_sent` is when that round was sent, and `last_ack` when the
     /// response arrived.
@@ -52,8 +54,8 @@ pub(crate) struct Progress {
     pub(crate) last_ack: Option<Time>,
     /// The highest commit index that was sent to the peer.
     pub(crate) commit_sent: Index,
-    /// The number of snapshots sent since the peer last made progress. `furthest` is the index that the peer reached when it last made
-    /// progress.
+    /// The number of snapshots sent since the peer last made progress. `furthest` is the index that the peer reached
+    /// when it last made progress.
     snapshots_without_progress: u32,
     furthest: Index,
     /// The earliest time at which the next snapshot may be sent.
@@ -62,8 +64,9 @@ pub(crate) struct Progress {
     delivered: (Index, Index),
 }
 
-/// The delay between snapshots doubles with each snapshot that brings no progress, up to `1 << 6` heartbeat intervals. A peer that is
-/// out of disk space needs minutes to recover, and repeatedly reading the snapshot in the meantime would slow the leader's disk.
+/// The delay between snapshots doubles with each snapshot that brings no progress, up to `1 << 6` heartbeat intervals.
+/// A peer that is out of disk space needs minutes to recover, and repeatedly reading the snapshot in the meantime would
+/// slow the leader's disk.
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
 
 impl Progress {
@@ -99,8 +102,8 @@ impl Progress {
         }
     }
 
-    /// Whether the flow control window has space for entries. If the window is full, probes are sent without entries. An empty probe is
-    /// enough to find where the logs match.
+    /// Whether the flow control window has space for entries. If the window is full, probes are sent without entries.
+    /// An empty probe is enough to find where the logs match.
     pub(crate) fn has_window_space(&self, inflight_bytes_max: usize) -> bool {
         self.inflight_bytes < inflight_bytes_max
     }
@@ -127,8 +130,9 @@ impl Progress {
         }
     }
 
-    /// Records the `received` index of a heartbeat response. Returns true if the entries in flight have made no progress. The leader
-    /// must then send an empty append to check for lost messages, and the next such check is due at `later`.
+    /// Records the `received` index of a heartbeat response. Returns true if the entries in flight have made no
+    /// progress. The leader must then send an empty append to check for lost messages, and the next such check is due
+    /// at `later`.
     pub(crate) fn is_loss_check_due(&mut self, received: Index, now: Time, later: Time) -> bool {
         let has_moved = received != std::mem::replace(&mut self.received, received);
         let is_behind = received + 1 < self.next;
@@ -151,8 +155,8 @@ impl Progress {
         }
     }
 
-    /// Checks whether the response to heartbeat round `round` shows that the peer has lost entries. If so, returns the index that the
-    /// peer had acknowledged.
+    /// Checks whether the response to heartbeat round `round` shows that the peer has lost entries. If so, returns the
+    /// index that the peer had acknowledged.
     pub(crate) fn forgotten(&mut self, round: u64, last_index: Index) -> Option<Index> {
         let (_, held) = self.held.take_if(|(sent, _)| round >= *sent)?;
         (last_index < held).then_some(held)
@@ -175,8 +179,8 @@ impl Progress {
         has_advanced
     }
 
-    /// Records that the peer's log matches up to `index`, even if the entries are not durable yet. Pipelining resumes once `index`
-    /// covers every entry that was sent.
+    /// Records that the peer's log matches up to `index`, even if the entries are not durable yet. Pipelining resumes
+    /// once `index` covers every entry that was sent.
     pub(crate) fn note_received(&mut self, index: Index) {
         let is_caught_up = match self.state {
             ReplicationState::Probe { .. } => index + 1 >= self.next,
@@ -189,8 +193,8 @@ impl Progress {
         }
     }
 
-    /// Records the response to an append. If the peer accepted only some entries of a probe, probing restarts at the first missing
-    /// entry, so the remaining entries are resent as fast as the peer's disk allows.
+    /// Records the response to an append. If the peer accepted only some entries of a probe, probing restarts at the
+    /// first missing entry, so the remaining entries are resent as fast as the peer's disk allows.
     pub(crate) fn note_taken(&mut self, index: Index) {
         if let ReplicationState::Probe { under_way: Some(before) } = self.state
             && before < index
@@ -200,11 +204,13 @@ impl Progress {
         }
     }
 
-    /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection that contradicts `matched` is
-    /// ignored. If the peer's log is really that short, its next heartbeat response reveals the loss, which a snapshot would hide.
+    /// Whether the peer's rejection of the append that follows `prev` is still relevant. A rejection that contradicts
+    /// `matched` is ignored. If the peer's log is really that short, its next heartbeat response reveals the loss,
+    /// which a snapshot would hide.
     pub(crate) fn is_rejected_by(&self, prev: Index, hint: Index) -> bool {
         let is_under_way = match self.state {
-            // Also accept the rejection of an empty append that checks for lost messages. For such an append, `prev + 1 == next`.
+            // Also accept the rejection of an empty append that checks for lost messages. For such an append,
+            // `prev + 1 == next`.
             ReplicationState::Probe { under_way } => under_way == Some(prev) || prev + 1 == self.next,
             ReplicationState::Pipeline => true,
             ReplicationState::Snapshot { .. } => false,
@@ -212,8 +218,9 @@ impl Progress {
         is_under_way && prev > self.matched && hint >= self.matched
     }
 
-    /// Restarts probing at `next`. The peer has received the earlier entries, and they count against the flow control window until they
-    /// are durable. Otherwise a peer with a hung disk would get another full window of entries after every lost message.
+    /// Restarts probing at `next`. The peer has received the earlier entries, and they count against the flow control
+    /// window until they are durable. Otherwise a peer with a hung disk would get another full window of entries after
+    /// every lost message.
     pub(crate) fn probe(&mut self, next: Index) {
         self.state = ReplicationState::Probe { under_way: None };
         self.next = next;
@@ -240,11 +247,11 @@ impl Progress {
         self.delivered = (index, last_index);
     }
 
-    /// Returns the index after which the leader keeps entries for this peer. `base` is the last compacted index of the leader's log,
-    /// and `log_bytes` is the size of that log.
+    /// Returns the index after which the leader keeps entries for this peer. `base` is the last compacted index of the
+    /// leader's log, and `log_bytes` is the size of that log.
     ///
-    /// During a snapshot transfer, the entries after the snapshot are kept. At other times, entries are kept only if the state is so
-    /// large that sending a snapshot would cost more than keeping the entries.
+    /// During a snapshot transfer, the entries after the snapshot are kept. At other times, entries are kept only if
+    /// the state is so large that sending a snapshot would cost more than keeping the entries.
     pub(crate) fn retained_after(&self, base: Index, log_bytes: usize, settings: &Settings) -> Option<Index> {
         if log_bytes > settings.hold_bytes_max {
             return None;
@@ -255,7 +262,8 @@ impl Progress {
         let (snapshot_index, backlog_end) = self.delivered;
         let has_backlog = settings.retain_bytes_max > 0 && self.matched < backlog_end;
         let reached = self.matched.max(snapshot_index);
-        // A peer that has not responded in this term, such as a crashed former leader, probably needs the entries starting near `next`.
+        // A peer that has not responded in this term, such as a crashed former leader, probably needs the entries
+        // starting near `next`.
         let reached = if reached == 0 && self.next > base { base } else { reached };
         (reached >= base && (has_backlog || log_bytes <= settings.retain_bytes_max)).then_some(reached)
     }

@@ -1,4 +1,5 @@
-//! Quorum arithmetic. A joint configuration needs a majority of both the old and the new voter set, which are called its halves.
+//! Quorum arithmetic. A joint configuration needs a majority of both the old and the new voter set, which are called
+//! its halves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,8 @@ pub fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 
-/// Returns the largest value that a majority of each voter set has reached, or the default value if the configuration has no voters.
+/// Returns the largest value that a majority of each voter set has reached, or the default value if the configuration
+/// has no voters.
 pub fn reached<V: Ord + Default + Copy>(config: &Membership, value_of: impl Fn(MemberId) -> V) -> V {
     let incoming = reached_by_majority(&config.voters, &value_of).unwrap_or_default();
     match reached_by_majority(&config.voters_outgoing, &value_of) {
@@ -57,8 +59,8 @@ pub fn tally(config: &Membership, votes: &BTreeMap<MemberId, bool>) -> Tally {
     }
 }
 
-/// Selects the voter set that is closest to losing its majority. Returns the number of its live voters, and the number of voters that
-/// form its majority.
+/// Selects the voter set that is closest to losing its majority. Returns the number of its live voters, and the number
+/// of voters that form its majority.
 pub fn worst_half(config: &Membership, is_live: impl Fn(MemberId) -> bool) -> (usize, usize) {
     let half = |voters: &BTreeSet<MemberId>| (voters.iter().filter(|id| is_live(**id)).count(), majority(voters.len()));
     let incoming = half(&config.voters);

@@ -4,8 +4,8 @@ use crate::types::MemberId;
 
 /// The assumptions that lease reads make about clocks. These settings must be the same on all members.
 ///
-/// Lease reads are safe only if clocks keep running while a machine is paused or suspended. Lease reads are therefore unsafe under a
-/// hypervisor that pauses a guest without advancing the guest's clock.
+/// Lease reads are safe only if clocks keep running while a machine is paused or suspended. Lease reads are therefore
+/// unsafe under a hypervisor that pauses a guest without advancing the guest's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LeaseSettings {
     /// The maximum difference between the clock rates of any two members, in parts per million.
@@ -18,8 +18,8 @@ impl LeaseSettings {
     /// The default allows a drift of 5% and a margin of 10 ms, which is far more than a healthy clock needs.
     pub const DEFAULT: LeaseSettings = LeaseSettings { drift_ppm: 50_000, guard_us: 10_000 };
 
-    /// How long the leader's lease can rely on a voter that has promised to refuse votes for `promise_us`. The clock drift and the
-    /// safety margin are subtracted.
+    /// How long the leader's lease can rely on a voter that has promised to refuse votes for `promise_us`. The clock
+    /// drift and the safety margin are subtracted.
     pub(crate) fn trusted_us(self, promise_us: u64) -> u64 {
         let kept_ppm = u128::from(PPM.saturating_sub(self.drift_ppm));
         let shrunk = u128::from(promise_us) * kept_ppm / u128::from(PPM);
@@ -33,21 +33,23 @@ const PPM: u32 = 1_000_000;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Settings {
     pub id: MemberId,
-    /// The range from which each election timeout is drawn. Elsewhere in this crate, "the election timeout" or "ET" means the minimum
-    /// of this range.
+    /// The range from which each election timeout is drawn. Elsewhere in this crate, "the election timeout" or "ET"
+    /// means the minimum of this range.
     pub election_us: (u64, u64),
-    /// How long this member refuses votes after it starts. The refusal is needed because the time of the last leader contact is lost in
-    /// a restart. The value is the election timeout before the restart or the current election timeout, whichever is larger.
+    /// How long this member refuses votes after it starts. The refusal is needed because the time of the last leader
+    /// contact is lost in a restart. The value is the election timeout before the restart or the current election
+    /// timeout, whichever is larger.
     pub start_refusal_us: u64,
-    /// How long this member neither votes nor campaigns after it starts, even as the only voter. The caller sets it if the log may
-    /// belong to an abandoned history, so that the members of the current history have time to object.
+    /// How long this member neither votes nor campaigns after it starts, even as the only voter. The caller sets it if
+    /// the log may belong to an abandoned history, so that the members of the current history have time to object.
     pub objection_wait_us: u64,
     pub heartbeat_us: u64,
     /// The caller passes `Input::DiskStalled` if no log write completes for this long.
     pub stall_us: u64,
     /// The maximum size of an append. A single entry may exceed it.
     pub max_append_bytes: usize,
-    /// The flow control window: the maximum total size of the entries that were sent to one peer and are not durable on that peer yet.
+    /// The flow control window: the maximum total size of the entries that were sent to one peer and are not durable on
+    /// that peer yet.
     pub inflight_bytes_max: usize,
     /// Proposals are refused if the leader's uncommitted entries would exceed this.
     pub uncommitted_bytes_max: usize,
@@ -59,14 +61,14 @@ pub struct Settings {
     pub held_bytes_max: usize,
     /// The maximum number of reads that wait for a read index.
     pub reads_waiting_max: usize,
-    /// The log keeps this many entries that a checkpoint already covers, so that a slow follower needs no snapshot. `keep_bytes` limits
-    /// their total size.
+    /// The log keeps this many entries that a checkpoint already covers, so that a slow follower needs no snapshot.
+    /// `keep_bytes` limits their total size.
     pub keep_entries: u64,
     pub keep_bytes: usize,
     /// While a snapshot is being sent, the log also keeps the entries after it, up to this size.
     pub hold_bytes_max: usize,
-    /// A leader keeps the entries that a lagging peer needs as long as the log does not exceed this size. The caller adjusts the value
-    /// to the size of the state; see [`crate::Node::set_retain_bytes_max`].
+    /// A leader keeps the entries that a lagging peer needs as long as the log does not exceed this size. The caller
+    /// adjusts the value to the size of the state; see [`crate::Node::set_retain_bytes_max`].
     pub retain_bytes_max: usize,
     /// The log is compacted in steps of about this size, because freeing gigabytes at once would delay heartbeats.
     pub cut_bytes_max: usize,
@@ -183,13 +185,15 @@ impl Settings {
         Ok(())
     }
 
-    /// Whether this voter stops refusing votes when its connection to the leader breaks. If so, a read lease cannot rely on this voter.
+    /// Whether this voter stops refusing votes when its connection to the leader breaks. If so, a read lease cannot
+    /// rely on this voter.
     pub(crate) fn honours_hints(&self) -> bool {
         self.hint_on_disconnect && self.leases.is_none()
     }
 
-    /// The maximum total size of the replicated entries that wait for this member's disk. The limit allows for two successive leaders
-    /// that each send a full flow control window. Further entries are dropped, so a hung disk costs a bounded amount of memory.
+    /// The maximum total size of the replicated entries that wait for this member's disk. The limit allows for two
+    /// successive leaders that each send a full flow control window. Further entries are dropped, so a hung disk costs
+    /// a bounded amount of memory.
     pub fn unflushed_bytes_max(&self) -> usize {
         2 * (self.inflight_bytes_max + self.max_append_bytes)
     }
@@ -201,20 +205,23 @@ impl Settings {
 
     /// The check-quorum timeout: a leader steps down if it has not heard from a majority for this long.
     ///
-    /// The timeout equals the longest time that a follower waits before it campaigns. Stepping down earlier would not speed up
-    /// failover, and late responses would cause needless elections. etcd's leader also steps down after one to two election timeouts.
+    /// The timeout equals the longest time that a follower waits before it campaigns. Stepping down earlier would not
+    /// speed up failover, and late responses would cause needless elections. etcd's leader also steps down after one to
+    /// two election timeouts.
     pub(crate) fn quorum_us(&self) -> u64 {
         self.election_us.1
     }
 
-    /// How long a follower keeps a read that has no read index yet. The only purpose of this timeout is to bound memory use. It is as
-    /// long as a client's request timeout, because a round trip to the leader may take much longer than the election timeout.
+    /// How long a follower keeps a read that has no read index yet. The only purpose of this timeout is to bound memory
+    /// use. It is as long as a client's request timeout, because a round trip to the leader may take much longer than
+    /// the election timeout.
     pub(crate) fn read_timeout_us(&self) -> u64 {
         5_000_000 + self.election_us.1
     }
 
-    /// How long the voters of a proposed configuration have to acknowledge the no-op entry that precedes the configuration. This is
-    /// shorter than a client's request timeout, so that the caller receives a refusal instead of an unknown outcome.
+    /// How long the voters of a proposed configuration have to acknowledge the no-op entry that precedes the
+    /// configuration. This is shorter than a client's request timeout, so that the caller receives a refusal instead of
+    /// an unknown outcome.
     pub(crate) fn barrier_timeout_us(&self) -> u64 {
         3_000_000 + self.et_us()
     }

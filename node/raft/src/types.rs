@@ -161,8 +161,8 @@ impl Membership {
     }
 }
 
-/// Identifies a configuration for compare-and-set. The index alone would be ambiguous, because a truncation can put another entry at
-/// the same index. The bootstrap configuration has term 0 and index 0.
+/// Identifies a configuration for compare-and-set. The index alone would be ambiguous, because a truncation can put
+/// another entry at the same index. The bootstrap configuration has term 0 and index 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ConfigId {
     pub incarnation: u64,
@@ -207,8 +207,8 @@ pub enum Record {
     Append(Vec<Entry>),
     /// Drops every entry whose index is above the given index.
     TruncateTo(Index),
-    /// A checkpoint covers this position, so the entries up to the position can be dropped. If the log does not contain the position,
-    /// all entries are dropped and the log continues after the position.
+    /// A checkpoint covers this position, so the entries up to the position can be dropped. If the log does not contain
+    /// the position, all entries are dropped and the log continues after the position.
     SnapshotMark(SnapshotMeta),
 }
 
@@ -216,7 +216,8 @@ pub enum Record {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
     pub hard: HardState,
-    /// The contents of the last [`Record::SnapshotMark`]. If there is none, this has index 0 and the initial configuration.
+    /// The contents of the last [`Record::SnapshotMark`]. If there is none, this has index 0 and the initial
+    /// configuration.
     pub snapshot: SnapshotMeta,
     /// The entries after `snapshot`, contiguous from `snapshot.index + 1`.
     pub entries: Vec<Entry>,

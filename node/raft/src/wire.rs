@@ -18,12 +18,14 @@ pub enum Msg {
         /// The last position in the sender's log.
         last: LogPosition,
     },
-    /// The response to `PreVote`. `term` is the requested term if the pre-vote is granted, and otherwise the voter's current term.
+    /// The response to `PreVote`. `term` is the requested term if the pre-vote is granted, and otherwise the voter's
+    /// current term.
     PreVoteReply {
         term: Term,
         granted: bool,
     },
-    /// Requests a vote. `forced` marks an election that `TimeoutNow` started. The voter then ignores recent contact with the leader.
+    /// Requests a vote. `forced` marks an election that `TimeoutNow` started. The voter then ignores recent contact
+    /// with the leader.
     Vote {
         term: Term,
         last: LogPosition,
@@ -33,8 +35,9 @@ pub enum Msg {
         term: Term,
         granted: bool,
     },
-    /// Replicates entries. `prev` is the log position that precedes `entries`, and `commit` is the leader's commit index. The receiver
-    /// caps `commit` at the index of the last entry in this message, or at `prev` if there are no entries.
+    /// Replicates entries. `prev` is the log position that precedes `entries`, and `commit` is the leader's commit
+    /// index. The receiver caps `commit` at the index of the last entry in this message, or at `prev` if there are no
+    /// entries.
     Append {
         term: Term,
         prev: LogPosition,
@@ -46,16 +49,16 @@ pub enum Msg {
         term: Term,
         matched: Index,
     },
-    /// The sender's log does not contain the append's `prev`. `hint` is the last position in the sender's log whose index and term are
-    /// both at most those of `prev`. The hint lets the leader skip whole terms. `prev_index` is 0 in the response to an append
-    /// or a snapshot of an earlier term.
+    /// The sender's log does not contain the append's `prev`. `hint` is the last position in the sender's log whose
+    /// index and term are both at most those of `prev`. The hint lets the leader skip whole terms. `prev_index` is 0 in
+    /// the response to an append or a snapshot of an earlier term.
     AppendReject {
         term: Term,
         prev_index: Index,
         hint: LogPosition,
     },
-    /// A heartbeat from the leader. `commit` is the commit index, capped at the receiver's match index. `round` numbers the heartbeat
-    /// rounds of the term.
+    /// A heartbeat from the leader. `commit` is the commit index, capped at the receiver's match index. `round` numbers
+    /// the heartbeat rounds of the term.
     Heartbeat {
         term: Term,
         commit: Index,
@@ -75,8 +78,8 @@ pub enum Msg {
         promise_us: u64,
         last_index: Index,
     },
-    /// Announces a new commit index when there are no entries to send. The index is capped at the receiver's match index. This message
-    /// has no response.
+    /// Announces a new commit index when there are no entries to send. The index is capped at the receiver's match
+    /// index. This message has no response.
     Commit {
         term: Term,
         commit: Index,
@@ -92,7 +95,8 @@ pub enum Msg {
         ctx: u64,
         lease: bool,
     },
-    /// The response to `ReadIndex`. `index` is `None` if the sender cannot provide a read index, and the read can then be retried.
+    /// The response to `ReadIndex`. `index` is `None` if the sender cannot provide a read index, and the read can then
+    /// be retried.
     ReadIndexReply {
         term: Term,
         ctx: u64,
@@ -109,8 +113,8 @@ pub enum Msg {
         /// The log position of the configuration that removed the receiver.
         config: LogPosition,
     },
-    /// The receiver has acknowledged entries up to `held`. If the receiver's log ends earlier, the receiver has lost data and stops
-    /// before its next vote or acknowledgement.
+    /// The receiver has acknowledged entries up to `held`. If the receiver's log ends earlier, the receiver has lost
+    /// data and stops before its next vote or acknowledgement.
     YourLogReverted {
         term: Term,
         held: Index,

@@ -14,8 +14,8 @@ const OVERHEAD_BYTES: u64 = 160;
 
 /// A version tag that orders the values of one register. The zero tag precedes every write.
 ///
-/// Tags do not use clocks. A writer picks a counter above the highest counter that it found on a quorum, and a random nonce breaks ties
-/// between concurrent writers.
+/// Tags do not use clocks. A writer picks a counter above the highest counter that it found on a quorum, and a random
+/// nonce breaks ties between concurrent writers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Tag {
     pub counter: u64,
@@ -123,8 +123,8 @@ pub struct RegisterCopy {
 }
 
 impl Stamped {
-    /// Whether the register's current value can be replaced with `value` without using additional space. Always false for a register
-    /// that was never written.
+    /// Whether the register's current value can be replaced with `value` without using additional space. Always false
+    /// for a register that was never written.
     pub fn has_capacity_for(&self, value: &[u8]) -> bool {
         self.tag != Tag::default() && value.len() <= self.value.len()
     }
@@ -163,8 +163,9 @@ impl RegisterCopy {
         self.registers.range(first.clone()..).map(|(key, stamped)| (key, register_bytes(key, &stamped.value)))
     }
 
-    /// Handles a request, and adds the records to persist to `records`. The reply may be sent once these and all earlier records are
-    /// durable. `bytes_max` is the quota. A write that does not grow its register is accepted even if the quota is exceeded.
+    /// Handles a request, and adds the records to persist to `records`. The reply may be sent once these and all
+    /// earlier records are durable. `bytes_max` is the quota. A write that does not grow its register is accepted even
+    /// if the quota is exceeded.
     pub fn take(&mut self, asked: &Asked, bytes_max: u64, records: &mut Vec<RegisterRecord>) -> Reply {
         let epoch = &asked.epoch;
         if epoch.number < self.epoch.number {

@@ -17,17 +17,18 @@ pub struct DurableCopy<D: Disk> {
     file: RegisterFile<D>,
     /// The quota for all registers.
     bytes_max: u64,
-    /// Set after a disk error, when the file's contents are unknown. The member then serves no registers until it restarts.
+    /// Set after a disk error, when the file's contents are unknown. The member then serves no registers until it
+    /// restarts.
     has_failed: bool,
 }
 
 impl<D: Disk> DurableCopy<D> {
-    /// Loads the member's epoch and registers. `is_new` means that the member is new and therefore cannot have acknowledged any request
-    /// yet.
+    /// Loads the member's epoch and registers. `is_new` means that the member is new and therefore cannot have
+    /// acknowledged any request yet.
     ///
     /// # Errors
-    /// Fails if the register file cannot be loaded. The member must then not serve registers, because it may have lost acknowledged
-    /// state.
+    /// Fails if the register file cannot be loaded. The member must then not serve registers, because it may have lost
+    /// acknowledged state.
     pub fn open(disk: D, owner: RegisterOwner, bytes_max: u64, is_new: bool) -> Result<DurableCopy<D>, RegisterError> {
         let mut copy = RegisterCopy::default();
         let mut file = RegisterFile::open(disk, owner, is_new, &mut |record| copy.restore(record))?;
@@ -49,8 +50,8 @@ impl<D: Disk> DurableCopy<D> {
     /// Handles the requests in order, with one flush for all of them.
     ///
     /// # Errors
-    /// Fails if a disk operation has failed, in this call or an earlier call. The member must then not reply to these or any later
-    /// requests.
+    /// Fails if a disk operation has failed, in this call or an earlier call. The member must then not reply to these
+    /// or any later requests.
     pub fn answer(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
         if self.has_failed {
             return Err(RegisterError::Failed);
@@ -61,8 +62,8 @@ impl<D: Disk> DurableCopy<D> {
     }
 
     fn answer_durably(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
-        // On a full volume, reject writes that add data. Epoch records are still written, because they are small and fit in the
-        // reserved space.
+        // On a full volume, reject writes that add data. Epoch records are still written, because they are small and
+        // fit in the reserved space.
         let has_capacity = self.file.has_capacity()?;
         if has_capacity && self.file.len_bytes() > 2 * self.copy.size_bytes() + REWRITE_BYTES_MIN {
             self.file.rewrite(self.copy.records())?;

@@ -20,12 +20,14 @@ pub struct Epoch {
     pub number: u64,
     /// The members that stored all registers when this epoch began.
     pub old: BTreeSet<MemberId>,
-    /// The members that should store the registers. This equals `old` once the registers have been copied to these members.
+    /// The members that should store the registers. This equals `old` once the registers have been copied to these
+    /// members.
     pub new: BTreeSet<MemberId>,
     /// Quorum sizes that an administrator configured for key prefixes.
     pub fixed: Vec<FixedQuorum>,
-    /// Whether client calls are refused because the cluster is being demoted or is no longer the primary. A closed epoch still allows
-    /// backups and the copying of registers to new members. Members below cluster version 0.4 cannot decode a closed epoch.
+    /// Whether client calls are refused because the cluster is being demoted or is no longer the primary. A closed
+    /// epoch still allows backups and the copying of registers to new members. Members below cluster version 0.4 cannot
+    /// decode a closed epoch.
     pub is_closed: bool,
 }
 
@@ -38,15 +40,15 @@ impl Epoch {
         self.old != self.new
     }
 
-    /// Returns the fixed quorums that do not apply, because they were configured for a different number of members than this epoch has.
-    /// Majority quorums are used instead.
+    /// Returns the fixed quorums that do not apply, because they were configured for a different number of members than
+    /// this epoch has. Majority quorums are used instead.
     pub fn idle_quorums(&self) -> impl Iterator<Item = &FixedQuorum> {
         self.fixed.iter().filter(|quorum| usize::from(quorum.members) != self.new.len())
     }
 
-    /// Returns the epoch to propose for these voters and fixed quorums, or `None` if this epoch already matches them. If the registers
-    /// are still being copied to new members, `voters` becomes the new destination. `old` does not change, because its members still
-    /// store every register.
+    /// Returns the epoch to propose for these voters and fixed quorums, or `None` if this epoch already matches them.
+    /// If the registers are still being copied to new members, `voters` becomes the new destination. `old` does not
+    /// change, because its members still store every register.
     pub fn following(&self, voters: &BTreeSet<MemberId>, fixed: &[FixedQuorum]) -> Option<Epoch> {
         if self.new == *voters && self.fixed == fixed {
             return None;
@@ -66,8 +68,8 @@ impl Epoch {
         Epoch { number: 0, old: self.new.clone(), ..self.clone() }
     }
 
-    /// Whether the registers survive if only the members in `left` remain. `new` is checked as well as `old`, because the next epoch
-    /// may begin at any moment, and `new` then becomes `old`.
+    /// Whether the registers survive if only the members in `left` remain. `new` is checked as well as `old`, because
+    /// the next epoch may begin at any moment, and `new` then becomes `old`.
     pub fn outlives(&self, left: &BTreeSet<MemberId>) -> bool {
         let survives = |members: &BTreeSet<MemberId>| members.intersection(left).count() >= blocking(members.len());
         self.number == 0 || survives(&self.old) && survives(&self.new)
@@ -114,8 +116,8 @@ fn get_members(input: &mut Bytes) -> Result<BTreeSet<MemberId>, CodecError> {
     if ids.len() == count { Ok(ids) } else { Err(CodecError::Doubled) }
 }
 
-/// Returns the voter that `change` removes or demotes, if any. Such a change can affect the registers, because that voter may store
-/// them.
+/// Returns the voter that `change` removes or demotes, if any. Such a change can affect the registers, because that
+/// voter may store them.
 pub fn leaving(change: &Change) -> Option<MemberId> {
     match change {
         Change::Remove { id } | Change::Demote { id } | Change::Swap { old: id, .. } => Some(*id),
@@ -123,8 +125,8 @@ pub fn leaving(change: &Change) -> Option<MemberId> {
     }
 }
 
-/// Returns the smallest number of members that intersects every majority of `count` members. Once that many members reject an epoch as
-/// outdated, no majority can accept requests in that epoch.
+/// Returns the smallest number of members that intersects every majority of `count` members. Once that many members
+/// reject an epoch as outdated, no majority can accept requests in that epoch.
 pub fn blocking(count: usize) -> usize {
     count + 1 - majority(count)
 }
@@ -172,7 +174,8 @@ mod tests {
         let third = second.following(&ids(&[1, 4]), &[]).expect("a voter was removed");
         assert_eq!((&third.old, &third.new), (&ids(&[1, 2, 3]), &ids(&[1, 4])));
         assert_eq!(second.arrived().old, ids(&[1, 2, 4]));
-        // Four members have joined a cluster of three. They are removed again just as the registers have been copied to them.
+        // Four members have joined a cluster of three. They are removed again just as the registers have been copied to
+        // them.
         let grown = Epoch { number: 8, new: ids(&[1, 2, 3, 4, 5, 6, 7]), ..first.clone() };
         assert!(!grown.outlives(&ids(&[1, 2, 3, 8])) && grown.outlives(&ids(&[1, 2, 3, 4])));
         assert!(second.outlives(&ids(&[1, 2, 4])) && !second.outlives(&ids(&[1, 4])) && none.outlives(&ids(&[])));

@@ -6,10 +6,11 @@
 //! zeros                  preallocated, so that an append changes no file metadata
 //! ```
 //!
-//! An incomplete batch at the end of the file is discarded. It is assumed that the batch was never flushed, and therefore never
-//! acknowledged. As in the Raft log, this case cannot be distinguished from a disk that has lost exactly the last batch. An invalid
-//! batch followed by a valid batch is corruption, and the member must stop serving registers. The marker that starts each batch depends
-//! on a secret salt and on the batch's offset, so client data cannot be mistaken for a batch.
+//! An incomplete batch at the end of the file is discarded. It is assumed that the batch was never flushed, and
+//! therefore never acknowledged. As in the Raft log, this case cannot be distinguished from a disk that has lost
+//! exactly the last batch. An invalid batch followed by a valid batch is corruption, and the member must stop serving
+//! registers. The marker that starts each batch depends on a secret salt and on the batch's offset, so client data
+//! cannot be mistaken for a batch.
 
 use std::io;
 
@@ -28,7 +29,8 @@ const HEAD_BYTES: usize = 64;
 const HEAD_CRC_AT: usize = HEAD_BYTES - 4;
 const BATCH_HEAD_BYTES: usize = 16;
 const ALIGN_BYTES: u64 = 8;
-/// The target size of a batch when the file is rewritten. A batch ends with the first record that brings it to this size.
+/// The target size of a batch when the file is rewritten. A batch ends with the first record that brings it to this
+/// size.
 const BATCH_BYTES: usize = 1 << 20;
 /// Upper bound on the batch size that is accepted when reading. Real batches are much smaller.
 const BATCH_BYTES_MAX: usize = 64 << 20;
@@ -44,7 +46,8 @@ const FREE_BYTES_MIN: u64 = 32 << 20;
 pub struct RegisterOwner {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// A random number, chosen each time the member starts. The salt of each newly written register file is derived from it.
+    /// A random number, chosen each time the member starts. The salt of each newly written register file is derived
+    /// from it.
     pub salt: u64,
 }
 
@@ -124,8 +127,8 @@ fn batch(records: impl Iterator<Item = RegisterRecord>, salt: u64, at: u64) -> B
 }
 
 impl<D: Disk> RegisterFile<D> {
-    /// Opens the file and passes each record to `take`. A missing file is created only if `is_new` is true, which means that this
-    /// member cannot have acknowledged any request yet.
+    /// Opens the file and passes each record to `take`. A missing file is created only if `is_new` is true, which means
+    /// that this member cannot have acknowledged any request yet.
     pub(crate) fn open(
         mut disk: D,
         owner: RegisterOwner,
@@ -154,8 +157,8 @@ impl<D: Disk> RegisterFile<D> {
         take: &mut dyn FnMut(RegisterRecord),
     ) -> Result<RegisterFile<D>, RegisterError> {
         let file = disk.open(NAME)?;
-        // Sync the file before reading it. Writes that a crashed process did not flush may be visible in the page cache although they
-        // are not on disk.
+        // Sync the file before reading it. Writes that a crashed process did not flush may be visible in the page cache
+        // although they are not on disk.
         disk.sync_and_forget(file)?;
         let allocated = disk.len_bytes(file)?;
         let mut block = [0; HEAD_BYTES];
@@ -172,7 +175,8 @@ impl<D: Disk> RegisterFile<D> {
     fn read(&mut self, take: &mut dyn FnMut(RegisterRecord)) -> Result<(), RegisterError> {
         while let Some((mut body, end)) = self.batch_at(self.end)? {
             while body.has_remaining() {
-                // The checksum matched, so a decoding error means that the file has another release's format, or that there is a bug.
+                // The checksum matched, so a decoding error means that the file has another release's format, or that
+                // there is a bug.
                 let record = RegisterRecord::decode(&mut body);
                 take(record.map_err(|_: CodecError| RegisterError::Damaged { at: self.end })?);
             }
@@ -200,8 +204,8 @@ impl<D: Disk> RegisterFile<D> {
         Ok((checksum(found, &body) == crc).then(|| (Bytes::from(body), next)))
     }
 
-    /// Scans the bytes after the last valid batch. If they contain another valid batch, the file is corrupt. Any other nonzero bytes
-    /// are treated as a torn write.
+    /// Scans the bytes after the last valid batch. If they contain another valid batch, the file is corrupt. Any other
+    /// nonzero bytes are treated as a torn write.
     fn scan_tail(&mut self) -> Result<(), RegisterError> {
         let mut at = self.end;
         let left = usize::try_from(self.allocated.saturating_sub(at)).unwrap_or(usize::MAX);
@@ -234,8 +238,8 @@ impl<D: Disk> RegisterFile<D> {
         Ok(self.disk.free_bytes()? >= FREE_BYTES_MIN)
     }
 
-    /// Appends a batch, which is durable after [`RegisterFile::flush`]. The caller must flush before the next append. Otherwise a crash
-    /// could keep the second batch and tear the first, which would be mistaken for corruption.
+    /// Appends a batch, which is durable after [`RegisterFile::flush`]. The caller must flush before the next append.
+    /// Otherwise a crash could keep the second batch and tear the first, which would be mistaken for corruption.
     pub(crate) fn append(&mut self, records: &[RegisterRecord]) -> Result<(), RegisterError> {
         let bytes = batch(records.iter().cloned(), self.salt, self.end);
         let end = self.end + bytes.len() as u64;
@@ -253,7 +257,8 @@ impl<D: Disk> RegisterFile<D> {
         Ok(self.disk.datasync(self.file)?)
     }
 
-    /// Replaces the file with a new file that contains only `records`. The old file is kept if the volume has no space for both files.
+    /// Replaces the file with a new file that contains only `records`. The old file is kept if the volume has no space
+    /// for both files.
     pub(crate) fn rewrite(&mut self, records: impl Iterator<Item = RegisterRecord>) -> Result<(), RegisterError> {
         let salt = mark(self.owner.salt, self.salt);
         let (file, end) = match write_new(&mut self.disk, self.owner, salt, records) {

@@ -8,8 +8,8 @@ use quorate_raft::types::MemberId;
 
 use crate::operation::{Done, Task};
 
-/// Schedules the tasks that copy the registers to the new members. All tasks run in the same epoch. If a task fails, the handover must
-/// start over.
+/// Schedules the tasks that copy the registers to the new members. All tasks run in the same epoch. If a task fails,
+/// the handover must start over.
 #[derive(Clone, Debug)]
 pub struct Handover {
     /// The key after which the listing of register keys continues, or `None` once all keys are listed.
@@ -21,8 +21,8 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Starts copying the registers to the new members. The copy does not wait for the members in `lost`, which an administrator has
-    /// declared permanently lost with their disks. Values that only those members stored are lost.
+    /// Starts copying the registers to the new members. The copy does not wait for the members in `lost`, which an
+    /// administrator has declared permanently lost with their disks. Values that only those members stored are lost.
     pub fn begin(lost: BTreeSet<MemberId>) -> Handover {
         let (after, lost) = (Some(Bytes::new()), Arc::new(lost));
         Handover { after, is_surveying: false, keys: VecDeque::new(), under_way: 0, lost }

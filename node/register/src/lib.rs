@@ -1,8 +1,8 @@
 //! Leaderless atomic registers: one value per key, read and written through quorums of members.
 //!
-//! The crate does no I/O except through a disk that the caller provides. A [`RegisterCopy`] is one member's state, and a
-//! [`DurableCopy`] persists that state. An [`Operation`] is the state of one call on the member that coordinates the call. An [`Epoch`]
-//! specifies which members store the registers.
+//! The crate does no I/O except through a disk that the caller provides. A [`RegisterCopy`] is one member's state, and
+//! a [`DurableCopy`] persists that state. An [`Operation`] is the state of one call on the member that coordinates the
+//! call. An [`Epoch`] specifies which members store the registers.
 //!
 //! # Reads and writes
 //!
@@ -20,10 +20,10 @@
 //!
 //! # Epochs
 //!
-//! An [`Epoch`] is a committed Raft log entry that lists two sets of members: `old` has stored the registers so far, and `new` should
-//! store them from now on. The epoch's number is the entry's index. Each entry names the preceding epoch, and is ignored if another
-//! epoch was committed in between, so epochs form a single sequence. Only epoch changes need a leader. Without a leader, calls continue
-//! in the latest known epoch.
+//! An [`Epoch`] is a committed Raft log entry that lists two sets of members: `old` has stored the registers so far,
+//! and `new` should store them from now on. The epoch's number is the entry's index. Each entry names the preceding
+//! epoch, and is ignored if another epoch was committed in between, so epochs form a single sequence. Only epoch
+//! changes need a leader. Without a leader, calls continue in the latest known epoch.
 //!
 //! ```text
 //!  old = new = {1 2 3}  ──  voters change  ──►  old {1 2 3}, new {1 2 4}  ──  the handover has completed  ──►  old = new = {1 2 4}
@@ -37,12 +37,13 @@
 //!    the latest value from a blocking set and stores it on a majority of `new`. Then the next epoch is proposed, with
 //!    `old` = `new`.
 //!
-//! These rules keep the registers linearizable. Calls in epochs with the same `old` see each other's writes, because majorities of
-//! `old` intersect. Consider a write that completes in one such epoch, and a handover in a later epoch. A majority of `old` stored the
-//! write, so some member both stored the write and replied to the handover. That member must have stored the write first, because it
-//! rejects the write's epoch once it has replied to the handover. The handover therefore copies the write. After the handover, a call
-//! that starts in an earlier epoch cannot reach a majority of `old`, so it cannot return stale data. A write in the handover's own
-//! epoch is stored on a majority of `new` by rule 2.
+//! These rules keep the registers linearizable. Calls in epochs with the same `old` see each other's writes, because
+//! majorities of `old` intersect. Consider a write that completes in one such epoch, and a handover in a later epoch. A
+//! majority of `old` stored the write, so some member both stored the write and replied to the handover. That member
+//! must have stored the write first, because it rejects the write's epoch once it has replied to the handover. The
+//! handover therefore copies the write. After the handover, a call that starts in an earlier epoch cannot reach a
+//! majority of `old`, so it cannot return stale data. A write in the handover's own epoch is stored on a majority of
+//! `new` by rule 2.
 //!
 //! The rules prevent these failures:
 //!
@@ -60,11 +61,12 @@
 //! - *A write that is retried in a later epoch picks a second tag.* It would take effect twice, before and after any
 //!   value written in between. A write therefore keeps its tag.
 //!
-//! If a majority of `old` is permanently lost, an administrator declares the loss, and the handover waits only for the surviving
-//! members. The handover needs a reply from *every* survivor, because an acknowledged write may remain on only one of them.
+//! If a majority of `old` is permanently lost, an administrator declares the loss, and the handover waits only for the
+//! surviving members. The handover needs a reply from *every* survivor, because an acknowledged write may remain on
+//! only one of them.
 //!
-//! A member in `old` that is no longer a voter must keep running until the handover ends. [`Epoch::outlives`] checks whether enough
-//! members that store the registers remain after a membership change.
+//! A member in `old` that is no longer a voter must keep running until the handover ends. [`Epoch::outlives`] checks
+//! whether enough members that store the registers remain after a membership change.
 //!
 //! # Quorums
 //!
@@ -73,12 +75,12 @@
 //!
 //! # A lost disk
 //!
-//! A copy that has lost its state must not reply as an empty copy, because acknowledged writes could then disappear. The register
-//! file is therefore created only by a member that cannot have acknowledged anything yet, such as a member with a new ID. Any other
-//! member whose file is missing serves no registers; see [`DurableCopy::open`].
+//! A copy that has lost its state must not reply as an empty copy, because acknowledged writes could then disappear.
+//! The register file is therefore created only by a member that cannot have acknowledged anything yet, such as a member
+//! with a new ID. Any other member whose file is missing serves no registers; see [`DurableCopy::open`].
 //!
-//! Registers cannot support compare-and-set, because two concurrent calls could both find the expected value on a quorum and both
-//! succeed. Choosing between the calls requires consensus, so use a transaction instead.
+//! Registers cannot support compare-and-set, because two concurrent calls could both find the expected value on a
+//! quorum and both succeed. Choosing between the calls requires consensus, so use a transaction instead.
 
 mod codec;
 mod copy;

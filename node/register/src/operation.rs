@@ -1,5 +1,5 @@
-//! The state machine that coordinates one register call, or one task of copying the registers to new members. Any member can
-//! coordinate, and no other member depends on this state.
+//! The state machine that coordinates one register call, or one task of copying the registers to new members. Any
+//! member can coordinate, and no other member depends on this state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -135,9 +135,9 @@ pub struct Operation {
     ends_at: Time,
 }
 
-/// Returns the members from which the registers are copied to new members, and how many of them must reply. Any set of that size
-/// intersects every majority of an earlier epoch. If fewer members survive, all survivors must reply, because an acknowledged write may
-/// remain on only one of them.
+/// Returns the members from which the registers are copied to new members, and how many of them must reply. Any set of
+/// that size intersects every majority of an earlier epoch. If fewer members survive, all survivors must reply, because
+/// an acknowledged write may remain on only one of them.
 fn holders(epoch: &Epoch, task: &Task) -> (BTreeSet<MemberId>, usize) {
     let (Task::Survey { lost, .. } | Task::Carry { lost, .. }) = task else { return (BTreeSet::new(), 0) };
     // If all old members are lost, read from the new members, which may already have some registers.
@@ -214,7 +214,8 @@ impl Operation {
             }
             (Task::Carry { .. }, Phase::Storing(_)) => return vec![(new, least)],
             (Task::Read { key }, Phase::Asking) => quorums_of(fixed, key, new.len()).1,
-            // A majority suffices for this phase, because it intersects every other quorum regardless of the configured sizes.
+            // A majority suffices for this phase, because it intersects every other quorum regardless of the configured
+            // sizes.
             (Task::Read { .. }, Phase::Storing(_)) | (Task::Write { .. }, Phase::Asking) => least,
             (Task::Write { key, .. }, Phase::Storing(_)) => quorums_of(fixed, key, new.len()).0,
         };
@@ -280,8 +281,8 @@ impl Operation {
         }
     }
 
-    /// Switches to a later epoch and discards the replies from the earlier epoch. A write keeps its tag, because a second tag could
-    /// make the write take effect twice.
+    /// Switches to a later epoch and discards the replies from the earlier epoch. A write keeps its tag, because a
+    /// second tag could make the write take effect twice.
     fn enter(&mut self, epoch: Arc<Epoch>) {
         self.has_moved |= matches!(self.task, Task::Survey { .. } | Task::Carry { .. });
         self.epoch = epoch;
@@ -345,8 +346,8 @@ impl Operation {
         })
     }
 
-    /// Merges the members' pages of keys. Some members may have more keys to list. The result ends where the first of their pages ends
-    /// in key order, so that no key is skipped.
+    /// Merges the members' pages of keys. Some members may have more keys to list. The result ends where the first of
+    /// their pages ends in key order, so that no key is skipped.
     fn surveyed(&self) -> Done {
         let ends = self.pages.values().filter(|(_, is_last)| !is_last).filter_map(|(keys, _)| keys.last());
         let next = ends.min().cloned();

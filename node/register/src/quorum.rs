@@ -1,13 +1,14 @@
 //! Quorum sizes that an administrator configures for the registers under a prefix.
 //!
-//! The default quorum is a majority, and a fixed quorum must be at least a majority. A smaller quorum would be unsafe in two ways. A
-//! member that was replaced during a partition could keep serving alone, and one membership change could replace every member that
-//! stores a register.
+//! The default quorum is a majority, and a fixed quorum must be at least a majority. A smaller quorum would be unsafe
+//! in two ways. A member that was replaced during a partition could keep serving alone, and one membership change could
+//! replace every member that stores a register.
 
 use bytes::Bytes;
 use quorate_raft::quorum::majority;
 
-/// Maximum number of prefixes with fixed quorums. It is small because every request between members carries all fixed quorums.
+/// Maximum number of prefixes with fixed quorums. It is small because every request between members carries all fixed
+/// quorums.
 pub const FIXED_MAX: usize = 16;
 pub const PREFIX_BYTES_MAX: usize = 128;
 const NAMES: [&str; 3] = ["N", "W", "R"];
@@ -16,7 +17,8 @@ const EXAMPLE: &str = "N=3 W=2 R=2";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FixedQuorum {
     pub prefix: Bytes,
-    /// The member count N. The quorum applies only while the cluster has exactly this many voters; otherwise majorities apply.
+    /// The member count N. The quorum applies only while the cluster has exactly this many voters; otherwise majorities
+    /// apply.
     pub members: u8,
     pub write: u8,
     pub read: u8,
@@ -59,8 +61,8 @@ impl FixedQuorum {
     }
 }
 
-/// Checks that `write` and `read` are valid quorum sizes for `n` members. Each size is paired with its column in the input text, for
-/// error messages.
+/// Checks that `write` and `read` are valid quorum sizes for `n` members. Each size is paired with its column in the
+/// input text, for error messages.
 fn check(n: u8, write: (u8, usize), read: (u8, usize)) -> Result<(), String> {
     let (w, r) = (write.0, read.0);
     let (lower, higher) = if w <= r { (write, read) } else { (read, write) };
@@ -122,8 +124,8 @@ mod tests {
         assert_eq!(quorums_of(&fixed, b"a/x", 3), (3, 2));
         assert_eq!(quorums_of(&fixed, b"a/b/x", 3), (2, 3));
         assert_eq!(quorums_of(&fixed, b"b", 3), (2, 2));
-        // While a member replacement adds an extra voter, majority quorums apply, so that the fixed quorum cannot block the
-        // replacement.
+        // While a member replacement adds an extra voter, majority quorums apply, so that the fixed quorum cannot block
+        // the replacement.
         assert_eq!(quorums_of(&fixed, b"a/x", 4), (3, 3));
     }
 }

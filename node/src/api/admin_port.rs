@@ -1,8 +1,8 @@
 //! The services of the admin port.
 //!
-//! The admin port also serves the client services with root permissions and no login, so that no change to users can lock out an
-//! administrator. If other hosts can connect to the admin port without a certificate, its access to data is restricted; see
-//! `DataAccess`.
+//! The admin port also serves the client services with root permissions and no login, so that no change to users can
+//! lock out an administrator. If other hosts can connect to the admin port without a certificate, its access to data is
+//! restricted; see `DataAccess`.
 
 use std::io;
 
@@ -29,8 +29,8 @@ fn is_exposed(group: &ListenerGroup, sockets: &[(Listener, Mode)]) -> io::Result
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DataAccess {
     AsRoot,
-    /// Callers have root access, although other hosts can connect without a certificate. The operator needs this access, because it
-    /// manages users through this port even in clusters without TLS.
+    /// Callers have root access, although other hosts can connect without a certificate. The operator needs this
+    /// access, because it manages users through this port even in clusters without TLS.
     AsRootUnprotected,
     /// As on the client port: callers must log in while authentication is enabled.
     WithLogin,

@@ -1,10 +1,11 @@
 //! The gRPC and HTTP services of the client, admin and metrics ports.
 //!
-//! Each service has a type, such as `KvApi`, that holds the parts of the member that it uses. `routes` builds these types, and their
-//! handlers are methods of `request::Call`. Reads go through `ReadPath` and writes through `WritePath`.
+//! Each service has a type, such as `KvApi`, that holds the parts of the member that it uses. `routes` builds these
+//! types, and their handlers are methods of `request::Call`. Reads go through `ReadPath` and writes through
+//! `WritePath`.
 //!
-//! The services use types of the Raft core and the log, such as member IDs and entries, but never call the core. They reach it through
-//! [`Handle`] and the driver.
+//! The services use types of the Raft core and the log, such as member IDs and entries, but never call the core. They
+//! reach it through [`Handle`] and the driver.
 
 mod admin_port;
 mod etcd;
@@ -60,7 +61,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The allowance for a request's framing, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// The keepalive interval. The watchers of a client that disappears remain for at most this interval plus the keepalive timeout.
+/// The keepalive interval. The watchers of a client that disappears remain for at most this interval plus the keepalive
+/// timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 
 /// The maximum time for which a starting member delays client connections while it cannot serve them.
@@ -137,7 +139,8 @@ impl Options {
     }
 }
 
-/// The services that exchange messages with peers. For that reason they are created during the member's startup and passed to the API.
+/// The services that exchange messages with peers. For that reason they are created during the member's startup and
+/// passed to the API.
 #[derive(Debug)]
 pub struct Services {
     pub leases: LeaseService,
@@ -227,9 +230,9 @@ pub async fn serve(handle: Handle, services: Services, options: Options, tls: Tl
     }
 }
 
-/// Starts accepting client connections once this member can serve them. Until then, clients with several endpoints use other members
-/// instead of waiting for this member. After [`OPENS_WITHIN`], connections are accepted even if the member cannot serve them, so that
-/// clients get an error.
+/// Starts accepting client connections once this member can serve them. Until then, clients with several endpoints use
+/// other members instead of waiting for this member. After [`OPENS_WITHIN`], connections are accepted even if the
+/// member cannot serve them, so that clients get an error.
 async fn open(handle: Handle, options: Arc<Options>, accept_gate: tokio::sync::watch::Sender<bool>) {
     let serves = async {
         loop {
@@ -251,7 +254,8 @@ async fn open(handle: Handle, options: Arc<Options>, accept_gate: tokio::sync::w
     serves.await;
     // Scripts and test frameworks written for etcd wait for this log message.
     tracing::info!("ready to serve client requests");
-    // A learner has no readiness probe. It catches up now, so that it can serve local reads if it loses its leader later.
+    // A learner has no readiness probe. It catches up now, so that it can serve local reads if it loses its leader
+    // later.
     while let Some(read) = handle.read_needed_after_start().filter(|_| is_learner(&handle.status())) {
         if handle.overview_at(read).await.is_err() {
             tokio::time::sleep(OPEN_POLL).await;

@@ -15,8 +15,8 @@ use super::request::Call;
 /// The size limit of a reflection request, which names only one file or symbol.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
-/// Adds both versions of the reflection protocol. Their descriptor indexes are built only on the first reflection call, because most
-/// members never receive such a call.
+/// Adds both versions of the reflection protocol. Their descriptor indexes are built only on the first reflection call,
+/// because most members never receive such a call.
 pub(super) fn add_to(routes: Routes, call: Call<()>) -> Routes {
     let built = Arc::new(OnceLock::new());
     let service = tower::service_fn(move |request: axum::extract::Request| {
@@ -29,7 +29,8 @@ pub(super) fn add_to(routes: Routes, call: Call<()>) -> Routes {
     Routes::from(router)
 }
 
-/// Builds the reflection services. They can describe the admin service but do not list it, because the client port does not serve it.
+/// Builds the reflection services. They can describe the admin service but do not list it, because the client port does
+/// not serve it.
 fn services(call: &Call<()>) -> Routes {
     let builder = || {
         let files = [quorate_proto::DESCRIPTORS, v1::FILE_DESCRIPTOR_SET, v1alpha::FILE_DESCRIPTOR_SET];

@@ -60,7 +60,8 @@ use crate::tls::Tls;
 /// The size limit of a request to the admin service, equal to the limit of its decoder.
 const ADMIN_REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// The parts from which the services are built. The services of all ports share them. No handler has access to this type.
+/// The parts from which the services are built. The services of all ports share them. No handler has access to this
+/// type.
 pub(super) struct Wiring {
     pub handle: Handle,
     pub options: Arc<Options>,

@@ -22,8 +22,8 @@ struct IssuedClaims {
     exp: u64,
 }
 
-/// The claims of a token that a client presents. Numbers may be floats, because RFC 7519 allows fractions of a second in times, and
-/// some issuers write every number as a float.
+/// The claims of a token that a client presents. Numbers may be floats, because RFC 7519 allows fractions of a second
+/// in times, and some issuers write every number as a float.
 #[derive(Deserialize)]
 struct PresentedClaims {
     username: String,
@@ -64,8 +64,8 @@ impl JwtKeys {
                 (None, None) => bail!("no key is given: add priv-key=FILE"),
             };
         let mut validation = Validation::new(algorithm);
-        // Disable the library's checks. The token cache checks `exp` and `verify` checks `nbf`, both without the leeway that the
-        // library would allow. The audience is ignored, as in etcd.
+        // Disable the library's checks. The token cache checks `exp` and `verify` checks `nbf`, both without the leeway
+        // that the library would allow. The audience is ignored, as in etcd.
         (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, false);
         let keys = JwtKeys { header: Header::new(algorithm), private, public, validation };
         if keys.private.is_some() {
@@ -104,8 +104,8 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
     let bytes = std::fs::read(path)?;
     ensure!(!bytes.trim_ascii().is_empty(), "the key file is empty: write the key to it");
     let key = match algorithm.family() {
-        // Use the file's contents as the secret without trimming whitespace, as etcd does, so that external token issuers derive the
-        // same secret.
+        // Use the file's contents as the secret without trimming whitespace, as etcd does, so that external token
+        // issuers derive the same secret.
         AlgorithmFamily::Hmac => return Ok(EncodingKey::from_secret(&bytes)?),
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem,
         AlgorithmFamily::Ec => match sec1_as_pkcs8(&normalize_pem(&bytes), algorithm) {
@@ -119,8 +119,8 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
     })
 }
 
-/// Converts an `EC PRIVATE KEY` block to PKCS #8, the only format that the JWT library reads. `openssl ecparam` and cfssl write such
-/// blocks.
+/// Converts an `EC PRIVATE KEY` block to PKCS #8, the only format that the JWT library reads. `openssl ecparam` and
+/// cfssl write such blocks.
 fn sec1_as_pkcs8(pem: &[u8], algorithm: Algorithm) -> Option<Vec<u8>> {
     use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384};
     const SEQUENCE: u8 = 0x30;

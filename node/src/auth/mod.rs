@@ -1,5 +1,5 @@
-//! Passwords and tokens. Users, roles and permission checks are in [`quorate_state::auth`], and the admission of calls is in
-//! [`quorate_state::request::access`].
+//! Passwords and tokens. Users, roles and permission checks are in [`quorate_state::auth`], and the admission of calls
+//! is in [`quorate_state::request::access`].
 
 mod cache;
 #[cfg(feature = "jwt")]
@@ -77,8 +77,8 @@ impl fmt::Debug for Authenticator {
 }
 
 impl Authenticator {
-    /// Creates the authenticator. Invalid flags do not cause an error here, because a member that ran release 0.1 with such flags must
-    /// still be able to start. [`Authenticator::check_flags`] reports them later.
+    /// Creates the authenticator. Invalid flags do not cause an error here, because a member that ran release 0.1 with
+    /// such flags must still be able to start. [`Authenticator::check_flags`] reports them later.
     pub(crate) fn open(args: &AuthArgs) -> Result<Authenticator> {
         match args.settings().map_err(anyhow::Error::msg).and_then(|settings| Authenticator::new(&settings)) {
             Ok(authenticator) => Ok(authenticator),
@@ -114,8 +114,8 @@ impl Authenticator {
         })
     }
 
-    /// Fails if the authentication flags are invalid and the member has users. The failure stops a rolling update before it spreads the
-    /// invalid flags to all members. Call this at startup, after [`Authenticator::scan_log`].
+    /// Fails if the authentication flags are invalid and the member has users. The failure stops a rolling update
+    /// before it spreads the invalid flags to all members. Call this at startup, after [`Authenticator::scan_log`].
     pub(crate) fn check_flags(&self, store: &AuthStore) -> Result<()> {
         let Some(error) = &self.flag_error else { return Ok(()) };
         ensure!(!store.is_in_use() && self.last_logged_users.load(Ordering::Relaxed) == 0, "{error}");
@@ -129,8 +129,8 @@ impl Authenticator {
         })
     }
 
-    /// Scans the log entries after the checkpoint for changes to users at startup. The applied state does not show these changes yet,
-    /// because the entries are applied again only once the member has a leader.
+    /// Scans the log entries after the checkpoint for changes to users at startup. The applied state does not show
+    /// these changes yet, because the entries are applied again only once the member has a leader.
     pub(crate) fn scan_log(&self, entries: &[Entry], checkpoint: Index) {
         for entry in entries.iter().filter(|entry| entry.index > checkpoint) {
             let Payload::Data(data) = &entry.payload else { continue };
@@ -168,14 +168,14 @@ impl Authenticator {
         }
     }
 
-    /// The index of the last change to users or roles that [`Authenticator::scan_log`] found, or 0 if it found none. A restore counts
-    /// as such a change, because it can add users, enable authentication and invalidate tokens.
+    /// The index of the last change to users or roles that [`Authenticator::scan_log`] found, or 0 if it found none. A
+    /// restore counts as such a change, because it can add users, enable authentication and invalidate tokens.
     pub(crate) fn last_logged_change(&self) -> Index {
         self.last_logged_users.load(Ordering::Relaxed).max(self.last_logged_restore.load(Ordering::Relaxed))
     }
 
-    /// Returns this member's public token key if the store does not contain it yet. Other members accept this member's tokens only once
-    /// the key is in the store.
+    /// Returns this member's public token key if the store does not contain it yet. Other members accept this member's
+    /// tokens only once the key is in the store.
     pub(crate) fn unpublished_key(&self, store: &AuthStore) -> Option<Bytes> {
         #[cfg_attr(
             not(feature = "jwt"),
@@ -185,8 +185,8 @@ impl Authenticator {
         store.token_key_index(signer.public_key()).is_none().then(|| Bytes::copy_from_slice(signer.public_key()))
     }
 
-    /// Issues a token for `user`. `store` must be the state against which the password was checked. Signing the token can take
-    /// milliseconds.
+    /// Issues a token for `user`. `store` must be the state against which the password was checked. Signing the token
+    /// can take milliseconds.
     pub(crate) fn issue(&self, store: &AuthStore, user: Bytes, wall_ms: u64) -> Result<String, Status> {
         let boot_ms = clock::now().0 / 1_000;
         let now_ms = self.now_ms(boot_ms, wall_ms);
@@ -240,8 +240,8 @@ impl Authenticator {
         is_due
     }
 
-    /// Checks the token's signature and expiry. Each permission check later verifies that the user's password has not changed since the
-    /// token was issued.
+    /// Checks the token's signature and expiry. Each permission check later verifies that the user's password has not
+    /// changed since the token was issued.
     pub(crate) fn verify(&self, token: &[u8], overview: &Overview, wall_ms: u64) -> Result<Caller, TokenRefusal> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(TokenRefusal::Invalid);
@@ -268,8 +268,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the authenticator of a member that restarted with invalid flags. The member's log contains `commands`, starting at index
-    /// 1.
+    /// Returns the authenticator of a member that restarted with invalid flags. The member's log contains `commands`,
+    /// starting at index 1.
     fn restarted(commands: &[Command], checkpoint: Index) -> Authenticator {
         let entry = |(command, index): (&Command, Index)| Entry {
             term: 1,

@@ -20,17 +20,17 @@ use super::queue::{JobLane, PasswordQueue};
 use crate::system::threads;
 
 const THREADS_MAX: usize = 4;
-/// The nice value of the password threads. It gives them about a tenth of a contended core. With the lowest priority, logins would time
-/// out on a busy machine.
+/// The nice value of the password threads. It gives them about a tenth of a contended core. With the lowest priority,
+/// logins would time out on a busy machine.
 const NICENESS: i32 = 10;
 /// bcrypt ignores all bytes of a password beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// The highest bcrypt cost accepted for an imported hash, unless `--bcrypt-cost` is higher. A check at this cost takes about a second,
-/// and a higher cost would let one login block the thread pool.
+/// The highest bcrypt cost accepted for an imported hash, unless `--bcrypt-cost` is higher. A check at this cost takes
+/// about a second, and a higher cost would let one login block the thread pool.
 const IMPORTED_COST_MAX: u32 = 14;
 const REMEMBERED_MAX: usize = 4_096;
-/// The pause that limits the rate of logins with a cached password. Such logins skip bcrypt, but each still costs the service threads a
-/// linearizable read.
+/// The pause that limits the rate of logins with a cached password. Such logins skip bcrypt, but each still costs the
+/// service threads a linearizable read.
 const REMEMBERED_PAUSE: Duration = Duration::from_millis(5);
 
 type PasswordJob = Box<dyn FnOnce(&mut PasswordChecker) + Send>;
@@ -47,8 +47,8 @@ pub(crate) struct PasswordPool {
 pub(crate) struct PasswordChecker {
     cost: u32,
     key: hmac::Key,
-    /// For each password hash, a MAC of the password that last matched it. This cache lets repeated logins skip bcrypt, for example
-    /// when all clients of an application reconnect. A wrong password is always checked with bcrypt.
+    /// For each password hash, a MAC of the password that last matched it. This cache lets repeated logins skip bcrypt,
+    /// for example when all clients of an application reconnect. A wrong password is always checked with bcrypt.
     matched: HashMap<Bytes, hmac::Tag>,
 }
 
@@ -111,7 +111,8 @@ impl PasswordPool {
     }
 }
 
-/// Returns the part of a password that bcrypt uses. Only this part is queued, so that waiting logins hold little memory.
+/// Returns the part of a password that bcrypt uses. Only this part is queued, so that waiting logins hold little
+/// memory.
 pub(crate) fn significant_part(password: &str) -> Vec<u8> {
     password.bytes().take(PASSWORD_BYTES_MAX).collect()
 }
@@ -142,8 +143,8 @@ impl PasswordChecker {
         }
     }
 
-    /// Whether `password` matches `hash`. `hash` is `None` for an unknown user. bcrypt runs in that case too, so that the login takes
-    /// as long as a login with a wrong password.
+    /// Whether `password` matches `hash`. `hash` is `None` for an unknown user. bcrypt runs in that case too, so that
+    /// the login takes as long as a login with a wrong password.
     pub(crate) fn matches(&mut self, password: &[u8], hash: Option<&PasswordHash>) -> bool {
         let Some(PasswordHash(hash)) = hash else {
             std::hint::black_box(bcrypt::hash(password, self.cost).ok());

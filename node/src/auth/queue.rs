@@ -1,8 +1,8 @@
 //! The order in which password jobs run.
 //!
-//! A failed login costs a full bcrypt computation, and clients with revoked credentials keep retrying. Such clients must not delay
-//! other users or a credential rotation. Logins are therefore scheduled round-robin by user name, and the hashing of new passwords has
-//! priority over logins.
+//! A failed login costs a full bcrypt computation, and clients with revoked credentials keep retrying. Such clients
+//! must not delay other users or a credential rotation. Logins are therefore scheduled round-robin by user name, and
+//! the hashing of new passwords has priority over logins.
 //!
 //! A login fails with `too many requests` if 2,048 logins are waiting on this member, or 1,024 of
 //! which at least 16 have its name.
@@ -10,12 +10,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Once this many logins are waiting, a login is accepted only if its user has few queued logins. No login is accepted once twice this
-/// many are waiting.
+/// Once this many logins are waiting, a login is accepted only if its user has few queued logins. No login is accepted
+/// once twice this many are waiting.
 pub(super) const QUEUE_MAX: usize = 1_024;
 const SHORT_LANE: usize = 16;
-/// How long the logins of one user name run before the next user name is served. The limit is a time instead of a number of jobs,
-/// because a login with a cached password or an abandoned login costs much less than a failed login.
+/// How long the logins of one user name run before the next user name is served. The limit is a time instead of a
+/// number of jobs, because a login with a cached password or an abandoned login costs much less than a failed login.
 const TURN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]

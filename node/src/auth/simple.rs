@@ -1,9 +1,9 @@
 //! The default token type, `simple`, which needs no configuration.
 //!
-//! Each member process signs tokens with an Ed25519 key that exists only in its memory, and publishes the public key through the log.
-//! Every member can therefore verify every token. A login does not write its token to the log, and no log or backup contains a secret
-//! that signs tokens. Without a quorum, a member cannot publish its key, so its tokens are accepted only by the process that issued
-//! them.
+//! Each member process signs tokens with an Ed25519 key that exists only in its memory, and publishes the public key
+//! through the log. Every member can therefore verify every token. A login does not write its token to the log, and no
+//! log or backup contains a secret that signs tokens. Without a quorum, a member cannot publish its key, so its tokens
+//! are accepted only by the process that issued them.
 
 use anyhow::{Result, anyhow};
 use base64::Engine;
@@ -19,8 +19,8 @@ use super::{TokenClaims, TokenRefusal};
 /// The prefix of every token. It distinguishes these tokens from `authorization` headers that proxies add.
 const PREFIX: &str = "q1.";
 const SIGNATURE_BYTES: usize = 64;
-/// A token names its signing key by the log index at which the key was published. This value means that the key is not published; log
-/// indexes begin at 1.
+/// A token names its signing key by the log index at which the key was published. This value means that the key is not
+/// published; log indexes begin at 1.
 const UNPUBLISHED: u64 = 0;
 
 pub(super) struct SimpleSigner(Ed25519KeyPair);

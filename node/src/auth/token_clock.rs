@@ -24,8 +24,8 @@ pub(super) struct TokenClock {
 }
 
 impl TokenClock {
-    /// `peers_ms` says how far each reachable peer's clock is ahead, in a cluster of `members`. Returns the size of a step
-    /// of the own clock.
+    /// `peers_ms` says how far each reachable peer's clock is ahead, in a cluster of `members`. Returns the size of a
+    /// step of the own clock.
     pub fn observe(&mut self, reading: &ClockReading, peers_ms: &[i64], members: usize) -> Option<i64> {
         let step_us = self.own.observe(reading);
         if step_us.is_some() && !peers_ms.is_empty() {

@@ -8,8 +8,8 @@ use super::jwt::{JwtOptions, jwt_options};
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 const COST_DEFAULT: u32 = 10;
 
-// clap does not validate these flags, because release 0.1 ignored them and accepted any value. `AuthArgs::settings` validates them
-// instead.
+// clap does not validate these flags, because release 0.1 ignored them and accepted any value. `AuthArgs::settings`
+// validates them instead.
 #[derive(clap::Args, Debug, Clone)]
 #[command(next_help_heading = "Authentication")]
 pub struct AuthArgs {

@@ -20,8 +20,8 @@ pub struct CompactionArgs {
     /// Unit of --auto-compaction-retention: `periodic` for a time, `revision` for a number of revisions
     #[arg(long, value_enum, default_value = "periodic")]
     pub auto_compaction_mode: CompactionMode,
-    /// How much key history is kept: a duration such as 10m, a plain number of hours, or a number of revisions. Older versions are
-    /// removed automatically. 0 turns automatic compaction off
+    /// How much key history is kept: a duration such as 10m, a plain number of hours, or a number of revisions. Older
+    /// versions are removed automatically. 0 turns automatic compaction off
     #[arg(long, default_value = "0")]
     pub auto_compaction_retention: String,
 }

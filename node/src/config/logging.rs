@@ -40,8 +40,8 @@ pub struct LoggingArgs {
     /// Rotate all log files as --log-rotation-config-json describes
     #[arg(long)]
     pub enable_log_rotation: bool,
-    /// A JSON object with maxsize (MiB per file, default 100), maxbackups (rotated files to keep, default all), maxage (days to
-    /// keep them, default unlimited) and compress (default false)
+    /// A JSON object with maxsize (MiB per file, default 100), maxbackups (rotated files to keep, default all), maxage
+    /// (days to keep them, default unlimited) and compress (default false)
     #[arg(long, value_name = "JSON", default_value = "{}", value_parser = rotation)]
     pub log_rotation_config_json: LogRotation,
     /// Requests that the audit log records
@@ -78,7 +78,8 @@ pub struct TracingArgs {
     /// The service.instance.id of the spans [default: --name]
     #[arg(long, value_name = "ID")]
     pub distributed_tracing_instance_id: Option<String>,
-    /// Requests per million to sample among those that have no trace. A request with a traceparent header follows that header
+    /// Requests per million to sample among those that have no trace. A request with a traceparent header follows that
+    /// header
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub distributed_tracing_sampling_rate: u32,
 }
@@ -115,7 +116,8 @@ impl LoggingArgs {
 
 fn output(text: &str) -> Result<LogOutput, String> {
     match text {
-        // `systemd/journal` maps to standard error, because systemd connects the standard error of a service to the journal.
+        // `systemd/journal` maps to standard error, because systemd connects the standard error of a service to the
+        // journal.
         "default" | "stderr" | "/dev/stderr" | "systemd/journal" => Ok(LogOutput::Stderr),
         "stdout" | "/dev/stdout" => Ok(LogOutput::Stdout),
         _ => match text.strip_prefix("file://").unwrap_or(text) {
@@ -125,7 +127,8 @@ fn output(text: &str) -> Result<LogOutput, String> {
     }
 }
 
-/// Parses etcd's rotation settings, in which 0 selects the default. `localtime` is accepted, but file names always use UTC.
+/// Parses etcd's rotation settings, in which 0 selects the default. `localtime` is accepted, but file names always use
+/// UTC.
 fn rotation(text: &str) -> Result<LogRotation, String> {
     let Ok(Value::Object(fields)) = serde_json::from_str(text) else {
         return Err(r#"write a JSON object such as {"maxsize": 100, "maxbackups": 5}"#.to_owned());

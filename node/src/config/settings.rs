@@ -13,22 +13,24 @@ use crate::tls;
 const FAILURE_DOMAIN_BYTES_MAX: usize = 253;
 pub(crate) const PARTICIPANT_BYTES_MAX: usize = 253;
 
-/// If this is set to `refused`, the cluster neither starts nor joins cross-cluster transactions. It is set when the cluster is about to
-/// stop. Open transactions continue.
+/// If this is set to `refused`, the cluster neither starts nor joins cross-cluster transactions. It is set when the
+/// cluster is about to stop. Open transactions continue.
 pub(crate) const TRANSACTIONS: &str = "transactions";
 pub(crate) const REFUSED: &str = "refused";
 
-/// `register-quorum/PREFIX`: the read and write quorum sizes for the registers under a prefix. The default is a majority.
+/// `register-quorum/PREFIX`: the read and write quorum sizes for the registers under a prefix. The default is a
+/// majority.
 pub(crate) const REGISTER_QUORUM: &str = "register-quorum/";
 
-/// `registers-lost/ID`, where ID is a hexadecimal member ID. This setting declares that the member and its disk are permanently lost.
-/// Copying the registers to a new set of members then does not wait for that member.
+/// `registers-lost/ID`, where ID is a hexadecimal member ID. This setting declares that the member and its disk are
+/// permanently lost. Copying the registers to a new set of members then does not wait for that member.
 pub(crate) const REGISTERS_LOST: &str = "registers-lost/";
 
 /// A setting, or a family of settings if the name ends with `/`.
 struct Known {
     name: &'static str,
-    /// Validates a setting. The arguments are the part of the setting's name that follows `name`, and the setting's value.
+    /// Validates a setting. The arguments are the part of the setting's name that follows `name`, and the setting's
+    /// value.
     check: fn(&str, &str) -> Result<(), String>,
 }
 
@@ -85,8 +87,8 @@ fn check_participant_secret(name: &str, value: &str) -> Result<(), String> {
     }
 }
 
-/// Rejects a secret that another transaction participant already uses. Secrets must be distinct, because a secret identifies the
-/// calling cluster. `set` contains the current secrets.
+/// Rejects a secret that another transaction participant already uses. Secrets must be distinct, because a secret
+/// identifies the calling cluster. `set` contains the current secrets.
 pub(crate) fn check_distinct_secrets<'a>(
     set: impl Iterator<Item = (&'a str, &'a str)>,
     changes: &'a HashMap<String, String>,
@@ -179,8 +181,8 @@ fn check_participant(name: &str, urls: &str) -> Result<(), String> {
     }
 }
 
-/// Rejects changes that would exceed the maximum number of `register-quorum/` settings. `set` contains the names of the existing
-/// settings of that kind.
+/// Rejects changes that would exceed the maximum number of `register-quorum/` settings. `set` contains the names of the
+/// existing settings of that kind.
 pub(crate) fn check_quorum_count<'a>(
     set: impl Iterator<Item = &'a str>,
     changes: &'a HashMap<String, String>,

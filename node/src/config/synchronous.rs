@@ -16,8 +16,8 @@ pub(crate) const ON_UNAVAILABLE: &str = "on-unavailable";
 pub(crate) const OVERRIDES: &str = "replication-overrides";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The minimum and maximum replication timeout. No disk responds faster than the minimum. With a timeout above the maximum, writes that
-/// wait for replication would stay in memory for too long.
+/// The minimum and maximum replication timeout. No disk responds faster than the minimum. With a timeout above the
+/// maximum, writes that wait for replication would stay in memory for too long.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(600));
 
 /// What happens to a write whose replication policy is not met before the timeout.
@@ -30,13 +30,15 @@ pub(crate) enum UnmetPolicy {
     Rollback,
 }
 
-/// The replication options that a request sets in its headers. Fields that are `None` fall back to the cluster's settings.
+/// The replication options that a request sets in its headers. Fields that are `None` fall back to the cluster's
+/// settings.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ReplicationHeaders {
     pub policy: Option<ReplicationPolicy>,
     pub timeout: Option<Duration>,
     pub on_timeout: Option<UnmetPolicy>,
-    /// The client's timeout for the whole call. It limits the replication timeout; see [`ReplicationHeaders::answered_within`].
+    /// The client's timeout for the whole call. It limits the replication timeout; see
+    /// [`ReplicationHeaders::answered_within`].
     pub client_waits: Option<Duration>,
 }
 
@@ -97,7 +99,8 @@ pub(crate) fn may_degrade(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses the setting that restricts overrides. Returns true if requests may only strengthen the cluster's replication policy.
+/// Parses the setting that restricts overrides. Returns true if requests may only strengthen the cluster's replication
+/// policy.
 pub(crate) fn only_stricter(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "any" => Ok(false),
@@ -111,8 +114,8 @@ pub(crate) fn is_enforced(catalog: &Catalog) -> bool {
     read(catalog, OVERRIDES, only_stricter) == Some(true)
 }
 
-/// Returns the replication policy that the settings require. An invalid value is treated as unset, since a newer release may have
-/// written it.
+/// Returns the replication policy that the settings require. An invalid value is treated as unset, since a newer
+/// release may have written it.
 pub(crate) fn demand(catalog: &Catalog) -> ReplicationDemand {
     ReplicationDemand {
         policy: read(catalog, POLICY, policy).unwrap_or_default(),
@@ -131,7 +134,8 @@ pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
 }
 
 impl ReplicationHeaders {
-    /// If the request weakens the cluster's replication policy and the settings forbid that, returns a description of the violation.
+    /// If the request weakens the cluster's replication policy and the settings forbid that, returns a description of
+    /// the violation.
     pub(crate) fn forbidden_override(&self, catalog: &Catalog) -> Option<String> {
         if (self.policy.is_none() && self.on_timeout.is_none()) || !is_enforced(catalog) {
             return None;
@@ -146,8 +150,8 @@ impl ReplicationHeaders {
             .then(|| "quorate-on-timeout: report is weaker than the cluster's setting, which is rollback".to_owned())
     }
 
-    /// Returns a request option that would have no effect under this replication policy, if there is one. Such an option is rejected
-    /// instead of ignored, because the client relies on its effect.
+    /// Returns a request option that would have no effect under this replication policy, if there is one. Such an
+    /// option is rejected instead of ignored, because the client relies on its effect.
     fn refusal(&self, demand: &ReplicationDemand) -> Option<MeaninglessTerm> {
         if demand.policy == ReplicationPolicy::Majority && self.on_timeout == Some(UnmetPolicy::Rollback) {
             return Some(MeaninglessTerm::Rollback);
@@ -164,8 +168,8 @@ pub(crate) enum MeaninglessTerm {
 }
 
 impl WriteTerms {
-    /// Combines the settings with a request's overrides. Returns `None` if the write only needs to commit and waits for no further
-    /// members.
+    /// Combines the settings with a request's overrides. Returns `None` if the write only needs to commit and waits for
+    /// no further members.
     ///
     /// # Errors
     /// Fails if the request has an option that would have no effect.
@@ -185,9 +189,9 @@ impl WriteTerms {
 
     /// Returns how long to wait for replication when the write has already taken `elapsed`.
     ///
-    /// The wait ends at 90% of the client's own timeout, so that the client still learns which members lack its write and whether the
-    /// write was rolled back. Without this limit, `etcdctl` would time out before the response arrives, because both timeouts default to
-    /// five seconds.
+    /// The wait ends at 90% of the client's own timeout, so that the client still learns which members lack its write
+    /// and whether the write was rolled back. Without this limit, `etcdctl` would time out before the response arrives,
+    /// because both timeouts default to five seconds.
     pub(crate) fn timeout_after(&self, elapsed: Duration) -> Duration {
         let left = |client_waits: Duration| (client_waits * 9 / 10).saturating_sub(elapsed).max(TIMEOUTS.0);
         self.client_waits.map_or(self.timeout, |client_waits| self.timeout.min(left(client_waits)))

@@ -36,8 +36,8 @@ pub(crate) fn is_loopback(url: &str) -> bool {
     })
 }
 
-/// Returns the file that a `unix://` or `unixs://` URL names. As in etcd, `unix://localhost:2379` names the file `localhost:2379` in
-/// the working directory.
+/// Returns the file that a `unix://` or `unixs://` URL names. As in etcd, `unix://localhost:2379` names the file
+/// `localhost:2379` in the working directory.
 pub(crate) fn socket_path(url: &str) -> Option<&str> {
     url.strip_prefix("unix://").or_else(|| url.strip_prefix("unixs://")).filter(|path| !path.is_empty())
 }

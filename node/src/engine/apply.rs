@@ -1,4 +1,5 @@
-//! The apply thread. It applies committed entries to the state machine, answers waiting callers and publishes watch events.
+//! The apply thread. It applies committed entries to the state machine, answers waiting callers and publishes watch
+//! events.
 //!
 //! The apply thread rarely blocks reads; see [`StateTurn`].
 //!
@@ -36,7 +37,8 @@ use crate::mailbox::inbox::Inbox;
 use crate::system::clock;
 
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// The interval at which the current checkpoint is examined for obsolete data, and the shortest pause after a failed one.
+/// The interval at which the current checkpoint is examined for obsolete data, and the shortest pause after a failed
+/// one.
 const REVIEW_EVERY_US: u64 = 1_000_000;
 /// The pause after a failed checkpoint, as a multiple of the time that the attempt took.
 const RETRY_FACTOR: u64 = 4;
@@ -80,7 +82,8 @@ pub(crate) struct Applier {
     /// The changes since the last checkpoint.
     changes: Vec<KeyValue>,
     applied_bytes: u64,
-    /// No checkpoint is due while `applied_bytes` is below this threshold. The threshold grows with the size of the state.
+    /// No checkpoint is due while `applied_bytes` is below this threshold. The threshold grows with the size of the
+    /// state.
     applied_bytes_min: u64,
     is_checkpointing: bool,
     /// Controls the write rate of the latest checkpoint.
@@ -96,8 +99,8 @@ pub(crate) struct Applier {
     may_shrink: bool,
     reviewed: Time,
     reviewed_index: Index,
-    /// Whether the keys were replaced since the last checkpoint, by a restore or by a replica cluster's initial copy of its source. A
-    /// full checkpoint is then due.
+    /// Whether the keys were replaced since the last checkpoint, by a restore or by a replica cluster's initial copy of
+    /// its source. A full checkpoint is then due.
     was_restored: bool,
     /// An entry requires a newer release, so no further entries are applied.
     is_too_old: bool,
@@ -153,7 +156,8 @@ impl Applier {
     /// Runs until the driver is gone. An entry that cannot be decoded stops the member.
     pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
         loop {
-            // A wait with a timeout costs more than a plain wait. Use it only if a checkpoint would become due when the member is idle.
+            // A wait with a timeout costs more than a plain wait. Use it only if a checkpoint would become due when the
+            // member is idle.
             let next = if self.awaits_review() || self.applied_bytes >= self.checkpoint_bytes(true) {
                 inputs.recv_timeout(IDLE_AFTER)
             } else {
@@ -221,8 +225,8 @@ impl Applier {
         let (before, committed_us) = (turn.machine().applied_index(), clock::now().0);
         let complete_us = self.shared.current_at_us.load(Ordering::Acquire).min(committed_us);
         if turn.machine().catalog().site().followed().is_some_and(|followed| followed.fence.is_some()) {
-            // The source cluster has been demoted, so this replica cluster may soon be promoted. Retain the entries, because the former
-            // primary will then need this cluster's log from the promotion onward.
+            // The source cluster has been demoted, so this replica cluster may soon be promoted. Retain the entries,
+            // because the former primary will then need this cluster's log from the promotion onward.
             let bytes_max = usize::try_from(self.shared.memory.sizing().checkpoint_after.memory).unwrap_or(usize::MAX);
             self.shared.journal.lock().retain_entries(clock::now(), bytes_max);
         }
@@ -256,8 +260,8 @@ impl Applier {
             }
             Payload::Data(data) => {
                 self.applied_bytes += data.len() as u64 + ENTRY_OVERHEAD_BYTES;
-                // Stop if the entry cannot be decoded, because skipping it would make this member's state differ from that of the other
-                // members.
+                // Stop if the entry cannot be decoded, because skipping it would make this member's state differ from
+                // that of the other members.
                 let Some(Proposal { origin, token, command }) = decode_proposal(data) else {
                     return self.stop(versions::why_undecodable(&format!("log entry {index} of term {term}")));
                 };
@@ -314,9 +318,9 @@ impl Applier {
         }
     }
 
-    /// Publishes the state, then notifies the driver, and then answers the callers. Because of this order, a caller finds its own write
-    /// in every later view. The driver also checks the caller's next request against the new state, which matters after a compaction
-    /// has freed space.
+    /// Publishes the state, then notifies the driver, and then answers the callers. Because of this order, a caller
+    /// finds its own write in every later view. The driver also checks the caller's next request against the new state,
+    /// which matters after a compaction has freed space.
     fn settle(&mut self, turn: StateTurn<'_>, before: Index, pending_replies: PendingReplies) {
         let published = turn.publish();
         let (overview, index) = (published.overview.clone(), published.overview.applied_index());
@@ -346,8 +350,8 @@ impl Applier {
         }
     }
 
-    /// Records a new cluster version. If this program does not support that version, stops applying entries, because later entries
-    /// could be misread. Returns whether applying has stopped.
+    /// Records a new cluster version. If this program does not support that version, stops applying entries, because
+    /// later entries could be misread. Returns whether applying has stopped.
     fn ends_as_too_old(&mut self, agreed: ClusterVersion, before: ClusterVersion) -> bool {
         if agreed > before
             && let Err(error) = versions::keep(&self.dir, agreed)
@@ -401,7 +405,8 @@ impl Applier {
         self.shared.checkpoints.note_durable(index);
         self.changes = Vec::new();
         self.applied_bytes = 0;
-        // Stop throttling any checkpoint that is in progress, because it keeps the replaced state in memory until it finishes.
+        // Stop throttling any checkpoint that is in progress, because it keeps the replaced state in memory until it
+        // finishes.
         (self.pace, self.is_idle_checkpoint) = (CheckpointPace::default(), false);
         // Sending fails only if there are no subscribers.
         let _ = self.shared.transactions.send(TransactionNotice::Jumped);
@@ -422,8 +427,8 @@ impl Applier {
         bytes.max(self.applied_bytes_min)
     }
 
-    /// Shares disk bandwidth between the running checkpoint and client writes. `turn_bytes` is the size of the entries that were just
-    /// applied.
+    /// Shares disk bandwidth between the running checkpoint and client writes. `turn_bytes` is the size of the entries
+    /// that were just applied.
     fn balance_checkpoint(&self, state: &StateWriter, turn_bytes: u64) {
         let (backlog, state_bytes) = (self.applied_bytes, state.reader().overview().size_bytes());
         let sizing = self.shared.memory.sizing();
@@ -445,7 +450,8 @@ impl Applier {
         self.retry_at.is_some() || self.may_shrink
     }
 
-    /// Whether a checkpoint is due because of the volume: the log has used its share, or a full checkpoint would free much space.
+    /// Whether a checkpoint is due because of the volume: the log has used its share, or a full checkpoint would free
+    /// much space.
     fn is_due_for_space(&mut self, state: &StateWriter, index: Index) -> bool {
         let (disk, sizing, now) = (&self.shared.disk, self.shared.memory.sizing(), clock::now());
         let log_bytes_max = if disk.is_low() { disk.volume().segment_bytes } else { sizing.checkpoint_after.disk };
@@ -463,10 +469,11 @@ impl Applier {
         is_shrunk && costs.should_shrink(&disk.volume(), &sizing)
     }
 
-    /// Starts a checkpoint once the entries applied since the last checkpoint reach a count or byte threshold. This keeps the in-memory
-    /// log and the replay at startup within about twice the threshold. Checkpoints are incremental, so frequent small checkpoints cost
-    /// no more in total. The byte threshold is lower in two cases: after a compaction, to release the compacted data, and while the
-    /// member is idle, to release the entries from a burst of writes.
+    /// Starts a checkpoint once the entries applied since the last checkpoint reach a count or byte threshold. This
+    /// keeps the in-memory log and the replay at startup within about twice the threshold. Checkpoints are incremental,
+    /// so frequent small checkpoints cost no more in total. The byte threshold is lower in two cases: after a
+    /// compaction, to release the compacted data, and while the member is idle, to release the entries from a burst of
+    /// writes.
     fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
         let overview = state.reader().overview();
         let index = overview.applied_index();
@@ -484,14 +491,15 @@ impl Applier {
                 || is_due_for_space
         };
         if self.is_checkpointing {
-            // If the running checkpoint was started only because the member was idle, throttle it now that writes have resumed. Do not
-            // throttle it if the new writes are already enough for another checkpoint.
+            // If the running checkpoint was started only because the member was idle, throttle it now that writes have
+            // resumed. Do not throttle it if the new writes are already enough for another checkpoint.
             if self.is_idle_checkpoint && !is_due(true) {
                 self.pace.give_way();
             }
             return;
         }
-        // Take no checkpoint once applying has stopped, because `self.term` then belongs to an entry that was not applied.
+        // Take no checkpoint once applying has stopped, because `self.term` then belongs to an entry that was not
+        // applied.
         if self.is_too_old || !is_due(is_idle) {
             return;
         }

@@ -1,4 +1,5 @@
-//! The time that the apply thread has spent for each tenant. `quorate_state::request::apply_time` decides the resulting delays.
+//! The time that the apply thread has spent for each tenant. `quorate_state::request::apply_time` decides the resulting
+//! delays.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -31,7 +31,8 @@ pub(crate) struct CheckpointProgress {
 }
 
 impl CheckpointProgress {
-    /// Begins with the recovered entries after the checkpoint at `index`, which are assumed to fill the log's `disk_bytes`.
+    /// Begins with the recovered entries after the checkpoint at `index`, which are assumed to fill the log's
+    /// `disk_bytes`.
     pub(crate) fn at_start(entries: &[Entry], index: Index, disk_bytes: u64) -> CheckpointProgress {
         let (progress, later) =
             (CheckpointProgress::default(), &entries[entries.partition_point(|entry| entry.index <= index)..]);

@@ -21,15 +21,16 @@ use crate::mailbox::inbox::Inbox;
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// The changes of a checkpoint that did not fit. The next checkpoint includes them, so that it can still be incremental.
+/// The changes of a checkpoint that did not fit. The next checkpoint includes them, so that it can still be
+/// incremental.
 struct UnwrittenChanges {
     since: Option<Index>,
     index: Index,
     changes: Vec<KeyValue>,
 }
 
-/// Writes checkpoints in the background. Each checkpoint waits until the local log is durable up to the checkpoint's index, because a
-/// leader can commit entries before its own flush, and a checkpoint must not be ahead of the log.
+/// Writes checkpoints in the background. Each checkpoint waits until the local log is durable up to the checkpoint's
+/// index, because a leader can commit entries before its own flush, and a checkpoint must not be ahead of the log.
 pub(crate) fn run(
     snapshots: &Snapshots,
     inputs: &Receiver<Checkpoint>,
@@ -77,7 +78,8 @@ pub(crate) fn run(
 #[error("it needs {} more than is free", size(self.0))]
 struct MissingSpace(u64);
 
-/// Decides whether the checkpoint is full or incremental, and waits until it can be written. Returns false if the process is exiting.
+/// Decides whether the checkpoint is full or incremental, and waits until it can be written. Returns false if the
+/// process is exiting.
 fn await_log_and_space(
     snapshots: &Snapshots,
     checkpoint: &mut Checkpoint,

@@ -90,8 +90,8 @@ impl DiskHealth {
     pub(crate) fn refuse_growth(&self, refused: bool) {
         self.is_growth_refused.store(refused, Ordering::Relaxed);
     }
-    /// The number of damaged log segments that have not been repaired. Such a segment stays damaged until it is repaired at the next
-    /// startup or is removed from the log.
+    /// The number of damaged log segments that have not been repaired. Such a segment stays damaged until it is
+    /// repaired at the next startup or is removed from the log.
     pub fn rot_open(&self) -> u64 {
         self.damaged_segments.load(Ordering::Relaxed).saturating_sub(self.repaired_segments.load(Ordering::Relaxed))
     }
@@ -100,7 +100,8 @@ impl DiskHealth {
 /// Whether the cluster is out of space, for alarms and metrics.
 #[derive(Debug, Default)]
 pub struct Fullness {
-    /// Whether this member's quota or memory is exhausted. On the leader, it is also true if another member is out of space.
+    /// Whether this member's quota or memory is exhausted. On the leader, it is also true if another member is out of
+    /// space.
     here: AtomicBool,
     /// The leader reports that it is out of space.
     at_leader: AtomicBool,

@@ -10,8 +10,8 @@ use crate::system::clock;
 /// How long the latest violation is reported in the status.
 const REPORTED_FOR_US: u64 = 600_000_000;
 
-/// The number of state hashes that are kept, one for each recent probe write of the consistency check. A few are enough, because the
-/// check reads each hash immediately after its probe write.
+/// The number of state hashes that are kept, one for each recent probe write of the consistency check. A few are
+/// enough, because the check reads each hash immediately after its probe write.
 const HASHES_KEPT: usize = 8;
 
 /// A violation that a consistency check can detect.

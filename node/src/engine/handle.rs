@@ -1,8 +1,8 @@
 //! The services' interface to the member. It is cheap to clone and independent of the transport and gRPC.
 //!
-//! An `Ok` from [`Handle::propose`] means that the command is committed and applied on this member. After [`CallError::Unknown`],
-//! [`CallError::Timeout`] or [`CallError::Stopped`], the command may or may not take effect. After any other error, the command never
-//! takes effect.
+//! An `Ok` from [`Handle::propose`] means that the command is committed and applied on this member. After
+//! [`CallError::Unknown`], [`CallError::Timeout`] or [`CallError::Stopped`], the command may or may not take effect.
+//! After any other error, the command never takes effect.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -42,8 +42,8 @@ const DRIVER_LATE: Duration = Duration::from_secs(1);
 
 pub(crate) const INITIALIZATION_POLL: Duration = Duration::from_millis(20);
 const RESTING_POLL: Duration = Duration::from_secs(5);
-/// The lower and upper bounds for the interval between readiness probes of a ready member. Within these bounds, the interval equals the
-/// election timeout.
+/// The lower and upper bounds for the interval between readiness probes of a ready member. Within these bounds, the
+/// interval equals the election timeout.
 const PROBE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 
 fn micros(time: Duration) -> u64 {
@@ -75,8 +75,8 @@ impl Handle {
         self.status().raft.leader.is_none()
     }
 
-    /// Whether a call that started at `began` should stop waiting for a leader, because there is still no leader and the call has
-    /// waited long enough.
+    /// Whether a call that started at `began` should stop waiting for a leader, because there is still no leader and
+    /// the call has waited long enough.
     pub fn has_waited_too_long(&self, began: tokio::time::Instant) -> bool {
         self.is_leaderless() && began.elapsed() >= self.leaderless_timeout()
     }
@@ -128,7 +128,8 @@ impl Handle {
         &self.shared.fullness
     }
 
-    /// Proposes `command`, and returns its result once it is applied on this member. This member need not be the leader.
+    /// Proposes `command`, and returns its result once it is applied on this member. This member need not be the
+    /// leader.
     pub async fn propose(&self, command: &Command) -> Result<Applied, CallError> {
         self.propose_as(self.next_token(), command).await
     }
@@ -144,8 +145,8 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// Proposes the commands together and in order, and returns their results. After a leader change, the commands may reach the log in
-    /// a different order. After an error, any of the commands may still take effect.
+    /// Proposes the commands together and in order, and returns their results. After a leader change, the commands may
+    /// reach the log in a different order. After an error, any of the commands may still take effect.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Result<Vec<Applied>, CallError> {
         let mut waiting = Vec::with_capacity(commands.len());
         for command in commands {
@@ -162,7 +163,8 @@ impl Handle {
         Ok(results)
     }
 
-    /// Proposes a write that is executed only if its replication satisfies `demand` within `timeout`. Otherwise the write is discarded.
+    /// Proposes a write that is executed only if its replication satisfies `demand` within `timeout`. Otherwise the
+    /// write is discarded.
     pub async fn propose_pending(
         &self,
         write: Command,
@@ -199,8 +201,8 @@ impl Handle {
         Token(self.shared.numbers.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Waits until the replication of the applied entry at `index` satisfies `demand`, or until the time limit expires. Returns a
-    /// report of the members that have the entry, or `None` if no leader responded in time.
+    /// Waits until the replication of the applied entry at `index` satisfies `demand`, or until the time limit expires.
+    /// Returns a report of the members that have the entry, or `None` if no leader responded in time.
     pub async fn await_replication(
         &self,
         index: Index,
@@ -267,10 +269,11 @@ impl Handle {
         Ok(())
     }
 
-    /// Waits, for a limited time, until a new cluster has recorded its cluster version, the client URLs of its members, and the members
-    /// that store its registers.
+    /// Waits, for a limited time, until a new cluster has recorded its cluster version, the client URLs of its members,
+    /// and the members that store its registers.
     ///
-    /// The first linearizable read after startup also waits for this initialization, as does [`Handle::current_overview`].
+    /// The first linearizable read after startup also waits for this initialization, as does
+    /// [`Handle::current_overview`].
     pub(crate) async fn initialized(&self) {
         let mut initialized = self.shared.initialized.subscribe();
         let waited = tokio::time::timeout(self.leaderless_timeout(), initialized.wait_for(|done| *done));
@@ -278,8 +281,8 @@ impl Handle {
         let _ = Box::pin(waited).await;
     }
 
-    /// Sleeps between two iterations of a background task. The pause is shorter than `usual` while clients are waiting for a new
-    /// cluster to be initialized, and longer while the log does not change.
+    /// Sleeps between two iterations of a background task. The pause is shorter than `usual` while clients are waiting
+    /// for a new cluster to be initialized, and longer while the log does not change.
     pub(crate) async fn pause(&self, usual: Duration) {
         let mut resting = self.shared.resting.subscribe();
         if *resting.borrow() {
@@ -296,8 +299,8 @@ impl Handle {
         self.shared.election_timeout.clamp(shortest, longest)
     }
 
-    /// Returns this member's state, which is at most two readiness probe intervals out of date. A member that has just started or was
-    /// paused does a linearizable read first, so that it does not act on stale settings.
+    /// Returns this member's state, which is at most two readiness probe intervals out of date. A member that has just
+    /// started or was paused does a linearizable read first, so that it does not act on stale settings.
     pub async fn current_overview(&self) -> Result<Arc<Overview>, CallError> {
         let at_us = self.shared.current_at_us.load(Ordering::Acquire);
         if at_us == 0 || clock::now().0 > at_us + 2 * micros(self.probe_every()) {
@@ -306,8 +309,8 @@ impl Handle {
         Ok(self.overview())
     }
 
-    /// Returns the newest applied state of this member, which may be behind the cluster. Writes cost more while the caller holds the
-    /// view.
+    /// Returns the newest applied state of this member, which may be behind the cluster. Writes cost more while the
+    /// caller holds the view.
     pub fn view(&self) -> Arc<View> {
         self.shared.state.view()
     }
@@ -321,8 +324,8 @@ impl Handle {
         self.shared.status.load_full()
     }
 
-    /// Performs a membership change if the configuration still matches `expect`. Any member accepts it and forwards it to the leader. A
-    /// change that removes a voter must go through `registers::change_members` instead.
+    /// Performs a membership change if the configuration still matches `expect`. Any member accepts it and forwards it
+    /// to the leader. A change that removes a voter must go through `registers::change_members` instead.
     pub(crate) async fn change_now(&self, expect: Option<ConfigId>, change: Change) -> Result<ConfigId, CallError> {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(DriverInput::Change { expect, change, sender })?;
@@ -336,7 +339,8 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// Durably records that the operator has registered this cluster as bootstrapped. From then on, the member serves clients.
+    /// Durably records that the operator has registered this cluster as bootstrapped. From then on, the member serves
+    /// clients.
     pub async fn activate(&self) -> Result<(), CallError> {
         if !self.status().is_activated {
             let file = self.shared.activated.clone();
@@ -349,19 +353,20 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// Subscribes to all event batches that are applied from now on, in order. A subscriber that lags too far gets an error and must
-    /// read history.
+    /// Subscribes to all event batches that are applied from now on, in order. A subscriber that lags too far gets an
+    /// error and must read history.
     pub fn applied_events(&self) -> broadcast::Receiver<Arc<EventBatch>> {
         self.shared.events.subscribe()
     }
 
-    /// Subscribes to notifications about changed transaction records. Each change is reported with the transaction's number.
+    /// Subscribes to notifications about changed transaction records. Each change is reported with the transaction's
+    /// number.
     pub(crate) fn transaction_notices(&self) -> broadcast::Receiver<TransactionNotice> {
         self.shared.transactions.subscribe()
     }
 
-    /// Returns the current term if this member considers itself the leader and has applied the no-op entry of that term. The leadership
-    /// is not confirmed with a quorum.
+    /// Returns the current term if this member considers itself the leader and has applied the no-op entry of that
+    /// term. The leadership is not confirmed with a quorum.
     pub(crate) fn term_led(&self) -> Option<Term> {
         let raft = &self.status().raft;
         let is_ready = raft.noop_index.is_some_and(|at| self.overview().applied_index() >= at);

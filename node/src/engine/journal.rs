@@ -1,8 +1,9 @@
 //! Records when recent entries were applied and which state they produced, for the log archive.
 //!
-//! The time and state hash at a log index form a log mark. Log marks are always recorded, so that an archiver that reconnects late
-//! still learns when each write happened. The entries themselves are kept only while an archiver is active. The Raft log is not enough
-//! for this, because under load it is truncated faster than an archiver can switch to another member.
+//! The time and state hash at a log index form a log mark. Log marks are always recorded, so that an archiver that
+//! reconnects late still learns when each write happened. The entries themselves are kept only while an archiver is
+//! active. The Raft log is not enough for this, because under load it is truncated faster than an archiver can switch
+//! to another member.
 //!
 //! Times are recorded as time since boot, and are returned as Unix time by the current setting of the wall clock.
 
@@ -17,7 +18,8 @@ use quorate_state::request::provenance::{ChangeAuthor, TimeMark};
 use super::timeline::RevisionTimeline;
 use crate::system::clock_steps::ClockReading;
 
-/// The maximum number of log marks that are kept. Each has the time and state hash at one index. Together they take 3 MiB.
+/// The maximum number of log marks that are kept. Each has the time and state hash at one index. Together they take 3
+/// MiB.
 const MARKS_MAX: usize = 1 << 16;
 /// How long entries are kept after the last request of an archiver.
 const RETAIN_US: u64 = 15 * 60 * 1_000_000;
@@ -63,8 +65,8 @@ impl ApplyJournal {
         (self.retain_until_us, self.bytes_max) = (now.0 + RETAIN_US, bytes_max);
     }
 
-    /// Must be called before `entries` are applied, and retains them if an archiver is active. `applied` is the current applied index,
-    /// and `complete_us` is the last time at which the state at that index was known to be current.
+    /// Must be called before `entries` are applied, and retains them if an archiver is active. `applied` is the current
+    /// applied index, and `complete_us` is the last time at which the state at that index was known to be current.
     pub(super) fn begin(&mut self, now: Time, applied: Index, complete_us: u64, entries: &[Entry]) {
         if let Some(last) = self.marks.back_mut().filter(|last| last.index == applied) {
             last.complete_us = complete_us;

@@ -53,7 +53,8 @@ impl LeaderWatch {
         loop {
             let left = changes.borrow_and_update().grace_left(grace);
             match left {
-                // Box the timer to keep this function's future small. Almost every call finds a leader and needs no timer.
+                // Box the timer to keep this function's future small. Almost every call finds a leader and needs no
+                // timer.
                 Some(left) if Box::pin(tokio::time::timeout(left, changes.changed())).await.is_err() => return,
                 Some(_) => {}
                 None => drop(changes.changed().await),

@@ -21,8 +21,8 @@ use crate::system::clock;
 
 /// After this long without a write, the thread seals the log's tail and does background work.
 const QUIET: Duration = Duration::from_millis(500);
-/// Idle work takes up to three flushes and delays a batch that arrives meanwhile. On a slow disk the thread therefore waits for the
-/// duration of this many flushes, up to `QUIET_MAX`.
+/// Idle work takes up to three flushes and delays a batch that arrives meanwhile. On a slow disk the thread therefore
+/// waits for the duration of this many flushes, up to `QUIET_MAX`.
 const QUIET_FLUSHES: u64 = 8;
 const QUIET_MAX: Duration = Duration::from_secs(5);
 /// Interval for measuring free space under load.
@@ -34,7 +34,8 @@ const CHECKPOINT_PAUSE: Duration = Duration::from_millis(5);
 
 type Batch = Vec<(WriteSeq, Record)>;
 
-/// How many of the records to write together. A batch that is larger than a segment could not use the preallocated files.
+/// How many of the records to write together. A batch that is larger than a segment could not use the preallocated
+/// files.
 fn fitting_count(records: &Batch, segment_bytes: u64) -> usize {
     let mut bytes = 0;
     let fitting = records.iter().take_while(|(_, record)| {
@@ -59,8 +60,8 @@ fn measure<D: Disk>(log: &mut Log<D>, shared: &Shared) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Appends batches until the driver exits. A failure is reported once, and no later write is acknowledged. With `sizes_segments`, the
-/// size of new segments follows the member's limits.
+/// Appends batches until the driver exits. A failure is reported once, and no later write is acknowledged. With
+/// `sizes_segments`, the size of new segments follows the member's limits.
 pub(crate) fn run<D: Disk>(
     log: Log<D>,
     batches: &Receiver<Batch>,
@@ -138,8 +139,9 @@ impl<D: Disk> LogThread<'_, D> {
         }
     }
 
-    /// Whether a follower must delay these entries, so that its log stays within its shares. The leader then stops sending entries. A
-    /// leader slows down its clients instead. Votes never wait, and neither does a record that frees space.
+    /// Whether a follower must delay these entries, so that its log stays within its shares. The leader then stops
+    /// sending entries. A leader slows down its clients instead. Votes never wait, and neither does a record that frees
+    /// space.
     fn must_await_checkpoint(&self, batch: &Batch) -> bool {
         let (shared, sizing) = (self.shared, self.shared.memory.sizing());
         // A leader that refuses puts sends only small entries, among them the deletions that free space.
@@ -151,7 +153,8 @@ impl<D: Disk> LogThread<'_, D> {
             && !shared.is_ending()
     }
 
-    /// Idle work: seals the tail, removes or preallocates segments, and measures free space. Returns whether more work remains.
+    /// Idle work: seals the tail, removes or preallocates segments, and measures free space. Returns whether more work
+    /// remains.
     fn rest(&mut self) -> Result<bool, LogError> {
         if !self.is_sealed {
             self.log.seal_tail()?;
@@ -188,9 +191,9 @@ impl<D: Disk> LogThread<'_, D> {
         Ok(())
     }
 
-    /// Appends a batch, and retries while the volume is full. Retrying is safe because a rejected batch has no effect. During the
-    /// retries, the member sees a stalled disk, and a leader hands over if the others have space. Heartbeats and reads continue. Returns false if
-    /// the process is exiting.
+    /// Appends a batch, and retries while the volume is full. Retrying is safe because a rejected batch has no effect.
+    /// During the retries, the member sees a stalled disk, and a leader hands over if the others have space. Heartbeats
+    /// and reads continue. Returns false if the process is exiting.
     fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<bool, LogError> {
         let (start, consumed_bytes) = (clock::now(), self.log.consumed_bytes());
         let mut is_logged = false;

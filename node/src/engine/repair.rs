@@ -1,7 +1,7 @@
 //! Repairs a corrupt log with entries from other members.
 //!
-//! `quorate_log::Repair` accepts or rejects each fetched entry by the checksums in the local log. This module only fetches the entries.
-//! At startup it does so for the whole log, and during a periodic scrub for the finished segments.
+//! `quorate_log::Repair` accepts or rejects each fetched entry by the checksums in the local log. This module only
+//! fetches the entries. At startup it does so for the whole log, and during a periodic scrub for the finished segments.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,8 +22,8 @@ use crate::mailbox::inbox::Inbox;
 use crate::tls::ListenerGroup;
 use crate::transport::{self, ConnectionPurpose, Hello};
 
-/// The number of repair attempts before the log counts as beyond repair. Several attempts are needed because other members may be
-/// restarting at the same time.
+/// The number of repair attempts before the log counts as beyond repair. Several attempts are needed because other
+/// members may be restarting at the same time.
 const ROUNDS_MAX: u32 = 20;
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// The scrub's read rate, which is a fraction of a slow disk's throughput.
@@ -31,8 +31,8 @@ const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
 /// How often the scrub checks whether the process is exiting.
 const SCRUB_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An error marker for damage that neither a restart nor another member can repair. The member reports such damage, so that the
-/// operator can replace the member without waiting for a timeout.
+/// An error marker for damage that neither a restart nor another member can repair. The member reports such damage, so
+/// that the operator can replace the member without waiting for a timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("data that this member needs is permanently lost")]
 pub(crate) struct PermanentLoss;
@@ -99,8 +99,8 @@ fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {
     }
 }
 
-/// Fetches the range from every member. Members can have different entries at an index, so the local log's checksums determine which
-/// entries are accepted.
+/// Fetches the range from every member. Members can have different entries at an index, so the local log's checksums
+/// determine which entries are accepted.
 async fn ask(urls: &[String], peer_tls: &ListenerGroup, hello: &Hello, range: MissingEntries) -> Vec<Entry> {
     let mut entries = Vec::new();
     for url in urls {
@@ -120,8 +120,8 @@ fn log_repairs(rewritten: &[RepairNote]) {
     }
 }
 
-/// Rereads the finished log segments once per `interval`, and repairs corruption if some member still has the affected entries in
-/// memory.
+/// Rereads the finished log segments once per `interval`, and repairs corruption if some member still has the affected
+/// entries in memory.
 pub(crate) struct Scrubber {
     pub dir: PathBuf,
     pub interval: Duration,

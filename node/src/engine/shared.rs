@@ -45,7 +45,8 @@ pub(crate) struct SharedParts {
     /// Changes of transaction records.
     pub transactions: broadcast::Sender<TransactionNotice>,
     pub waiters: Waiters<Applied>,
-    /// The callers that wait to learn which members have stored a write. They receive `None` if no leader sent a report.
+    /// The callers that wait to learn which members have stored a write. They receive `None` if no leader sent a
+    /// report.
     pub replication: Waiters<Option<ReplicationReport>>,
     pub numbers: AtomicU64,
     pub timeouts: RequestTimeouts,
@@ -95,13 +96,13 @@ impl Drop for Reading<'_> {
 
 impl Shared {
     pub fn incarnation_of(&self, state: &quorate_state::Overview) -> u64 {
-        // A replica cluster uses the incarnation of its source cluster, even if that is lower than the incarnation in which the
-        // replica's own log began.
+        // A replica cluster uses the incarnation of its source cluster, even if that is lower than the incarnation in
+        // which the replica's own log began.
         if state.catalog().site().replica_id != 0 {
             return state.catalog().incarnation();
         }
-        // A member that joined a restored cluster has no state until its first snapshot, so also consider the incarnation in its
-        // identity.
+        // A member that joined a restored cluster has no state until its first snapshot, so also consider the
+        // incarnation in its identity.
         state.catalog().incarnation().max(self.identity.incarnation)
     }
 

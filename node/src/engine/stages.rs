@@ -1,4 +1,5 @@
-//! Records when recent log entries were flushed and committed, so that a slow write can be split into its stages afterward.
+//! Records when recent log entries were flushed and committed, so that a slow write can be split into its stages
+//! afterward.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -46,8 +46,8 @@ impl NodeStatus {
         }
     }
 
-    /// Returns false if the member is not activated or was removed. Clients then get an error that names this cause, instead of a "no
-    /// leader" error.
+    /// Returns false if the member is not activated or was removed. Clients then get an error that names this cause,
+    /// instead of a "no leader" error.
     pub(crate) fn can_have_leader(&self) -> bool {
         self.is_activated && !self.raft.is_removed
     }

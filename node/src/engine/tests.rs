@@ -21,7 +21,8 @@ const LEADER: MemberId = MemberId(2);
 /// A timeout that is reached only if a test hangs.
 const HANGS_AFTER: Duration = Duration::from_secs(120);
 
-/// Returns an applier and a burst of entries. The burst is half as large as the threshold that triggers a checkpoint on a busy member.
+/// Returns an applier and a burst of entries. The burst is half as large as the threshold that triggers a checkpoint on
+/// a busy member.
 fn applier_and_burst(dir: &Path) -> (Applier, Vec<Entry>, Receiver<Checkpoint>) {
     let members = [OWN, LEADER].map(|id| (id, MemberInfo::default())).into();
     let config = Membership { voters: [OWN, LEADER].into(), members, ..Membership::default() };

@@ -1,4 +1,5 @@
-//! The times and authors of recent revisions, for the History service. They are kept in memory only, in up to about 5 MiB.
+//! The times and authors of recent revisions, for the History service. They are kept in memory only, in up to about 5
+//! MiB.
 //!
 //! Times are recorded as time since boot, so they never decrease. Queries and their results use Unix time.
 
@@ -12,8 +13,8 @@ use crate::system::clock_steps::{ClockSetting, ClockSteps, STEP_MIN_US};
 
 /// The number of write batches whose time is kept exactly.
 const RECENT_MAX: usize = 1 << 16;
-/// The maximum number of timestamps that are kept for writes older than the recent batches. For those writes, only the last batch of
-/// each second is kept, so this number covers 18 hours of continuous writes.
+/// The maximum number of timestamps that are kept for writes older than the recent batches. For those writes, only the
+/// last batch of each second is kept, so this number covers 18 hours of continuous writes.
 const OLDER_MAX: usize = 1 << 16;
 const AUTHOR_RUNS_MAX: usize = 1 << 15;
 const SECOND_US: u64 = 1_000_000;
@@ -99,8 +100,8 @@ impl RevisionTimeline {
         (run.first_revision <= revision).then_some(&run.author)
     }
 
-    /// Returns the recorded timestamps, starting at the last timestamp for which `is_before` is true. If it is true for none, returns
-    /// all timestamps.
+    /// Returns the recorded timestamps, starting at the last timestamp for which `is_before` is true. If it is true for
+    /// none, returns all timestamps.
     fn marks_from(&self, is_before: impl Fn(&TimeMark) -> bool) -> impl Iterator<Item = TimeMark> {
         let (older, recent) = match self.recent.partition_point(&is_before) {
             0 => (self.older.partition_point(&is_before).saturating_sub(1), 0),
@@ -148,8 +149,8 @@ impl RevisionTimeline {
         provenance::revision_at(self.marks_from(|mark| mark.applied_us <= time_us), time_us)
     }
 
-    /// The first revision for which both the time and the author are recorded. No time is recorded for entries that a member replays at
-    /// startup.
+    /// The first revision for which both the time and the author are recorded. No time is recorded for entries that a
+    /// member replays at startup.
     pub(crate) fn first_known_revision(&self) -> Option<i64> {
         let timed = self.marks_from(|_| false).find(|mark| mark.complete_us > 0)?.revision + 1;
         let oldest_author = self.authors.front().filter(|_| self.authors.len() == AUTHOR_RUNS_MAX);

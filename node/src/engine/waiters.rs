@@ -16,8 +16,9 @@ pub(super) type Answered<T> = oneshot::Receiver<Result<T, CallError>>;
 
 type Awaiting<T> = BTreeMap<Token, oneshot::Sender<Result<T, CallError>>>;
 
-/// The callers that wait for a write to be applied on this member. The apply thread answers them directly, because answering through
-/// the driver would cost two wake-ups per write. The progress of each write is tracked only by the driver's `Member`.
+/// The callers that wait for a write to be applied on this member. The apply thread answers them directly, because
+/// answering through the driver would cost two wake-ups per write. The progress of each write is tracked only by the
+/// driver's `Member`.
 #[derive(Debug)]
 pub(crate) struct Waiters<T>(Mutex<Awaiting<T>>);
 

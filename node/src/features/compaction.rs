@@ -1,9 +1,9 @@
 //! Background compaction: applies the `--auto-compaction-*` flags, and drives every compaction to completion.
 //!
-//! The leader performs both tasks through the log, so all members discard the same key history. The state machine discards only a
-//! bounded number of changes per entry ([`quorate_state::machine::COMPACTION_STEP`]). The leader therefore repeats the last compaction
-//! command until nothing is left to discard, and slows down while clients are writing. Repeating the command has no other effect, and
-//! every release supports it.
+//! The leader performs both tasks through the log, so all members discard the same key history. The state machine
+//! discards only a bounded number of changes per entry ([`quorate_state::machine::COMPACTION_STEP`]). The leader
+//! therefore repeats the last compaction command until nothing is left to discard, and slows down while clients are
+//! writing. Repeating the command has no other effect, and every release supports it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,22 +16,25 @@ use tokio::time::{Instant, sleep};
 use crate::config::compaction::Retention;
 use crate::engine::handle::Handle;
 
-/// The number of compaction commands that are proposed together. Together they discard a few thousand changes in a few milliseconds.
+/// The number of compaction commands that are proposed together. Together they discard a few thousand changes in a few
+/// milliseconds.
 const STEPS_AT_ONCE: usize = 16;
-/// The number of compaction commands that are proposed together while clients are writing. More commands would make the leader appear
-/// to be under load, so it would delay even a single client's write to fill a batch.
+/// The number of compaction commands that are proposed together while clients are writing. More commands would make the
+/// leader appear to be under load, so it would delay even a single client's write to fill a batch.
 const STEPS_WHILE_BUSY: usize = 2;
 const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(3);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
 /// How often a follower checks whether it has become the leader while a compaction is pending.
 const LEAD_POLL: Duration = Duration::from_millis(250);
-/// The revision is sampled this many times per retention period, at an interval between `SAMPLE_INTERVAL_MIN` and `SAMPLE_INTERVAL_MAX`.
+/// The revision is sampled this many times per retention period, at an interval between `SAMPLE_INTERVAL_MIN` and
+/// `SAMPLE_INTERVAL_MAX`.
 const SAMPLES_PER_PERIOD: u32 = 10;
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_secs(360);
 const REVISION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Chooses the revision to compact to. A `Compactor` runs on every member, so that a new leader already has samples of past revisions.
+/// Chooses the revision to compact to. A `Compactor` runs on every member, so that a new leader already has samples of
+/// past revisions.
 #[derive(Debug)]
 struct Compactor {
     retention: Retention,
@@ -107,7 +110,8 @@ pub(crate) async fn run_automatic(handle: Handle, retention: Retention) {
     }
 }
 
-/// Repeats the compaction command until all compacted changes are discarded, so that a compaction completes even without client writes.
+/// Repeats the compaction command until all compacted changes are discarded, so that a compaction completes even
+/// without client writes.
 pub(crate) async fn finish(handle: Handle) {
     loop {
         handle.shared.compacting.notified().await;

@@ -1,10 +1,13 @@
-//! The consistency check. Every few seconds, the leader sends a probe write (a `CheckMark`) through one member and reads it back
-//! through all members. In a linearizable store, every read that starts after the write is acknowledged must see the write.
+//! The consistency check. Every few seconds, the leader sends a probe write (a `CheckMark`) through one member and
+//! reads it back through all members. In a linearizable store, every read that starts after the write is acknowledged
+//! must see the write.
 //!
-//! Each member also records the hash of its state when it applies the probe write. Equal logs must produce equal hashes, so a member
-//! whose state has diverged is identified within one round. The manual and the log messages call this module the auditor.
+//! Each member also records the hash of its state when it applies the probe write. Equal logs must produce equal
+//! hashes, so a member whose state has diverged is identified within one round. The manual and the log messages call
+//! this module the auditor.
 //!
-//! The check of the results is a pure function. Rounds never overlap, so no clock is needed to order the writes and reads.
+//! The check of the results is a pure function. Rounds never overlap, so no clock is needed to order the writes and
+//! reads.
 
 mod quarantine;
 
@@ -25,14 +28,15 @@ use crate::system::clock;
 use crate::transport::frame::{CheckAnswer, CheckQuestion};
 use crate::transport::{Local, ask_check};
 
-/// A member that does not respond within this time is left out of the round. A missing response is not reported as a consistency
-/// violation.
+/// A member that does not respond within this time is left out of the round. A missing response is not reported as a
+/// consistency violation.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One member's request and response in a round of the check.
 pub(crate) type RoundAnswer = (MemberId, CheckQuestion, CheckAnswer);
 
-/// Checks the reads that the members performed after the probe write `mark` was acknowledged, and returns the consistency violations.
+/// Checks the reads that the members performed after the probe write `mark` was acknowledged, and returns the
+/// consistency violations.
 pub(crate) fn judge(mark: CheckMark, readings: &[RoundAnswer]) -> Vec<CheckViolation> {
     let mut violations = Vec::new();
     let mut by_hash = BTreeMap::<u64, Vec<MemberId>>::new();
@@ -59,8 +63,8 @@ pub(crate) fn judge(mark: CheckMark, readings: &[RoundAnswer]) -> Vec<CheckViola
     violations
 }
 
-/// Returns a violation if the members' state hashes differ. The violation names the members outside the largest group with equal
-/// hashes, or all members if several groups are equally large.
+/// Returns a violation if the members' state hashes differ. The violation names the members outside the largest group
+/// with equal hashes, or all members if several groups are equally large.
 fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<CheckViolation> {
     if by_hash.len() < 2 {
         return None;

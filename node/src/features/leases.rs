@@ -1,8 +1,8 @@
 //! Lease renewals and expiry. Any member accepts a request and forwards it to the leader.
 //!
-//! The leader holds the expiry timers ([`quorate_member::Lessor`]) and proposes expiries through the log. The leader responds to a
-//! request only if a majority has confirmed its leadership after the request arrived. Any later leader therefore starts its timers
-//! after the request was made.
+//! The leader holds the expiry timers ([`quorate_member::Lessor`]) and proposes expiries through the log. The leader
+//! responds to a request only if a majority has confirmed its leadership after the request arrived. Any later leader
+//! therefore starts its timers after the request was made.
 //!
 //! An expiry is valid only in the term that decided it. Lease traffic has its own connection, so
 //! keep-alives cannot delay votes.
@@ -49,15 +49,15 @@ impl LeaseManager {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `act` on the lease timers if this member is the leader of a primary cluster. A majority must confirm the leadership after
-    /// this call began.
+    /// Runs `act` on the lease timers if this member is the leader of a primary cluster. A majority must confirm the
+    /// leadership after this call began.
     async fn as_leader<T>(&self, act: impl FnOnce(&mut Lessor) -> T) -> Option<T> {
         let term = self.handle.term_led()?;
-        // The term is checked again after this read. If this member was deposed in the meantime, the new leader may have confirmed the
-        // read instead.
+        // The term is checked again after this read. If this member was deposed in the meantime, the new leader may
+        // have confirmed the read instead.
         let overview = timeout(PROOF_TIMEOUT, self.handle.linearizable_overview()).await.ok()?.ok()?;
-        // A renewal that is confirmed just before a demotion stays valid, because the cluster that is promoted restarts every lease
-        // timer.
+        // A renewal that is confirmed just before a demotion stays valid, because the cluster that is promoted restarts
+        // every lease timer.
         if self.handle.term_led() != Some(term) || !overview.catalog().site().is_primary() {
             return None;
         }
@@ -76,8 +76,8 @@ impl LeaseManager {
         }
     }
 
-    /// Renews a lease. A renewal writes to the log only if the lease's remaining TTL was recorded there and must be cleared. Returns
-    /// `None` if this member is not the leader.
+    /// Renews a lease. A renewal writes to the log only if the lease's remaining TTL was recorded there and must be
+    /// cleared. Returns `None` if this member is not the leader.
     async fn renew(&self, id: i64) -> Option<LeaseAnswer> {
         let Some(Renewal { time, command }) = self.as_leader(|lessor| lessor.renew(id)).await? else {
             return Some(LeaseAnswer::NotFound);
@@ -103,8 +103,8 @@ impl LeaseManager {
                     Some((_, term)) => self.lock().follow(term, since),
                     None => {}
                 }
-                // Discard the lease timers while this member is a follower. The timers of a new leadership cannot be discarded by
-                // mistake, because a follower never becomes the leader within the same term.
+                // Discard the lease timers while this member is a follower. The timers of a new leadership cannot be
+                // discarded by mistake, because a follower never becomes the leader within the same term.
                 let status = self.handle.status();
                 if status.raft.role == RoleName::Follower {
                     self.lock().rest(status.raft.term);
@@ -164,7 +164,8 @@ impl LeaseService {
         &self.0.manager
     }
 
-    /// Remembers the client that created a lease. If the table is full, it keeps only the leases of locks, and at most half of it.
+    /// Remembers the client that created a lease. If the table is full, it keeps only the leases of locks, and at most
+    /// half of it.
     pub(crate) fn note_address(&self, id: i64, address: &str) {
         let mut addresses = quorate_process::locked(&self.0.addresses);
         if addresses.len() >= ADDRESSES_MAX {
@@ -196,13 +197,13 @@ impl LeaseService {
     /// Asks the current leader. Returns `None` if the lease does not exist or is expiring.
     pub(crate) async fn ask(&self, question: LeaseQuestion) -> Result<Option<LeaseTime>, CallError> {
         let handle = &self.0.manager.handle;
-        // If the local cluster version does not support leases, check again on a current state. A member that has just restarted may
-        // not have applied the latest cluster version yet.
+        // If the local cluster version does not support leases, check again on a current state. A member that has just
+        // restarted may not have applied the latest cluster version yet.
         if handle.overview().require(Feature::Leases).is_err()
             && handle.current_overview().await?.require(Feature::Leases).is_err()
         {
-            // The cluster version does not support leases, so no lease can exist. Do not ask the leader, because an older leader would
-            // not understand the request.
+            // The cluster version does not support leases, so no lease can exist. Do not ask the leader, because an
+            // older leader would not understand the request.
             return Ok(None);
         }
         let (began, own) = (Instant::now(), handle.identity().member_id);
@@ -211,8 +212,8 @@ impl LeaseService {
             let leader = changes.borrow_and_update().leader;
             let answer = match leader.map(|(leader, _)| leader) {
                 Some(leader) if leader == own => self.0.manager.answer(question).await,
-                // Stop waiting if the leader changes: a partitioned leader never responds, and a short lease could expire before the
-                // timeout.
+                // Stop waiting if the leader changes: a partitioned leader never responds, and a short lease could
+                // expire before the timeout.
                 Some(id) => tokio::select! {
                     answer = self.0.leader.ask(id, question) => answer.unwrap_or(LeaseAnswer::NotLeading),
                     _ = changes.wait_for(|known| known.leader.is_some_and(|(new, _)| new != id)) => continue,

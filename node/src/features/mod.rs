@@ -1,5 +1,5 @@
-//! Features that run in the background on top of the replicated state: leases, watches, registers, transactions, compaction,
-//! consistency checks and load accounting.
+//! Features that run in the background on top of the replicated state: leases, watches, registers, transactions,
+//! compaction, consistency checks and load accounting.
 
 pub mod compaction;
 pub(crate) mod consistency_check;

@@ -40,8 +40,8 @@ pub(crate) async fn publish(handle: Handle, name: String, client_urls: Vec<Strin
         if *info == wanted || status.raft.leader.is_none() {
             continue;
         }
-        // Members that start at the same time update the configuration concurrently, so the compare-and-set can fail. The member then
-        // retries in the next iteration.
+        // Members that start at the same time update the configuration concurrently, so the compare-and-set can fail.
+        // The member then retries in the next iteration.
         if let Err(error) = handle.change_now(Some(at), Change::UpdateInfo { id: own, info: wanted }).await {
             tracing::debug!("cannot publish this member's name and client URLs yet: {error}");
         }

@@ -1,8 +1,8 @@
 //! Tracks each user's resource usage on this member: request rates, watchers, lock waiters, register calls, memory, and
 //! scans and large writes in progress.
 //!
-//! [`quorate_state::request::quota`] decides whether a write is within its limits. This module holds the rate meter for those
-//! decisions. It also counts the resources that a call or a stream holds until it ends.
+//! [`quorate_state::request::quota`] decides whether a write is within its limits. This module holds the rate meter for
+//! those decisions. It also counts the resources that a call or a stream holds until it ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -48,8 +48,8 @@ impl UserAccount {
         }
     }
 
-    /// The permits for this user's concurrent register calls. A user gets three quarters of `calls_max`, the limit for the whole
-    /// member.
+    /// The permits for this user's concurrent register calls. A user gets three quarters of `calls_max`, the limit for
+    /// the whole member.
     pub fn register_calls(&self, calls_max: usize) -> &Semaphore {
         self.register_calls.of_at_least(calls_max / 4 * 3)
     }
@@ -59,7 +59,8 @@ impl UserAccount {
 pub(crate) struct Tenants {
     meter: Mutex<QuotaMeter>,
     accounts: Mutex<BTreeMap<Bytes, Arc<UserAccount>>>,
-    /// The number of watchers and lock waiters of each user. Callers that are not users are counted under the empty name.
+    /// The number of watchers and lock waiters of each user. Callers that are not users are counted under the empty
+    /// name.
     slots: Mutex<BTreeMap<(Bytes, Resource), u64>>,
 }
 
@@ -117,7 +118,8 @@ impl Tenants {
         locked(&self.slots).clone()
     }
 
-    /// Returns how many watchers or lock waiters count against a quota on this member. Returns `None` for any other resource.
+    /// Returns how many watchers or lock waiters count against a quota on this member. Returns `None` for any other
+    /// resource.
     pub fn usage(&self, quota: &Quota, resource: Resource) -> Option<u64> {
         let is_slot = matches!(resource, Resource::Watchers | Resource::LockWaiters);
         is_slot.then(|| slots_under(&locked(&self.slots), quota, resource))

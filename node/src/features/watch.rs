@@ -1,8 +1,8 @@
 //! The watch hub, which dispatches each batch of events to the matching watchers, in revision order.
 //!
-//! The apply thread never waits for a watcher. Batches arrive on a lossy channel, and for a slow watcher the hub keeps only its next
-//! revision instead of a growing queue. No events are lost: a watcher that falls behind reads them from the store's history until it
-//! catches up.
+//! The apply thread never waits for a watcher. Batches arrive on a lossy channel, and for a slow watcher the hub keeps
+//! only its next revision instead of a growing queue. No events are lost: a watcher that falls behind reads them from
+//! the store's history until it catches up.
 //!
 //! This module must not depend on gRPC. The Watch service in `api` builds the responses.
 
@@ -69,7 +69,8 @@ pub struct Begun {
     pub key: WatcherKey,
     /// The store's revision at registration. A watch "from now" starts after it.
     pub revision: i64,
-    /// The revision from which the watcher must first read past events, or `None` if it receives new events from the hub immediately.
+    /// The revision from which the watcher must first read past events, or `None` if it receives new events from the
+    /// hub immediately.
     pub behind_from: Option<i64>,
 }
 
@@ -127,8 +128,8 @@ impl WatchState {
         self.index.remove(range, key);
     }
 
-    /// Resumes dispatching to a watcher that has read all past events below revision `next`. Returns false if the watcher is still
-    /// behind the hub.
+    /// Resumes dispatching to a watcher that has read all past events below revision `next`. Returns false if the
+    /// watcher is still behind the hub.
     fn resume(&mut self, key: WatcherKey, next: i64) -> bool {
         let dispatched = self.dispatched;
         let Some(watcher) = self.watchers.get_mut(&key) else { return true };
@@ -166,16 +167,16 @@ impl WatchState {
         }
     }
 
-    /// Returns whether the hub still needs its subscription to applied batches. If not, the hub subscribes again when the next watcher
-    /// registers.
+    /// Returns whether the hub still needs its subscription to applied batches. If not, the hub subscribes again when
+    /// the next watcher registers.
     fn keep_subscription(&mut self) -> bool {
         self.is_subscribed = !self.watchers.is_empty();
         self.is_subscribed
     }
 
-    /// Handles the case that the data of a replica cluster was replaced by a new copy of its source. The hub continues at `revision`,
-    /// which may be lower than before. Every watcher is made to resume at a compacted revision, so that its client gets an error and
-    /// lists the keys again.
+    /// Handles the case that the data of a replica cluster was replaced by a new copy of its source. The hub continues
+    /// at `revision`, which may be lower than before. Every watcher is made to resume at a compacted revision, so that
+    /// its client gets an error and lists the keys again.
     fn follow_history(&mut self, replaced_histories: u64, revision: i64) {
         if replaced_histories <= self.replaced_histories {
             return;
@@ -187,7 +188,8 @@ impl WatchState {
         (self.replaced_histories, self.dispatched) = (replaced_histories, revision);
     }
 
-    /// Advances to `revision` without dispatching the batches in between. Watchers that needed those batches must read history.
+    /// Advances to `revision` without dispatching the batches in between. Watchers that needed those batches must read
+    /// history.
     fn skip_to(&mut self, revision: i64) {
         let first = self.dispatched + 1;
         if revision < first {
@@ -202,8 +204,8 @@ impl WatchState {
         self.dispatched = revision;
     }
 
-    /// Queues a progress notification for a stream's watchers, provided that all of them have caught up and have reached their start
-    /// revisions.
+    /// Queues a progress notification for a stream's watchers, provided that all of them have caught up and have
+    /// reached their start revisions.
     fn progress(
         &mut self,
         watchers: impl Iterator<Item = WatcherKey>,
@@ -218,8 +220,8 @@ impl WatchState {
         for key in watchers {
             let watcher = self.watchers.get_mut(&key).filter(|watcher| watcher.is_live && watcher.asked <= revision);
             let Some(watcher) = watcher else { return ProgressAnswer::Silent };
-            // The watcher has already seen a later revision, either in past events or when it was created. A progress notification must
-            // never report a lower revision.
+            // The watcher has already seen a later revision, either in past events or when it was created. A progress
+            // notification must never report a lower revision.
             if watcher.next > revision + 1 {
                 return ProgressAnswer::NotYet;
             }
@@ -251,7 +253,8 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Starts the hub. It subscribes to applied batches only while it has watchers, which saves one wake-up per write at other times.
+    /// Starts the hub. It subscribes to applied batches only while it has watchers, which saves one wake-up per write
+    /// at other times.
     pub fn start(handle: Handle) -> Arc<Hub> {
         let revision = handle.overview().revision();
         let (subscriptions, mut subscribed) = mpsc::unbounded_channel();
@@ -298,8 +301,8 @@ impl Hub {
                 // Report at once, because on a busy machine the process can exit before the next check.
                 () = &mut left => report_if_due(0),
                 _ = check_interval.tick() => {
-                    // The batches up to revision `seen` have had a whole check interval to arrive. Batches that are still missing will
-                    // never arrive, so skip them.
+                    // The batches up to revision `seen` have had a whole check interval to arrive. Batches that are
+                    // still missing will never arrive, so skip them.
                     let overview = self.handle.overview();
                     self.act(|state| {
                         state.follow_history(overview.catalog().site().replaced_histories, overview.revision());
@@ -364,8 +367,8 @@ impl Hub {
         self.lock().progress(watchers, of, sink, wanted)
     }
 
-    /// Returns shortly after the cluster stops being the primary. The hub checks this only while it has watchers, so the caller must
-    /// have registered a watcher.
+    /// Returns shortly after the cluster stops being the primary. The hub checks this only while it has watchers, so
+    /// the caller must have registered a watcher.
     pub(crate) async fn demoted(&self) {
         self.not_primary.notified().await;
     }

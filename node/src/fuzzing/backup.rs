@@ -34,9 +34,9 @@ static SAMPLE: LazyLock<(Vec<u8>, Vec<usize>)> = LazyLock::new(|| {
     (file, offsets)
 });
 
-/// Fuzzes the backup file parser. A backup is larger than a fuzzer's input, so the input is read as a list of three-byte edits to a
-/// valid file: two bytes select an offset, and the third is the new value. If two bytes remain at the end, they select a length to
-/// which the file is truncated.
+/// Fuzzes the backup file parser. A backup is larger than a fuzzer's input, so the input is read as a list of
+/// three-byte edits to a valid file: two bytes select an offset, and the third is the new value. If two bytes remain at
+/// the end, they select a length to which the file is truncated.
 pub fn backup_file(data: &[u8]) {
     let (mut file, offsets) = (SAMPLE.0.clone(), &SAMPLE.1);
     let offset = |low, high| offsets[usize::from(u16::from_le_bytes([low, high])) % offsets.len()];

@@ -15,8 +15,8 @@ use crate::api::middleware::gateway::{from_json, to_json};
 use crate::api::middleware::schema;
 use crate::api::rpcs::Rpc;
 
-/// Fuzzes the JSON gateway. The first byte selects the route, and the rest is the request body. The result must not depend on how the
-/// body is fragmented, and each accepted message must survive a round trip through JSON.
+/// Fuzzes the JSON gateway. The first byte selects the route, and the rest is the request body. The result must not
+/// depend on how the body is fragmented, and each accepted message must survive a round trip through JSON.
 pub fn json_gateway(data: &[u8]) {
     let Some((route, body)) = data.split_first() else { return };
     let method = Rpc::json_routes().cycle().nth(usize::from(*route)).expect("there are routes").1.descriptor.clone();
@@ -64,8 +64,8 @@ pub fn json_gateway_seeds() -> Vec<Vec<u8>> {
     seeds.map(|(path, body)| [&[route(path)], body.as_bytes()].concat()).into()
 }
 
-/// Fuzzes the `:authority` rewriter with the HTTP/2 frames that follow the preface. The output must not depend on how the input is
-/// fragmented, input that needs no rewriting must be unchanged, and a second pass must change nothing.
+/// Fuzzes the `:authority` rewriter with the HTTP/2 frames that follow the preface. The output must not depend on how
+/// the input is fragmented, input that needs no rewriting must be unchanged, and a second pass must change nothing.
 pub fn hpack_rewriter(data: &[u8]) {
     let input = [PREFACE, data].concat();
     let (output, is_rewritten) = rewrite(&input, usize::MAX);

@@ -1,5 +1,5 @@
-//! The messages that a member's threads exchange. Every module that sends these messages imports this module, so this module must not
-//! import any of them.
+//! The messages that a member's threads exchange. Every module that sends these messages imports this module, so this
+//! module must not import any of them.
 
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
@@ -34,15 +34,15 @@ pub enum DriverInput {
     Activate {
         sender: oneshot::Sender<Result<(), CallError>>,
     },
-    /// Fetches the log entries of a range that this member has in memory. Another member requests them to replace entries that it has
-    /// lost from its disk.
+    /// Fetches the log entries of a range that this member has in memory. Another member requests them to replace
+    /// entries that it has lost from its disk.
     Entries {
         range: MissingEntries,
         sender: oneshot::Sender<Vec<Entry>>,
     },
 
-    /// Messages that arrived together from a peer, in order. The permit is dropped after they are handled, which frees the connection's
-    /// buffer quota.
+    /// Messages that arrived together from a peer, in order. The permit is dropped after they are handled, which frees
+    /// the connection's buffer quota.
     Peer {
         from: MemberId,
         inputs: Vec<PeerInput>,
@@ -64,7 +64,8 @@ pub enum DriverInput {
     WriteFailed {
         error: String,
     },
-    /// A peer has proved that this data directory is lost, outdated or duplicated, so the member must never serve from it again.
+    /// A peer has proved that this data directory is lost, outdated or duplicated, so the member must never serve from
+    /// it again.
     Halt {
         why: String,
     },
@@ -114,7 +115,8 @@ impl DriverInput {
             DriverInput::Member(MemberInput::Write { .. }) => InputUrgency::Writes(1),
             DriverInput::Read { level: ReadLevel::Latest(_), .. } => InputUrgency::Read,
             DriverInput::Peer { inputs, .. } => {
-                // A large write is handled at once, because it occupies its connection's buffer quota until it is handled.
+                // A large write is handled at once, because it occupies its connection's buffer quota until it is
+                // handled.
                 let may_wait = |input: &PeerInput| match input {
                     PeerInput::Message(PeerMessage::Forward { payload, .. }) => payload.len() <= BATCHED_BYTES_MAX,
                     _ => false,
@@ -125,7 +127,8 @@ impl DriverInput {
         }
     }
 
-    /// Whether the input goes into the request queue. The driver handles all other inputs before the inputs in that queue.
+    /// Whether the input goes into the request queue. The driver handles all other inputs before the inputs in that
+    /// queue.
     pub(crate) fn is_request(&self) -> bool {
         match self {
             DriverInput::Member(input) => {

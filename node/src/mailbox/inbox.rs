@@ -130,7 +130,8 @@ impl Inbox {
         Ok(())
     }
 
-    /// Sends an input, or discards it if the driver has stopped. This is meant for threads that stop together with the driver.
+    /// Sends an input, or discards it if the driver has stopped. This is meant for threads that stop together with the
+    /// driver.
     pub(crate) fn post(&self, input: impl Into<DriverInput>) {
         let _ = self.send(input);
     }
@@ -147,8 +148,8 @@ impl Drop for Inputs {
 }
 
 impl Inputs {
-    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed. Reads satisfy the condition only if at
-    /// least `reads_min` reads are queued.
+    /// Waits until the queued inputs satisfy the wakeup condition, or until `limit` has passed. Reads satisfy the
+    /// condition only if at least `reads_min` reads are queued.
     pub(crate) fn wait(&self, limit: Duration, condition: WakeCondition, reads_min: usize) {
         let mut queues = self.0.lock();
         queues.reads_min = reads_min;
@@ -212,7 +213,8 @@ mod tests {
                 matches!(inputs.request(), Some(DriverInput::Member(MemberInput::GiveUp { token })) if token.0 == wanted)
             );
         }
-        // A call to `request` leaves urgent inputs in the queue. They must still end the next wait, regardless of its wakeup condition.
+        // A call to `request` leaves urgent inputs in the queue. They must still end the next wait, regardless of its
+        // wakeup condition.
         inbox.post(MemberInput::WriteFailed);
         assert!(inputs.request().is_none());
         inbox.post(MemberInput::WriteFailed);

@@ -1,7 +1,7 @@
 //! Restore and recovery operations that rewrite a data directory while no member is running on it.
 //!
-//! [`seed`] writes the files for the first member of the restored cluster, and [`quorate_datadir::swap`] puts them in place atomically.
-//! [`quorate_member::salvage`] and [`quorate_state::restore`] decide which data is carried over.
+//! [`seed`] writes the files for the first member of the restored cluster, and [`quorate_datadir::swap`] puts them in
+//! place atomically. [`quorate_member::salvage`] and [`quorate_state::restore`] decide which data is carried over.
 
 pub(crate) mod seed;
 

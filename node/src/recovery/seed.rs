@@ -20,8 +20,8 @@ use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, RegisterQuestio
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
 use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan, RestoreStamp};
 
-/// The number of registers that are written per flush. With this number, even a batch of maximum-size values stays within the register
-/// file's limit.
+/// The number of registers that are written per flush. With this number, even a batch of maximum-size values stays
+/// within the register file's limit.
 const REGISTERS_PER_FLUSH: usize = 32;
 
 /// The member whose directory is written, and its cluster. All members of `config` must write the same state.
@@ -42,7 +42,8 @@ pub(crate) struct SeedState {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeedOptions {
-    /// The cluster version of the restored state. If the restored data requires a higher version, that version is used instead.
+    /// The cluster version of the restored state. If the restored data requires a higher version, that version is used
+    /// instead.
     pub version_max: ClusterVersion,
     /// Whether the new cluster may write to the transaction participants of the cluster that it is restored from.
     pub confirms_participants: bool,
@@ -91,8 +92,8 @@ impl SeedState {
         options: SeedOptions,
     ) -> Result<SeedState> {
         let living = file.living()?;
-        // Accept a backup without keys only if it has past revisions and its file was named explicitly. A cluster that is used only for
-        // locks may have no keys, but its revision numbers must still continue after a restore.
+        // Accept a backup without keys only if it has past revisions and its file was named explicitly. A cluster that
+        // is used only for locks may have no keys, but its revision numbers must still continue after a restore.
         let has_history = living.revision() > 1 && !is_from_directory;
         ensure!(
             has_history || !living.is_empty() || !file.auth().is_empty(),
@@ -104,7 +105,8 @@ impl SeedState {
         SeedState::new(image, living.source(), file.term(), file.extension(), warnings, options)
     }
 
-    /// Builds the initial state from the data of a surviving member. `dir` is the data directory that `survivor` was read from.
+    /// Builds the initial state from the data of a surviving member. `dir` is the data directory that `survivor` was
+    /// read from.
     pub(crate) fn of_survivor(survivor: &Survivor, dir: &Path, options: SeedOptions) -> Result<SeedState> {
         let (view, extension) = (&survivor.salvaged.view, &survivor.extension);
         let label = SourceLabel { name: format!("the data directory {}", dir.display()), time_us: 0 };
@@ -143,8 +145,8 @@ impl SeedState {
         let overview = self.machine.overview();
         let (term, incarnation) = (overview.applied_term(), overview.catalog().incarnation());
 
-        // Begin the first register epoch, in which the initial members store the registers. The registers are then handed over when
-        // other members join.
+        // Begin the first register epoch, in which the initial members store the registers. The registers are then
+        // handed over when other members join.
         let mut epoch = BytesMut::new();
         Epoch { old: config.voters.clone(), new: config.voters.clone(), ..Epoch::default() }.encode(&mut epoch);
         let (index, begin) =
@@ -171,15 +173,15 @@ impl SeedState {
     }
 }
 
-/// Returns the lowest cluster version that supports everything in the backup. An etcd snapshot has no Quorate origin metadata, but it
-/// can have users.
+/// Returns the lowest cluster version that supports everything in the backup. An etcd snapshot has no Quorate origin
+/// metadata, but it can have users.
 fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
     let (major, minor) = extension.origin.as_ref().map_or((0, 0), |origin| (origin.major, origin.minor));
     Ok(ClusterVersion::new(major.try_into()?, minor.try_into()?).max(Feature::Authentication.since()))
 }
 
-/// Writes the registers. The counter in each register's version tag starts at the incarnation number, which is higher than every
-/// counter from before the restore.
+/// Writes the registers. The counter in each register's version tag starts at the incarnation number, which is higher
+/// than every counter from before the restore.
 fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, Bytes>, counter: u64) -> Result<()> {
     let mut durable_copy = DurableCopy::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
     let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });

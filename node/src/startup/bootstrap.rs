@@ -40,8 +40,8 @@ fn sorted(urls: &[String]) -> Vec<&str> {
     set.into_iter().collect()
 }
 
-/// Derives the member ID, cluster ID and initial configuration from the flags. Members with the same flags compute the same cluster ID
-/// and configuration.
+/// Derives the member ID, cluster ID and initial configuration from the flags. Members with the same flags compute the
+/// same cluster ID and configuration.
 pub(super) fn initial_identity(args: &Args) -> Result<(MemberId, u64, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     ensure!(
@@ -78,8 +78,8 @@ pub(super) fn identity_among(
     Ok((id(own), hash(&parts), config))
 }
 
-/// Returns the hash of the cluster token, which is compared when a member joins. The default token matches any token, because a running
-/// member may have been restarted without its original flag.
+/// Returns the hash of the cluster token, which is compared when a member joins. The default token matches any token,
+/// because a running member may have been restarted without its original flag.
 pub(crate) fn token_hash(args: &Args) -> u64 {
     match args.initial_cluster_token.as_str() {
         "" | TOKEN_DEFAULT => transport::NO_TOKEN,
@@ -109,8 +109,8 @@ pub(super) async fn resolve_to_same_member(some: &[String], others: &[String]) -
 }
 
 /// Returns the peer URLs under which the cluster may know this member. These are its advertised URLs, and its URLs in
-/// `--initial-cluster` if they resolve to the same addresses. The URLs of existing members are not resolved, because another member's
-/// name may still point to an address that this member has just been given.
+/// `--initial-cluster` if they resolve to the same addresses. The URLs of existing members are not resolved, because
+/// another member's name may still point to an address that this member has just been given.
 async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let announced = &args.initial_advertise_peer_urls;
     match members.get(&args.name).filter(|named| *named != announced) {
@@ -128,8 +128,8 @@ async fn repair_damage(
     engine: Option<&SnapshotMeta>,
     found: LogError,
 ) -> Result<OpenedDirectory> {
-    // Collect the snapshot positions at which the damaged log may start, for the repair to try. They include the checkpoint's position
-    // and the position of the initial configuration.
+    // Collect the snapshot positions at which the damaged log may start, for the repair to try. They include the
+    // checkpoint's position and the position of the initial configuration.
     let mut hints: Vec<SnapshotMeta> = engine.into_iter().cloned().collect();
     if let Ok((_, _, config)) = initial_identity(args) {
         let config_at = ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 };
@@ -151,8 +151,8 @@ async fn repair_damage(
     Ok(opened(log, recovered, Membership::default()))
 }
 
-/// Opens the log. If there is no log, first bootstraps or joins a cluster. A member without a log cannot join a cluster that knows it
-/// has run before. In that case, the reason is sent on `lost`.
+/// Opens the log. If there is no log, first bootstraps or joins a cluster. A member without a log cannot join a cluster
+/// that knows it has run before. In that case, the reason is sent on `lost`.
 pub(crate) async fn open(
     args: &Args,
     peer_tls: &ListenerGroup,
@@ -174,7 +174,8 @@ pub(crate) async fn open(
     }
 }
 
-/// Opens the log, and retries after read errors. Such errors may be temporary, and retrying is safe before the log is in use.
+/// Opens the log, and retries after read errors. Such errors may be temporary, and retrying is safe before the log is
+/// in use.
 async fn read(dir: &Path, options: Options) -> Result<Result<(Log<RealDisk>, Recovered), LogError>> {
     let mut pause = READ_PAUSE;
     loop {
@@ -351,7 +352,8 @@ mod tests {
         assert!(!share_an_address(&urls("http://h:1"), &urls("http://h:2")));
     }
 
-    /// Bootstraps a single member, with `named` as its URL in `--initial-cluster` and `announced` as its advertised URL.
+    /// Bootstraps a single member, with `named` as its URL in `--initial-cluster` and `announced` as its advertised
+    /// URL.
     async fn first_start(dir: &Path, named: &str, announced: &str) -> Result<OpenedDirectory> {
         let args = Args::parse_from([
             "quorate-node",
@@ -378,8 +380,8 @@ mod tests {
     async fn a_host_name_and_its_address_identify_the_same_member() {
         let dir = tempfile::tempdir().expect("a directory");
         first_start(dir.path(), "http://localhost:1", "http://127.0.0.1:1").await.expect("bootstraps");
-        // The cluster may know a joining member by either its advertised URL or its `--initial-cluster` URL, if both resolve to the
-        // same address.
+        // The cluster may know a joining member by either its advertised URL or its `--initial-cluster` URL, if both
+        // resolve to the same address.
         let members = parse_cluster("a=http://localhost:1").expect("valid");
         let known = own_urls(&args("a", "http://127.0.0.1:1"), &members).await;
         assert_eq!(known, ["http://127.0.0.1:1", "http://localhost:1"]);

@@ -40,7 +40,8 @@ pub fn main() -> ExitCode {
     code
 }
 
-/// Replaces this process with a new run of the same program, so that a supervisor sees no failure. Returns only if that fails.
+/// Replaces this process with a new run of the same program, so that a supervisor sees no failure. Returns only if that
+/// fails.
 fn start_again() -> std::io::Error {
     let mut words = std::env::args_os();
     match std::env::current_exe() {

@@ -39,8 +39,8 @@ pub(super) async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> 
     Ok(found)
 }
 
-/// Opens the log, or bootstraps or joins a cluster. Returns `None` after a stop signal. If the member was permanently halted, the
-/// process keeps running and reports the reason.
+/// Opens the log, or bootstraps or joins a cluster. Returns `None` after a stop signal. If the member was permanently
+/// halted, the process keeps running and reports the reason.
 pub(super) async fn recover(
     args: &Args,
     tls: &Tls,
@@ -84,8 +84,8 @@ fn adopt(
     unreadable: &[Unreadable],
 ) -> Result<SnapshotMeta> {
     let mark = opened.recovered.snapshot.clone();
-    // If the log was truncated up to a checkpoint that cannot be read at the moment, fail without reporting permanent data loss. That
-    // checkpoint may be intact.
+    // If the log was truncated up to a checkpoint that cannot be read at the moment, fail without reporting permanent
+    // data loss. That checkpoint may be intact.
     let hidden = unreadable.iter().find(|run| run.may_pass);
     if let Some(Unreadable { path, error, .. }) = hidden
         && engine.map_or(0, |meta| meta.index) < mark.index

@@ -12,8 +12,8 @@ use crate::features::founding;
 use crate::features::registers::Registers;
 use crate::transport::Local;
 
-/// The longest wait for the initial log entries while a leader is known. The limit is needed because a leader of release 0.1 writes
-/// these entries only after every member has started.
+/// The longest wait for the initial log entries while a leader is known. The limit is needed because a leader of
+/// release 0.1 writes these entries only after every member has started.
 const WAIT_MAX: Duration = Duration::from_micros(3 * INITIAL_MEMBERS_WAIT_US);
 
 pub(super) async fn run(handle: Handle, local: Arc<Local>, registers: Registers) {
@@ -23,7 +23,8 @@ pub(super) async fn run(handle: Handle, local: Arc<Local>, registers: Registers)
         if !has_leader {
             leaderless_at = Instant::now();
         }
-        // A restored member has the other entries before it has a leader. Its first session tokens must carry the founding ID too.
+        // A restored member has the other entries before it has a leader. Its first session tokens must carry the
+        // founding ID too.
         let can_finish = is_complete(&handle, &local, &registers) || leaderless_at.elapsed() >= WAIT_MAX;
         if can_finish && (has_leader || !founding::is_missing(&handle)) {
             break;
@@ -42,8 +43,8 @@ fn is_complete(handle: &Handle, local: &Local, registers: &Registers) -> bool {
     let config = &handle.status().raft.committed_config.config;
     let has_urls = |id: &MemberId| config.members.get(id).is_some_and(|info| !info.client_urls.is_empty());
     let mut connected = config.voters.iter().filter(|id| local.versions.of(**id).is_some());
-    // There is no separate check for the cluster version, because the first register epoch is written to the log after the first
-    // cluster version.
+    // There is no separate check for the cluster version, because the first register epoch is written to the log after
+    // the first cluster version.
     let has_epoch = handle.overview().catalog().register_epoch().is_some() && registers.worker().epoch().number > 0;
     has_epoch && has_urls(&local.hello.member) && connected.all(has_urls)
 }

@@ -14,7 +14,8 @@ use crate::tls::{self, Listener, Mode};
 
 /// The maximum number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
-/// How long a failed bind is retried at startup. DNS names and local addresses can appear after the process has started.
+/// How long a failed bind is retried at startup. DNS names and local addresses can appear after the process has
+/// started.
 const NAME_COMES_WITHIN: Duration = Duration::from_secs(30);
 const ADDRESS_COMES_WITHIN: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,7 +53,8 @@ impl Drop for SocketFile {
     }
 }
 
-/// Binds a Unix socket. A socket file that a killed process has left behind is replaced, but any other file at `path` causes an error.
+/// Binds a Unix socket. A socket file that a killed process has left behind is replaced, but any other file at `path`
+/// causes an error.
 async fn bind_unix(path: &str) -> Result<(UnixListener, SocketFile)> {
     if let Ok(found) = std::fs::symlink_metadata(path) {
         ensure!(
@@ -190,8 +192,8 @@ async fn bind_name(host_and_port: &str, mode: Mode, sockets: &mut Vec<BoundSocke
     }
 }
 
-/// Resolves a host and port. `localhost` always yields both loopback addresses, regardless of the resolver, since clients may use
-/// either.
+/// Resolves a host and port. `localhost` always yields both loopback addresses, regardless of the resolver, since
+/// clients may use either.
 async fn addresses(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
     if let Some(port) = host_and_port.strip_prefix("localhost:").and_then(|port| port.parse().ok()) {
         return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
@@ -202,16 +204,16 @@ async fn addresses(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
     if found.is_empty() { Err(io::Error::new(ErrorKind::NotFound, "it has no address")) } else { Ok(found) }
 }
 
-/// Listens on `address`. As in etcd, both `0.0.0.0` and `[::]` listen on all IPv4 and IPv6 addresses, so the same flags work on IPv4
-/// and IPv6 networks.
+/// Listens on `address`. As in etcd, both `0.0.0.0` and `[::]` listen on all IPv4 and IPv6 addresses, so the same flags
+/// work on IPv4 and IPv6 networks.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip().is_unspecified() { everywhere(address.port()) } else { on(address) }
 }
 
 fn everywhere(port: u16) -> io::Result<TcpListener> {
     match on((Ipv6Addr::UNSPECIFIED, port).into()) {
-        // Fall back to IPv4 unless the port is in use, in which case it is in use for IPv4 too. Any other error means that the machine
-        // has no IPv6.
+        // Fall back to IPv4 unless the port is in use, in which case it is in use for IPv4 too. Any other error means
+        // that the machine has no IPv6.
         Err(error) if error.kind() != ErrorKind::AddrInUse => on((Ipv4Addr::UNSPECIFIED, port).into()),
         outcome => outcome,
     }

@@ -25,7 +25,8 @@ impl MemberLogs {
         let flags = &args.logging;
         let filter = EnvFilter::try_new(&args.log_level)
             .with_context(|| format!("--log-level {:?}: give trace, debug, info, warn or error", args.log_level))?;
-        // Logs that name the same output share its writer, so that their lines do not interleave and a file is rotated once.
+        // Logs that name the same output share its writer, so that their lines do not interleave and a file is rotated
+        // once.
         let mut opened: Vec<(LogOutput, Log)> = Vec::new();
         let mut open = |flag: &str, outputs: &[LogOutput]| -> Result<Log> {
             let mut logs = Vec::new();
@@ -76,8 +77,8 @@ impl MemberLogs {
         })
     }
 
-    /// Logs why the member exits. The reason is always written to standard error as well, where the user who started the member expects
-    /// it.
+    /// Logs why the member exits. The reason is always written to standard error as well, where the user who started
+    /// the member expects it.
     pub(super) fn report_failure(&self, why: &str) {
         self.messages.report_exit("quorate-node", why);
         if !self.has_stderr {

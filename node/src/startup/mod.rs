@@ -1,5 +1,5 @@
-//! Starts a member: locks the data directory, binds the ports, loads the checkpoint, opens the log, and then contacts peers and
-//! serves clients.
+//! Starts a member: locks the data directory, binds the ports, loads the checkpoint, opens the log, and then contacts
+//! peers and serves clients.
 //!
 //! Until the log is open, a stop signal ends the process at once.
 
@@ -70,8 +70,8 @@ use crate::tls::Tls;
 use crate::transport::{ConnectionPurpose, Hello, Identities, Local, LocalParts, Peers};
 use crate::{api, random, transport};
 
-/// The default size limit for the recent log entries that are kept in memory for slow followers. If `--snapshot-catchup-entries` is
-/// raised above its default, the Raft core's larger limit applies instead.
+/// The default size limit for the recent log entries that are kept in memory for slow followers. If
+/// `--snapshot-catchup-entries` is raised above its default, the Raft core's larger limit applies instead.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
 
 pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_runtime: Runtime) -> Result<()> {
@@ -82,7 +82,8 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let _lock = directory::take(&args)?;
     let prepared = Box::pin(restore_and_bind(&args, etcdutl_output, &mut interrupts)).await?;
     let Some((tls, mut listeners)) = prepared else { return Ok(()) };
-    // Let a stop signal interrupt the loading, which can take long because the checkpoint may be gigabytes or the disk may hang.
+    // Let a stop signal interrupt the loading, which can take long because the checkpoint may be gigabytes or the disk
+    // may hang.
     let Some(found) = interrupts.unless_stopped(directory::load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
     let recovered = directory::recover(&args, &tls, &mut listeners, boot_nonce, &found, &mut interrupts).await?;
@@ -122,7 +123,8 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
     let load = LoadService::start(handle.clone(), local.clone(), !args.disable_load_accounting);
 
-    // Send this input first, because the Raft core must know the checkpoint's position before it receives any peer message.
+    // Send this input first, because the Raft core must know the checkpoint's position before it receives any peer
+    // message.
     if has_checkpoint {
         inbox.send(MemberInput::Persisted { meta: at_start.clone() })?;
     }
@@ -149,8 +151,8 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
         .map_err(|error| remedies::explain(&args, error))
 }
 
-/// Binds the ports, and carries out the restore or recovery that the flags or the directory call for. Returns `None` if the process must
-/// exit.
+/// Binds the ports, and carries out the restore or recovery that the flags or the directory call for. Returns `None` if
+/// the process must exit.
 async fn restore_and_bind(
     args: &Args,
     etcdutl_output: Option<EtcdutlOutput>,
@@ -184,7 +186,8 @@ fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Setting
         start_refusal_us,
         heartbeat_us: args.heartbeat_interval * 1_000,
         stall_us: et_us.max(500_000),
-        // Members of every release accept entries of this size. `MemberSettings::write_bytes_max` limits the writes of clients.
+        // Members of every release accept entries of this size. `MemberSettings::write_bytes_max` limits the writes of
+        // clients.
         entry_bytes_max: quorate_raft::codec::ENTRY_DATA_BYTES_MAX,
         keep_entries: args.snapshot_catchup_entries,
         leases: args.lease_reads.then_some(LeaseSettings::DEFAULT),
@@ -226,8 +229,8 @@ impl Origin<'_> {
         Ok(if self.starting_point.must_wait() && self.is_activated()? { self.args.objection_wait_us() } else { 0 })
     }
 
-    /// Builds the Raft core. Before a restart, this member may have promised a leader not to vote during the leader's lease. The core
-    /// therefore refuses to vote until any such lease has expired.
+    /// Builds the Raft core. Before a restart, this member may have promised a leader not to vote during the leader's
+    /// lease. The core therefore refuses to vote until any such lease has expired.
     fn node(&self, recovered: Recovered) -> Result<Node> {
         let args = self.args;
         let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
@@ -275,8 +278,8 @@ impl Origin<'_> {
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             waiters: Waiters::default(),
             replication: Waiters::default(),
-            // Start at a random number, so that request numbers are not reused after a restart. An entry that the previous process
-            // proposed may still be applied.
+            // Start at a random number, so that request numbers are not reused after a restart. An entry that the
+            // previous process proposed may still be applied.
             numbers: AtomicU64::new(self.boot_nonce >> 2),
             timeouts: RequestTimeouts::of(self.args.election_timeout * 1_000),
             election_timeout: Duration::from_millis(self.args.election_timeout),
@@ -333,8 +336,8 @@ impl Origin<'_> {
             before: *self.opened.log.lineage(),
             to: MemberId(0),
             token_hash: bootstrap::token_hash(self.args),
-            // Announce the configured version limit as the highest supported version, so that every leader respects the limit, even a
-            // leader of an older release.
+            // Announce the configured version limit as the highest supported version, so that every leader respects the
+            // limit, even a leader of an older release.
             version: self.args.version_max(),
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
         };
@@ -378,7 +381,8 @@ fn serve_peers(
     runtime: &Runtime,
 ) -> Result<()> {
     for socket in sockets {
-        // Convert the socket to a standard socket, so that it can be registered again with the Tokio runtime that will poll it.
+        // Convert the socket to a standard socket, so that it can be registered again with the Tokio runtime that will
+        // poll it.
         let (socket, local, slots) = (socket.into_std()?, local.clone(), connections.peers.clone());
         let budgets = memory.budgets(PortKind::Peer).clone();
         runtime.spawn(async move {

@@ -1,4 +1,5 @@
-//! Compares the flags with the stored membership, to notice a data directory at the wrong member and a member at a new address.
+//! Compares the flags with the stored membership, to notice a data directory at the wrong member and a member at a new
+//! address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +13,13 @@ use crate::config::args::Args;
 use crate::config::urls::{is_loopback, parse_cluster, share_an_address};
 use crate::engine::handle::Handle;
 
-/// The delay before the addresses are first compared. A member whose URLs were updated while it was stopped learns of that in this time.
+/// The delay before the addresses are first compared. A member whose URLs were updated while it was stopped learns of
+/// that in this time.
 const COMPARE_AFTER: Duration = Duration::from_secs(3);
 const COMPARE_EVERY: Duration = Duration::from_secs(3);
 
-/// Fails if the data directory is another member's. If the member ran, the peers would see two directories with one ID, and halt both.
+/// Fails if the data directory is another member's. If the member ran, the peers would see two directories with one ID,
+/// and halt both.
 pub(super) fn check_owner(args: &Args, opened: &OpenedDirectory) -> Result<()> {
     let (id, config) = (MemberId(opened.identity.member_id), opened.recovered.newest_config());
     let flagged = MemberInfo {
@@ -36,8 +39,9 @@ pub(super) fn check_owner(args: &Args, opened: &OpenedDirectory) -> Result<()> {
     )
 }
 
-/// Returns the directory's owner if the flags describe a different member. A member may change both its name and its address, so that
-/// alone is not enough: the stored membership or `--initial-cluster` must also list the two as separate members.
+/// Returns the directory's owner if the flags describe a different member. A member may change both its name and its
+/// address, so that alone is not enough: the stored membership or `--initial-cluster` must also list the two as
+/// separate members.
 fn other_owner<'a>(
     id: MemberId,
     config: &'a Membership,
@@ -53,11 +57,12 @@ fn other_owner<'a>(
     (is_stored || is_listed).then_some(owner)
 }
 
-/// Logs and reports it whenever the cluster stores another peer address for this member than the flags have. The member keeps working while
-/// it can call its peers, which hides the wrong address.
+/// Logs and reports it whenever the cluster stores another peer address for this member than the flags have. The member
+/// keeps working while it can call its peers, which hides the wrong address.
 pub(super) async fn watch_address(handle: Handle, args: Args) {
     let (id, flagged) = (handle.identity().member_id, &args.initial_advertise_peer_urls);
-    // A member that listens on all addresses and is given no peer URL advertises `localhost`, which says nothing about its address.
+    // A member that listens on all addresses and is given no peer URL advertises `localhost`, which says nothing about
+    // its address.
     let is_wildcard = |url: &String| url.contains("://0.0.0.0:") || url.contains("://[::]:");
     if args.listen_peer_urls.iter().any(is_wildcard) && flagged.iter().all(|url| is_loopback(url)) {
         return;
@@ -89,7 +94,8 @@ pub(super) async fn watch_address(handle: Handle, args: Args) {
 mod tests {
     use super::*;
 
-    /// Whether the directory of member `a`, which stores the membership `stored`, is refused to the first member of `flags`.
+    /// Whether the directory of member `a`, which stores the membership `stored`, is refused to the first member of
+    /// `flags`.
     fn is_refused(stored: &str, flags: &str) -> bool {
         let infos = |text: &str| -> Vec<MemberInfo> {
             let pairs = text.split(',').filter_map(|pair| pair.split_once('='));

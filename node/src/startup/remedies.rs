@@ -23,8 +23,8 @@ pub(super) fn add_again(args: &Args, id: MemberId) -> String {
     format!("To add it again under a new id, {}", commands(args, &id.to_string()))
 }
 
-/// The remedy for a member that has halted permanently. It uses the member's name, because both the ID in the data directory
-/// and the ID that a peer calls may be those of an earlier member.
+/// The remedy for a member that has halted permanently. It uses the member's name, because both the ID in the data
+/// directory and the ID that a peer calls may be those of an earlier member.
 pub(super) fn replace(args: &Args) -> String {
     if args.has_operator() {
         return BY_OPERATOR.to_owned();

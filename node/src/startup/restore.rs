@@ -61,8 +61,9 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
     );
     let loss = DataLoss::from_flag(args.accept_data_loss);
     let state = SeedState::read(source, loss, args.skip_hash_check, seed_options(args, recovery::stamp()?))?;
-    // Use a random cluster ID instead of deriving it from the flags. Otherwise, if a member's disk were replaced while `--restore-from`
-    // was still set, the member would create a newer incarnation of the same cluster and supersede the running cluster.
+    // Use a random cluster ID instead of deriving it from the flags. Otherwise, if a member's disk were replaced while
+    // `--restore-from` was still set, the member would create a newer incarnation of the same cluster and supersede the
+    // running cluster.
     install(args, state, only_member(args, crate::random()?.max(1), id), |_| Ok(()))
 }
 
@@ -80,8 +81,8 @@ fn only_member(args: &Args, cluster_id: u64, id: MemberId) -> SeedMember {
     SeedMember { cluster_id, id, config }
 }
 
-/// Executes `--force-new-cluster`. The flag takes effect only once, so that it cannot split the cluster later if it is left in a unit
-/// file.
+/// Executes `--force-new-cluster`. The flag takes effect only once, so that it cannot split the cluster later if it is
+/// left in a unit file.
 pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> Result<()> {
     let marker = args.data_dir.join(FORCED);
     if !args.force_new_cluster {
@@ -101,8 +102,8 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
     let survivor = block_in_place(|| Survivor::read_with(&args.data_dir, loss)).context("--force-new-cluster")?;
     refuse_live_quorum(args, peer_tls, &survivor).await?;
     let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
-    // If the member's address has changed, this directory may be a copy from a member that is still running. The new cluster may then
-    // write to its transaction participants only after an administrator confirms them.
+    // If the member's address has changed, this directory may be a copy from a member that is still running. The new
+    // cluster may then write to its transaction participants only after an administrator confirms them.
     let old_urls = survivor.config.members.get(&id).map_or(&[][..], |info| &info.client_urls);
     let has_moved = !old_urls.is_empty() && !old_urls.iter().any(|url| args.advertise_client_urls.contains(url));
     let confirms_participants = args.confirm_participants || !has_moved;
@@ -114,8 +115,8 @@ pub(super) async fn force_new_cluster(args: &Args, peer_tls: &ListenerGroup) -> 
     block_in_place(recover).context("--force-new-cluster")
 }
 
-/// Fails if the old cluster still has a quorum. The check asks the other members for the cluster configuration, which a member reports
-/// only after a quorum has confirmed it.
+/// Fails if the old cluster still has a quorum. The check asks the other members for the cluster configuration, which a
+/// member reports only after a quorum has confirmed it.
 async fn refuse_live_quorum(args: &Args, peer_tls: &ListenerGroup, survivor: &Survivor) -> Result<()> {
     let hello = &Hello::anonymous(ConnectionPurpose::Members, bootstrap::token_hash(args));
     let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);
@@ -151,7 +152,8 @@ pub(super) fn note_force(args: &Args, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the member's files with the restored state. `add_files` can write further files, which appear in the same atomic step.
+/// Replaces the member's files with the restored state. `add_files` can write further files, which appear in the same
+/// atomic step.
 pub(super) fn install(
     args: &Args,
     state: SeedState,

@@ -28,7 +28,8 @@ pub(super) fn was_signaled() -> bool {
 pub(super) fn handle_signals(args: &Args) -> Result<Interrupts> {
     // Handle SIGXFSZ, so that exceeding a file size limit fails the write instead of killing the process.
     let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
-    // Ignore SIGHUP, SIGUSR1 and SIGUSR2. Log rotation tools send these signals, and their default action would end the process.
+    // Ignore SIGHUP, SIGUSR1 and SIGUSR2. Log rotation tools send these signals, and their default action would end the
+    // process.
     let _ = (signal(SignalKind::hangup())?, signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
     let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
     tasks::spawn(exit_after_deadline(Interrupts::new()?, stops_within));

@@ -33,8 +33,8 @@ pub(crate) fn push_utc(text: &mut Vec<u8>, time: SystemTime) {
     text.push(b'Z');
 }
 
-/// Appends a decimal number with leading zeros up to `width` digits. `width` must be at least 1. This function avoids `write!`, which
-/// is several times slower, because the audit log formats several numbers per request.
+/// Appends a decimal number with leading zeros up to `width` digits. `width` must be at least 1. This function avoids
+/// `write!`, which is several times slower, because the audit log formats several numbers per request.
 pub(crate) fn push_digits(text: &mut Vec<u8>, mut number: u64, width: usize) {
     let start = text.len();
     while number > 0 || text.len() - start < width {

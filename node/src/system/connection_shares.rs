@@ -1,7 +1,8 @@
 //! Shares the client connections of a member between users.
 //!
-//! A member accepts a connection before it knows the user, so the connection counts against a user from its first authenticated call.
-//! Users cannot take the last sixteenth of the connections, which remains for root and for clients that are logging in.
+//! A member accepts a connection before it knows the user, so the connection counts against a user from its first
+//! authenticated call. Users cannot take the last sixteenth of the connections, which remains for root and for clients
+//! that are logging in.
 //!
 //! When less than an eighth is free, the member also closes connections that make no authenticated
 //! call within 5 s. The admin port has connections of its own.
@@ -118,7 +119,8 @@ pub(crate) struct ConnectionOwner {
 }
 
 impl ConnectionOwner {
-    /// Counts the connection against `user`, or against no user if the caller is exempt. Only the first successful call has an effect.
+    /// Counts the connection against `user`, or against no user if the caller is exempt. Only the first successful call
+    /// has an effect.
     pub(crate) fn identify(&self, user: Option<&Bytes>) -> Result<(), ShareExceeded> {
         if self.user.get().is_some() {
             return Ok(());
@@ -135,8 +137,9 @@ impl ConnectionOwner {
         Ok(())
     }
 
-    /// Completes when the connection must be closed, because its user has exceeded its share or because it has no user while
-    /// connections are scarce. The second case frees the connections that a client reopens after a refusal and then leaves idle.
+    /// Completes when the connection must be closed, because its user has exceeded its share or because it has no user
+    /// while connections are scarce. The second case frees the connections that a client reopens after a refusal and
+    /// then leaves idle.
     pub(crate) async fn evicted(&self, login_within: Duration, requires_login: impl Fn() -> bool) {
         let is_anonymous = async {
             let mut scarcity = self.scarcity.clone();

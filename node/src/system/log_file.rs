@@ -28,8 +28,8 @@ pub struct LogRotation {
 pub(crate) struct LogFile {
     path: PathBuf,
     rotation: Option<LogRotation>,
-    /// The open file. If the path is a named pipe, this is `None` until the first write, because opening a pipe blocks until it has a
-    /// reader.
+    /// The open file. If the path is a named pipe, this is `None` until the first write, because opening a pipe blocks
+    /// until it has a reader.
     file: Option<File>,
     /// The thread that deletes and compresses rotated files.
     cleanup: Option<JoinHandle<()>>,

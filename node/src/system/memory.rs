@@ -1,8 +1,9 @@
-//! Tracks this process's memory use and the limit at which the kernel would kill it, and keeps the member's [`Sizing`] current.
+//! Tracks this process's memory use and the limit at which the kernel would kill it, and keeps the member's [`Sizing`]
+//! current.
 //!
-//! The limit is the lowest of the machine's memory, `ulimit -d`, `ulimit -v` and the limits of all enclosing cgroups (v1 or v2). Other processes
-//! in those cgroups count as usage; the reclaimable page cache does not. While memory is low, writes that add data are
-//! refused: see [`quorate_member::StorageQuota`].
+//! The limit is the lowest of the machine's memory, `ulimit -d`, `ulimit -v` and the limits of all enclosing cgroups
+//! (v1 or v2). Other processes in those cgroups count as usage; the reclaimable page cache does not. While memory is
+//! low, writes that add data are refused: see [`quorate_member::StorageQuota`].
 
 pub(crate) mod allocator;
 mod anonymous;
@@ -32,8 +33,8 @@ const SAMPLE_INTERVAL_US: u64 = 10_000;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
 /// Replaces `SURVEY_EVERY` while there are no writes.
 const RESTING_SURVEY_EVERY: Duration = Duration::from_secs(4);
-/// With less free memory than this, freed memory returns to the kernel at once. A fast writer frees about this much before it would
-/// otherwise return.
+/// With less free memory than this, freed memory returns to the kernel at once. A fast writer frees about this much
+/// before it would otherwise return.
 const EAGER_BELOW_BYTES: u64 = 384 << 20;
 /// Commands below this size need no memory permit, because the number of commands in flight is limited.
 const LARGE_BYTES_MIN: u64 = 64 << 10;
@@ -72,7 +73,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Reads the limits. `asked` is the value of --quota-backend-bytes, where 0 derives the quota and a negative value disables it.
+    /// Reads the limits. `asked` is the value of --quota-backend-bytes, where 0 derives the quota and a negative value
+    /// disables it.
     pub(crate) fn open(volume: &Path, asked: i64) -> Memory {
         Memory::open_at(Path::new("/"), volume, asked)
     }
@@ -184,8 +186,8 @@ impl Memory {
         self.budgets.iter().for_each(|budgets| budgets.resize(sizing.working_bytes));
     }
 
-    /// Waits until a large command may be proposed; small commands are admitted immediately. The command counts as in flight until the
-    /// permit is dropped.
+    /// Waits until a large command may be proposed; small commands are admitted immediately. The command counts as in
+    /// flight until the permit is dropped.
     pub(crate) async fn admit(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         if bytes < LARGE_BYTES_MIN {
             return None;
@@ -246,7 +248,8 @@ impl Memory {
         let readings: Vec<MemoryReading> = self.levels.iter().filter_map(MemoryBound::read).chain(of_process).collect();
         let volume = rustix::fs::statvfs(&self.volume).map(|volume| volume.f_blocks.saturating_mul(volume.f_frsize));
         let lowest_limit = readings.iter().map(|reading| reading.limit).min().unwrap_or(u64::MAX);
-        // An rlimit also counts thread stacks and the address space that the allocator retains, so only half of it can hold data.
+        // An rlimit also counts thread stacks and the address space that the allocator retains, so only half of it can
+        // hold data.
         let memory_bytes = rlimit.map_or(lowest_limit, |limit| lowest_limit.min(limit / 2));
         // The limit of an ancestor, such as that of all pods on a node, is shared with other programs.
         let is_memory_dedicated = self.levels.get(1).and_then(MemoryBound::own_limit) == Some(memory_bytes);
@@ -268,15 +271,15 @@ impl Memory {
     }
 }
 
-/// Whether memory is low. After memory has become low, it counts as low until 1.5 times the reserve is free. This keeps the result from
-/// changing with every put.
+/// Whether memory is low. After memory has become low, it counts as low until 1.5 times the reserve is free. This keeps
+/// the result from changing with every put.
 fn is_low(was_low: bool, used: u64, allowed: u64, reserve: u64) -> bool {
     let wanted = if was_low { reserve + reserve / 2 } else { reserve };
     used.saturating_add(wanted) > allowed
 }
 
-/// Returns a function that takes a number of bytes that could be freed. The function returns true if memory is low and freeing those
-/// bytes would significantly relieve the shortage.
+/// Returns a function that takes a number of bytes that could be freed. The function returns true if memory is low and
+/// freeing those bytes would significantly relieve the shortage.
 pub(crate) fn shortage_probe() -> impl Fn(u64) -> bool + Sync {
     let memory = Memory::open(Path::new("/"), 0);
     move |freeable_bytes| {

@@ -1,4 +1,5 @@
-//! Interfaces to the operating system: the clock, threads, tasks, log files, and the limits on memory and file descriptors.
+//! Interfaces to the operating system: the clock, threads, tasks, log files, and the limits on memory and file
+//! descriptors.
 
 pub(crate) mod bounded;
 pub(crate) mod clock;

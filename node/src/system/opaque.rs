@@ -1,7 +1,8 @@
 //! A wrapper that shortens the compilation of the member.
 //!
-//! For each method of a gRPC service, the compiler proves again that every type which the handler can reach is `Send` and `Sync`. For the
-//! member's shared state, those proofs took half of the crate's compile time. A trait object ends the proof.
+//! For each method of a gRPC service, the compiler proves again that every type which the handler can reach is `Send`
+//! and `Sync`. For the member's shared state, those proofs took half of the crate's compile time. A trait object ends
+//! the proof.
 
 use std::fmt;
 use std::ops::Deref;

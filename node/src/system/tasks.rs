@@ -1,7 +1,7 @@
 //! Starts Tokio tasks.
 //!
-//! Tokio's task code is compiled again for every type of future. These functions box the future, so that the code is compiled once
-//! per output type, which shortens the build.
+//! Tokio's task code is compiled again for every type of future. These functions box the future, so that the code is
+//! compiled once per output type, which shortens the build.
 
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;

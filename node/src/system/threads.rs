@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 use anyhow::{Context, Result};
 use quorate_member::sizing::worker_threads;
 
-/// Spawns a named thread. A panic in it aborts the process, because a partly working member is worse than a stopped member.
+/// Spawns a named thread. A panic in it aborts the process, because a partly working member is worse than a stopped
+/// member.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
@@ -22,7 +23,8 @@ pub(crate) fn spawn<T: Send + 'static>(
         .with_context(|| format!("cannot start thread {name}"))
 }
 
-/// Runs `work` at low priority on a new thread. A pooled thread is not used, because it could not raise its priority again afterwards.
+/// Runs `work` at low priority on a new thread. A pooled thread is not used, because it could not raise its priority
+/// again afterwards.
 pub(crate) fn spawn_low_priority(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(|| {
         quorate_process::lower_thread_priority();

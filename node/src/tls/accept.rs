@@ -24,7 +24,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of established connections that are queued for the server.
 const READY_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A connection that exceeds the connection limit must send its first bytes within this time to be recognized as a health probe.
+/// A connection that exceeds the connection limit must send its first bytes within this time to be recognized as a
+/// health probe.
 const PROBE_FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The polling interval while a connection has sent too few bytes to detect its protocol.
 const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
@@ -36,8 +37,9 @@ const DIAGNOSIS_DELAY: Duration = Duration::from_millis(300);
 /// The mark of such a connection is within this many bytes.
 const GREETING_BYTES_MAX: usize = 2048;
 
-/// Whether the bytes start a TLS handshake record with version 3.x. No HTTP request starts with these bytes. A plain peer connection
-/// cannot start with them either, because it starts with the length of a hello frame, which is below 64 KiB.
+/// Whether the bytes start a TLS handshake record with version 3.x. No HTTP request starts with these bytes. A plain
+/// peer connection cannot start with them either, because it starts with the length of a hello frame, which is below 64
+/// KiB.
 fn is_tls(first: [u8; DETECTION_BYTES]) -> bool {
     first[0] == 0x16 && first[1] == 0x03 && (1..=4).contains(&first[2])
 }
@@ -129,8 +131,8 @@ pub(crate) fn is_silence(error: &anyhow::Error) -> bool {
     matches!(kind, Some(io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::NotConnected))
 }
 
-/// Whether the connection uses plain HTTP/1, as health probes do. Also returns true for a closed connection, because the next read
-/// detects that case.
+/// Whether the connection uses plain HTTP/1, as health probes do. Also returns true for a closed connection, because
+/// the next read detects that case.
 async fn is_probe(stream: &TcpStream) -> bool {
     let mut first = [0; DETECTION_BYTES];
     while let Ok(seen) = stream.peek(&mut first).await {
@@ -203,8 +205,8 @@ impl AcceptGate {
 /// Connections ready to be served.
 pub(crate) type AcceptedConnections = ReceiverStream<io::Result<Served>>;
 
-/// Accepts connections until the returned stream is dropped. Connections over the limit are closed, except health probes, so that an
-/// overloaded member is not reported as dead.
+/// Accepts connections until the returned stream is dropped. Connections over the limit are closed, except health
+/// probes, so that an overloaded member is not reported as dead.
 pub(crate) fn incoming(
     socket: Listener,
     (group, mode): (Arc<ListenerGroup>, Mode),

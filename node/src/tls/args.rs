@@ -28,13 +28,15 @@ pub struct TlsArgs {
     /// Common names of client certificates that are accepted [default: all]
     #[arg(long, value_delimiter = ',')]
     pub client_cert_allowed_cn: Vec<String>,
-    /// Certificate revocation lists, in PEM or DER format. Clients with a listed certificate are refused and disconnected
+    /// Certificate revocation lists, in PEM or DER format. Clients with a listed certificate are refused and
+    /// disconnected
     #[arg(long)]
     pub client_crl_file: Option<PathBuf>,
     /// Without --cert-file, serve clients with a self-signed certificate, which is stored in --data-dir
     #[arg(long)]
     pub auto_tls: bool,
-    /// Without --peer-cert-file, encrypt connections between members with self-signed certificates. Members are not authenticated
+    /// Without --peer-cert-file, encrypt connections between members with self-signed certificates. Members are not
+    /// authenticated
     #[arg(long)]
     pub peer_auto_tls: bool,
     /// Lifetime of self-signed certificates. A certificate that expires within 30 days is replaced at startup
@@ -46,7 +48,8 @@ pub struct TlsArgs {
     /// Newest TLS version for clients
     #[arg(long, value_enum, ignore_case = true)]
     pub tls_max_version: Option<Version>,
-    /// Cipher suites for clients that use TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 [default: all that are secure]
+    /// Cipher suites for clients that use TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 [default: all that are
+    /// secure]
     #[arg(long, value_delimiter = ',')]
     pub cipher_suites: Vec<String>,
     /// Certificate that this member presents to other members, both as a server and as a client
@@ -76,23 +79,24 @@ pub struct TlsArgs {
     /// Certificate authorities of the operator
     #[arg(long)]
     pub admin_trusted_ca_file: Option<PathBuf>,
-    /// Common names of certificates that are accepted on the admin port. Without this flag, a certificate must have the URI
-    /// quorate://CLUSTER/admin
+    /// Common names of certificates that are accepted on the admin port. Without this flag, a certificate must have the
+    /// URI quorate://CLUSTER/admin
     #[arg(long, value_delimiter = ',')]
     pub admin_cert_allowed_cn: Vec<String>,
     /// Certificate revocation lists for the admin port
     #[arg(long)]
     pub admin_crl_file: Option<PathBuf>,
-    /// Accept only certificates that have a URI with this cluster name: quorate://NAME/client on the client port, quorate://NAME/peer
-    /// on the peer port, and quorate://NAME/admin on the admin port. Without this flag, any cluster name is accepted, and the client
-    /// and peer ports also accept certificates that have no such URI
+    /// Accept only certificates that have a URI with this cluster name: quorate://NAME/client on the client port,
+    /// quorate://NAME/peer on the peer port, and quorate://NAME/admin on the admin port. Without this flag, any cluster
+    /// name is accepted, and the client and peer ports also accept certificates that have no such URI
     #[arg(long, value_name = "NAME")]
     pub tls_cluster: Option<String>,
-    /// Whether clients use TLS. `preferred` accepts both TLS and plain text on one port [default: by the scheme of each URL]
+    /// Whether clients use TLS. `preferred` accepts both TLS and plain text on one port [default: by the scheme of each
+    /// URL]
     #[arg(long, value_enum)]
     pub client_tls_mode: Option<Mode>,
-    /// Whether members use TLS between each other. `preferred` accepts both, and connects without TLS to members that do not offer it
-    /// [default: by the scheme of each URL]
+    /// Whether members use TLS between each other. `preferred` accepts both, and connects without TLS to members that
+    /// do not offer it [default: by the scheme of each URL]
     #[arg(long, value_enum)]
     pub peer_tls_mode: Option<Mode>,
     /// Whether the operator uses TLS [default: by the scheme of each URL]

@@ -42,8 +42,8 @@ pub(super) fn needs_renewal(facts: &Facts) -> bool {
     !(facts.not_before..facts.not_after - RENEW_BEFORE.whole_seconds()).contains(&unix_seconds())
 }
 
-/// Returns the certificate in `dir`. Issues a new certificate if the existing certificate is missing, expires soon, or does not cover
-/// every host in `urls`.
+/// Returns the certificate in `dir`. Issues a new certificate if the existing certificate is missing, expires soon, or
+/// does not cover every host in `urls`.
 fn provide(dir: &Path, prefix: &'static str, urls: &[String], years: u16) -> Result<Paths> {
     let paths = Paths { prefix, cert: dir.join("cert.pem"), key: dir.join("key.pem"), trusted: None, additional: None };
     let host = |url: &String| match url.parse::<http::Uri>() {

@@ -1,12 +1,13 @@
 //! Decides which certificates of a chain or a bundle matter when they expire.
 //!
-//! Files often hold more than is needed: the previous copy of a renewed CA, a cross-certificate for old clients, or a CA
-//! that was retired years ago. Counting those would report a working cluster as broken.
+//! Files often hold more than is needed: the previous copy of a renewed CA, a cross-certificate for old clients, or a
+//! CA that was retired years ago. Counting those would report a working cluster as broken.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// How long a CA that expires in a bundle with other CAs is still reported. The member cannot know whether it was in use.
+/// How long a CA that expires in a bundle with other CAs is still reported. The member cannot know whether it was in
+/// use.
 const REPORTED_AFTER_SECONDS: i64 = 86_400;
 /// The longest path that webpki accepts.
 const PATH_LENGTH_MAX: usize = 8;

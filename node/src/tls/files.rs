@@ -42,8 +42,8 @@ impl Paths {
     }
 }
 
-/// The contents of the certificate, key and CA files at one point in time. This type does not implement `Debug`, because it includes
-/// the private key.
+/// The contents of the certificate, key and CA files at one point in time. This type does not implement `Debug`,
+/// because it includes the private key.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Content {
     cert: Vec<u8>,
@@ -89,7 +89,8 @@ pub(super) struct Loaded {
     pub trusted: TrustStore,
     pub facts: Facts,
     pub dates: Vec<CertificateDates>,
-    /// The hexadecimal SHA-256 fingerprint of the leaf certificate. `trust_sha256` is the corresponding fingerprint of the trusted CAs.
+    /// The hexadecimal SHA-256 fingerprint of the leaf certificate. `trust_sha256` is the corresponding fingerprint of
+    /// the trusted CAs.
     pub leaf_sha256: String,
     pub trust_sha256: String,
 }

@@ -25,7 +25,8 @@ pub(crate) enum ClientAddress {
 }
 
 impl Listener {
-    /// Accepts a connection. A TCP connection sends keepalive probes after it has been idle for the duration `keepalive`.
+    /// Accepts a connection. A TCP connection sends keepalive probes after it has been idle for the duration
+    /// `keepalive`.
     pub(super) async fn accept(&self, keepalive: Duration) -> io::Result<(TcpStream, ClientAddress)> {
         match self {
             Listener::Tcp(listener) => {
@@ -38,8 +39,9 @@ impl Listener {
             Listener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
                 let client = stream.peer_cred()?;
-                // Wrap the Unix socket as a `TcpStream`. The layers above only read, peek, write and shut down, which are the same
-                // system calls for every stream socket. Using one type avoids compiling the TLS and HTTP layers twice.
+                // Wrap the Unix socket as a `TcpStream`. The layers above only read, peek, write and shut down, which
+                // are the same system calls for every stream socket. Using one type avoids compiling the TLS and HTTP
+                // layers twice.
                 let stream = TcpStream::from_std(OwnedFd::from(stream.into_std()?).into())?;
                 Ok((stream, ClientAddress::Unix { uid: client.uid(), pid: client.pid().unwrap_or_default() }))
             }

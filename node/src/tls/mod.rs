@@ -1,8 +1,9 @@
 //! TLS for all listeners: which callers are accepted, with which protocol versions, and certificate reloading.
 //!
-//! A [`ListenerGroup`] is a group of listeners that share a certificate and an access rule. There are three groups: client (including
-//! metrics), peer and admin. Each group polls its files, so certificates can be rotated without a restart. Invalid or mismatched files,
-//! which can appear during a partial update, are ignored. Key material must never appear in logs or errors.
+//! A [`ListenerGroup`] is a group of listeners that share a certificate and an access rule. There are three groups:
+//! client (including metrics), peer and admin. Each group polls its files, so certificates can be rotated without a
+//! restart. Invalid or mismatched files, which can appear during a partial update, are ignored. Key material must never
+//! appear in logs or errors.
 
 mod accept;
 mod args;
@@ -112,8 +113,8 @@ struct CertificateFiles {
 
 #[derive(Default)]
 struct Seen {
-    /// `used` is the digest of the files in use, and `unusable` is the digest of the last invalid files. They ensure that each change
-    /// is logged only once.
+    /// `used` is the digest of the files in use, and `unusable` is the digest of the last invalid files. They ensure
+    /// that each change is logged only once.
     used: Option<[u8; 32]>,
     unusable: Option<[u8; 32]>,
     is_unreadable: bool,
@@ -318,13 +319,14 @@ impl ListenerGroup {
         }
     }
 
-    /// Returns the caller's rights. The handshake has already verified the certificate, but has not recorded whether the caller is a
-    /// client or a member of another cluster that takes part in transactions. Such a member has fewer rights.
+    /// Returns the caller's rights. The handshake has already verified the certificate, but has not recorded whether
+    /// the caller is a client or a member of another cluster that takes part in transactions. Such a member has fewer
+    /// rights.
     fn caller(&self, stream: &Stream) -> Result<CallRights> {
         let Stream::Tls(stream) = stream else { return Ok(CallRights::All) };
         let Some(callers) = self.loaded()?.callers.clone() else { return Ok(CallRights::All) };
-        // Skip the check only on ports that never accept transaction participants. An empty list of participants is not enough, because
-        // the caller's cluster may have been removed from the list during the handshake.
+        // Skip the check only on ports that never accept transaction participants. An empty list of participants is not
+        // enough, because the caller's cluster may have been removed from the list during the handshake.
         if callers.rule.participants.is_none() {
             return Ok(CallRights::All);
         }
@@ -341,8 +343,8 @@ impl ListenerGroup {
         self.loaded.load_full().with_context(|| format!("the {} port has no certificate", self.role.name()))
     }
 
-    /// Performs the client side of a handshake with `host`. The outer error is a configuration error, and the inner error is a
-    /// connection error.
+    /// Performs the client side of a handshake with `host`. The outer error is a configuration error, and the inner
+    /// error is a connection error.
     pub(crate) async fn secured(&self, stream: TcpStream, host: &str) -> Result<io::Result<Stream>> {
         let client = self.loaded()?.client.clone().context("no trusted CAs are configured")?;
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())

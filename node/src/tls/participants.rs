@@ -1,7 +1,7 @@
 //! CAs and permissions of transaction participants in other clusters.
 //!
-//! The CAs of a participant cluster authenticate only the members of that cluster, and those members may call only the `Participant`
-//! service. These CAs must never be consulted on the peer or admin port.
+//! The CAs of a participant cluster authenticate only the members of that cluster, and those members may call only the
+//! `Participant` service. These CAs must never be consulted on the peer or admin port.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,8 +37,8 @@ pub(crate) enum CallRights {
     All,
     /// A caller with the same rights as `All`, identified by the common name of its verified certificate.
     Named(Bytes),
-    /// A member of another cluster, identified by that cluster's participant name. The caller loses its rights when the participant is
-    /// removed from the settings.
+    /// A member of another cluster, identified by that cluster's participant name. The caller loses its rights when the
+    /// participant is removed from the settings.
     Participant(Weak<str>),
 }
 
@@ -58,8 +58,8 @@ struct Participant {
     callers: ClientVerifier,
     called: Arc<Called>,
     dates: Vec<CertificateDates>,
-    /// The participant's name. Each connection holds a weak reference to this value. A connection therefore keeps its rights when the
-    /// participant's CAs are rotated, and loses them when the participant is removed.
+    /// The participant's name. Each connection holds a weak reference to this value. A connection therefore keeps its
+    /// rights when the participant's CAs are rotated, and loses them when the participant is removed.
     stands: Arc<str>,
 }
 
@@ -124,8 +124,8 @@ impl fmt::Debug for Participants {
 }
 
 impl Participants {
-    /// Applies the current settings. A value that cannot be parsed grants no access. Such a value was presumably written by a newer
-    /// release.
+    /// Applies the current settings. A value that cannot be parsed grants no access. Such a value was presumably
+    /// written by a newer release.
     pub fn set<'a>(&self, settings: impl Iterator<Item = (&'a str, &'a str)>) {
         let texts: BTreeMap<String, String> = settings.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
         let known = self.0.load();

@@ -43,7 +43,8 @@ fn tls_1_2_suites() -> Vec<String> {
 }
 
 impl TlsArgs {
-    /// Returns `--cipher-suites` under their IANA names. Go also accepts the ChaCha20 suites without the name of their hash.
+    /// Returns `--cipher-suites` under their IANA names. Go also accepts the ChaCha20 suites without the name of their
+    /// hash.
     fn standard_suite_names(&self) -> Vec<String> {
         let standard =
             |name: &String| if name.ends_with("_POLY1305") { format!("{name}_SHA256") } else { name.clone() };
@@ -78,8 +79,8 @@ impl TlsProtocols {
         let (known, asked) = (tls_1_2_suites(), args.standard_suite_names());
         let has_suites = asked.is_empty() || asked.iter().any(|asked| known.contains(asked));
         let newest = args.tls_max_version.unwrap_or(Version::Tls13);
-        // Allow TLS 1.2 by default, because many clients support no later version. The exception is a --cipher-suites list that has no
-        // suite for TLS 1.2.
+        // Allow TLS 1.2 by default, because many clients support no later version. The exception is a --cipher-suites
+        // list that has no suite for TLS 1.2.
         let oldest = args.tls_min_version.unwrap_or(if has_suites { Version::Tls12 } else { newest });
         let versions: TlsVersions = match (oldest, newest) {
             (Version::Tls13, Version::Tls13) => &NEWEST,

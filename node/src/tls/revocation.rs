@@ -1,7 +1,7 @@
 //! Certificate revocation lists.
 //!
-//! A revocation list is trusted configuration, like the file of trusted CAs, so its signature and expiry are not checked. An expired
-//! list must neither make revoked certificates valid again nor lock out all other clients.
+//! A revocation list is trusted configuration, like the file of trusted CAs, so its signature and expiry are not
+//! checked. An expired list must neither make revoked certificates valid again nor lock out all other clients.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,7 +31,8 @@ pub(super) struct RevocationList {
     revoked: ArcSwap<BTreeSet<CertificateId>>,
     /// A counter that is incremented after each change of `revoked`.
     generation: AtomicU64,
-    /// The file's content at the last poll, or `None` if the file was unreadable. It is kept so that each change is reported only once.
+    /// The file's content at the last poll, or `None` if the file was unreadable. It is kept so that each change is
+    /// reported only once.
     last_content: Mutex<Option<Vec<u8>>>,
 }
 
@@ -95,7 +96,8 @@ fn parse(content: &[u8]) -> Result<BTreeSet<CertificateId>> {
         let (after, list) = CertificateRevocationList::from_der(rest).ok().context(INVALID)?;
         let mut issuers = vec![normalized(list.issuer())];
         for entry in list.iter_revoked_certificates() {
-            // In an indirect list, an entry can name another issuer for itself and the entries after it (RFC 5280, 5.3.3).
+            // In an indirect list, an entry can name another issuer for itself and the entries after it (RFC 5280,
+            // 5.3.3).
             if let Some(named) =
                 entry.extensions().iter().find(|extension| extension.oid.as_bytes() == CERTIFICATE_ISSUER)
             {
@@ -108,7 +110,8 @@ fn parse(content: &[u8]) -> Result<BTreeSet<CertificateId>> {
     Ok(revoked)
 }
 
-/// Checks the certificates of one connection against a revocation list, and checks them again whenever the list changes.
+/// Checks the certificates of one connection against a revocation list, and checks them again whenever the list
+/// changes.
 #[derive(Debug)]
 pub(super) struct RevocationCheck {
     list: Arc<RevocationList>,

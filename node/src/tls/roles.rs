@@ -1,7 +1,7 @@
 //! Certificate roles, and the rules for which certificates a port accepts.
 //!
-//! A certificate's role is a URI in its subject alternative names: `quorate://CLUSTER/peer`, `…/client`, `…/admin` or `…/server`.
-//! Checking the role is meaningful only after the chain, validity period and key usage have been verified.
+//! A certificate's role is a URI in its subject alternative names: `quorate://CLUSTER/peer`, `…/client`, `…/admin` or
+//! `…/server`. Checking the role is meaningful only after the chain, validity period and key usage have been verified.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -88,7 +88,8 @@ impl Facts {
 #[derive(Clone, Debug)]
 pub struct Rule {
     pub role: Role,
-    /// The cluster name that the certificate's role URI must contain. If it is set, a certificate without a role URI is rejected.
+    /// The cluster name that the certificate's role URI must contain. If it is set, a certificate without a role URI is
+    /// rejected.
     pub cluster: Option<String>,
     /// The common names that are accepted. An empty list accepts every name.
     pub common_names: Vec<String>,
@@ -106,8 +107,8 @@ impl Rule {
             return Err(Wrong::CommonName { found: facts.common_name.clone() });
         }
         if facts.roles.is_empty() {
-            // A signature from a trusted CA is never enough for admin access. The certificate must also have the admin role or an
-            // allowed common name.
+            // A signature from a trusted CA is never enough for admin access. The certificate must also have the admin
+            // role or an allowed common name.
             let needs_role = self.cluster.is_some() || (self.role == Role::Admin && self.common_names.is_empty());
             return if needs_role { Err(Wrong::NoRole { wanted: self.wanted() }) } else { Ok(()) };
         }
@@ -129,8 +130,8 @@ impl Rule {
     }
 }
 
-/// Generates the signature methods of the client and server certificate verifiers. The methods delegate to the verifier's `chain`
-/// field.
+/// Generates the signature methods of the client and server certificate verifiers. The methods delegate to the
+/// verifier's `chain` field.
 macro_rules! signatures_by_the_chain {
     () => {
         fn verify_tls12_signature(

@@ -62,8 +62,8 @@ pub(super) struct SelfCheck {
     /// When and for which URLs `rejection` was determined. A reload clears it.
     pub verified: Option<(Instant, Vec<String>)>,
     rejection: Option<String>,
-    /// Whether the member's CAs and allowed names have ever admitted its own certificate. If not, they may list only its
-    /// peers, and say nothing about what those accept.
+    /// Whether the member's CAs and allowed names have ever admitted its own certificate. If not, they may list only
+    /// its peers, and say nothing about what those accept.
     has_trusted_itself: bool,
 }
 

@@ -17,7 +17,8 @@ use super::{CallRights, ClientAddress, Facts, Stream};
 use crate::system::connections::ConnectionSlot;
 use crate::system::memory::budget::ClientAccount;
 
-/// The idle timeout. A live HTTP/2 or WebSocket client answers keepalive pings, so it sends data at least once a minute.
+/// The idle timeout. A live HTTP/2 or WebSocket client answers keepalive pings, so it sends data at least once a
+/// minute.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(150);
 
 /// Where a connection comes from.
@@ -40,8 +41,9 @@ impl ConnectionOrigin {
         self.address_text.get_or_init(|| self.address.to_string())
     }
 
-    /// Suspends the connection's idle timeout until the returned guard is dropped. This is needed because HTTP/1 has no pings, so a
-    /// client that waits for a lock or for watch events sends nothing. TCP keepalive still detects a dead client.
+    /// Suspends the connection's idle timeout until the returned guard is dropped. This is needed because HTTP/1 has no
+    /// pings, so a client that waits for a lock or for watch events sends nothing. TCP keepalive still detects a dead
+    /// client.
     pub(crate) fn exempt_from_idle_timeout(self: &Arc<Self>) -> IdleExemption {
         self.idle_exemptions.fetch_add(1, Ordering::Relaxed);
         IdleExemption(self.clone())

@@ -26,7 +26,8 @@ pub struct TlsConnection {
 }
 
 impl Stream {
-    /// Wraps a connection whose handshake has completed. Fails if a certificate of the other side is on the revocation list.
+    /// Wraps a connection whose handshake has completed. Fails if a certificate of the other side is on the revocation
+    /// list.
     pub(super) fn secured(stream: TlsStream<TcpStream>, list: Option<&Arc<RevocationList>>) -> io::Result<Stream> {
         let mut connection = Box::new(TlsConnection { stream, revocation: None });
         connection.revocation = list.map(|list| RevocationCheck::new(list.clone(), connection.peer_certificates()));

@@ -1,5 +1,5 @@
-//! Requests that the leader's consistency check sends to other members. They occur only every few seconds, so each request uses a new
-//! connection.
+//! Requests that the leader's consistency check sends to other members. They occur only every few seconds, so each
+//! request uses a new connection.
 
 use std::sync::Arc;
 

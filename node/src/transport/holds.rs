@@ -1,5 +1,5 @@
-//! Sends to the other members the requests with which reads delay transaction votes. Members do not support this kind of connection
-//! before cluster version 0.4.
+//! Sends to the other members the requests with which reads delay transaction votes. Members do not support this kind
+//! of connection before cluster version 0.4.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,8 @@ impl HoldLinks {
         HoldLinks(MemberLinks::new(local))
     }
 
-    /// Asks a member to start, renew or stop delaying transaction votes for a read. Updates may be lost, but are never reordered.
+    /// Asks a member to start, renew or stop delaying transaction votes for a read. Updates may be lost, but are never
+    /// reordered.
     pub(crate) fn send(&self, to: MemberId, update: HoldUpdate) {
         self.0.to(to).send(update);
     }

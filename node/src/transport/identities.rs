@@ -1,11 +1,11 @@
 //! This member's durable record of the other members' data directories.
 //!
-//! [`quorate_member::check_identity`] decides whether a peer's data directory is accepted. A peer that runs on an outdated copy of its
-//! data directory must halt. If a member runs on two directories, both processes must halt permanently, because it is unknown which
-//! directory has the member's votes and acknowledgements.
+//! [`quorate_member::check_identity`] decides whether a peer's data directory is accepted. A peer that runs on an
+//! outdated copy of its data directory must halt. If a member runs on two directories, both processes must halt
+//! permanently, because it is unknown which directory has the member's votes and acknowledgements.
 //!
-//! A member sends the process starts that it has recorded to each peer that connects to it. A new member therefore knows the other
-//! members' earlier starts before it answers its first heartbeat, which is before it can be promoted.
+//! A member sends the process starts that it has recorded to each peer that connects to it. A new member therefore
+//! knows the other members' earlier starts before it answers its first heartbeat, which is before it can be promoted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -44,12 +44,14 @@ pub struct KnownStart {
     pub is_halted: bool,
 }
 
-/// The durable record of the peers' data directories. Its file has one line per member, with the member's ID, generation and nonce in
-/// hexadecimal. The line ends with `halted` if the member has two data directories. The last line is a checksum of the other lines.
+/// The durable record of the peers' data directories. Its file has one line per member, with the member's ID,
+/// generation and nonce in hexadecimal. The line ends with `halted` if the member has two data directories. The last
+/// line is a checksum of the other lines.
 #[derive(Debug)]
 pub(crate) struct Identities {
     file: PathBuf,
-    /// The current record of the peers. It is read for every incoming frame, so it must not be locked during a disk write.
+    /// The current record of the peers. It is read for every incoming frame, so it must not be locked during a disk
+    /// write.
     seen: ArcSwap<PeersSeen>,
     /// A lock that is held while a change of the record is written to disk.
     noting: Mutex<()>,
@@ -63,11 +65,12 @@ struct PeersSeen {
     boots: BTreeMap<MemberId, Boot>,
     /// The members that were seen with two data directories and must therefore halt.
     halted: BTreeSet<MemberId>,
-    /// For each member, the list of earlier process starts that it presented when its current start in `boots` was recorded.
+    /// For each member, the list of earlier process starts that it presented when its current start in `boots` was
+    /// recorded.
     lineages: BTreeMap<MemberId, Arc<Lineage>>,
-    /// The process starts of a member that other peers have reported. The member's next hello must be consistent with these starts.
-    /// They do not replace the member's entry in `boots`, because the reporting peer may have admitted a copy of the member's data
-    /// directory.
+    /// The process starts of a member that other peers have reported. The member's next hello must be consistent with
+    /// these starts. They do not replace the member's entry in `boots`, because the reporting peer may have admitted a
+    /// copy of the member's data directory.
     reported: BTreeSet<(MemberId, Boot)>,
 }
 
@@ -131,15 +134,16 @@ impl Identities {
         seen.boots.iter().map(known).collect()
     }
 
-    /// Whether a connection must now be closed. `generation` identifies the peer's process start at which the connection was admitted.
+    /// Whether a connection must now be closed. `generation` identifies the peer's process start at which the
+    /// connection was admitted.
     pub(crate) fn is_revoked(&self, member: MemberId, generation: u64) -> bool {
         let seen = self.seen.load();
         seen.halted.contains(&member) || seen.starts_of(member).any(|boot| boot.generation > generation)
     }
 
-    /// Returns the process start that is recorded for this peer, if an extra request is needed to verify it. The request is needed if
-    /// the list of earlier starts in the hello does not reach back to the recorded start. Returns `None` if the peer does not support
-    /// the request.
+    /// Returns the process start that is recorded for this peer, if an extra request is needed to verify it. The
+    /// request is needed if the list of earlier starts in the hello does not reach back to the recorded start. Returns
+    /// `None` if the peer does not support the request.
     pub(crate) fn start_to_verify(&self, hello: &Hello) -> Option<Boot> {
         let known = self.seen.load().boots.get(&hello.member).copied();
         known.filter(|known| hello.version >= ClusterVersion::V0_4 && is_beyond_lineage(*known, &hello.before))
@@ -171,11 +175,13 @@ impl Identities {
                 }
                 Err(duplicate @ IdentityError::Duplicate { .. }) => {
                     next.halted.insert(member);
-                    // Stop accepting messages from both copies of the data directory immediately, without waiting for the disk write.
+                    // Stop accepting messages from both copies of the data directory immediately, without waiting for
+                    // the disk write.
                     self.seen.store(Arc::new(next.clone()));
                     Err(Refused { why: duplicate.to_string(), halts: true })
                 }
-                // The current directory may return, for example if its volume was not mounted, so only the caller halts.
+                // The current directory may return, for example if its volume was not mounted, so only the caller
+                // halts.
                 Err(stale @ IdentityError::StaleCopy { .. }) => {
                     return Err(Refused { why: stale.to_string(), halts: true });
                 }
@@ -190,8 +196,8 @@ impl Identities {
         seen.boots.get(&hello.member) == Some(&presented) && !seen.halted.contains(&hello.member)
     }
 
-    /// Merges the process starts that a peer has recorded into this member's record. May block on the disk, but only if the record
-    /// changes.
+    /// Merges the process starts that a peer has recorded into this member's record. May block on the disk, but only if
+    /// the record changes.
     pub(crate) fn merge(&self, starts: &[KnownStart]) -> Result<(), String> {
         let merged = |seen: &PeersSeen| {
             let mut next = seen.clone();
@@ -208,8 +214,8 @@ impl Identities {
         self.replace(seen, next)
     }
 
-    /// Writes `next` to disk and makes it the current record. The caller must hold the lock `noting`. If the write fails, the previous
-    /// record `seen` stays in effect, so that the next attempt repeats the write.
+    /// Writes `next` to disk and makes it the current record. The caller must hold the lock `noting`. If the write
+    /// fails, the previous record `seen` stays in effect, so that the next attempt repeats the write.
     fn replace(&self, seen: Arc<PeersSeen>, next: PeersSeen) -> Result<(), String> {
         let is_stored = next.boots == seen.boots && next.halted == seen.halted;
         if !is_stored && let Err(error) = durable_file::write_durably(&self.file, print(&next).as_bytes()) {
@@ -221,8 +227,8 @@ impl Identities {
     }
 }
 
-/// A fuzzing entry point. It parses the text twice, first unchanged and then with a corrected checksum, and checks that the result
-/// survives a round trip.
+/// A fuzzing entry point. It parses the text twice, first unchanged and then with a corrected checksum, and checks that
+/// the result survives a round trip.
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) fn reread_identities(text: &str) {
     let _ = parse(text);

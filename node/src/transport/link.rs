@@ -29,8 +29,8 @@ use crate::tls::{ListenerGroup, Mode, Stream};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is closed if sent data stays unacknowledged for this long.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(4);
-/// The first and the longest pause between connection attempts. The pause doubles after each attempt. It is no longer after a
-/// refusal, because the next process at that address may be waiting for this member's objection.
+/// The first and the longest pause between connection attempts. The pause doubles after each attempt. It is no longer
+/// after a refusal, because the next process at that address may be waiting for this member's objection.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_micros(REDIAL_US));
 /// Queued frames are combined into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
@@ -72,7 +72,8 @@ pub(super) async fn connect(urls: &[String], peer_tls: &ListenerGroup, hello: &H
 #[derive(Clone, Copy)]
 struct Dialer<'a> {
     hello: &'a Hello,
-    /// The transport's shared state. It is set only for control and bulk connections, whose handshake can include [`IdentityMessage`]s.
+    /// The transport's shared state. It is set only for control and bulk connections, whose handshake can include
+    /// [`IdentityMessage`]s.
     local: Option<&'a Arc<Local>>,
 }
 
@@ -125,8 +126,9 @@ pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
     Ok(found.collect())
 }
 
-/// Tries each address of a URL in turn, with a separate timeout for each. A DNS name that covers all members also resolves to this
-/// member, which may accept the connection but not respond yet. Such an address must not prevent the other addresses from being tried.
+/// Tries each address of a URL in turn, with a separate timeout for each. A DNS name that covers all members also
+/// resolves to this member, which may accept the connection but not respond yet. Such an address must not prevent the
+/// other addresses from being tried.
 async fn connect_any(
     url: &str,
     addresses: Vec<SocketAddr>,
@@ -168,8 +170,8 @@ async fn dial(url: &str, address: SocketAddr, peer_tls: &ListenerGroup, caller: 
     }
 }
 
-/// Whether the error means that the peer does not support TLS. An invalid certificate does not count, and never causes a fallback to
-/// plain text.
+/// Whether the error means that the peer does not support TLS. An invalid certificate does not count, and never causes
+/// a fallback to plain text.
 fn is_no_tls(error: &anyhow::Error) -> bool {
     let Some(error) = error.downcast_ref::<NoTls>() else { return false };
     matches!(error.0.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
@@ -201,7 +203,8 @@ async fn introduced(
         match (read_frame(&mut stream).await?, caller.local) {
             (Frame::Welcome { refusal: None }, _) => return Ok(stream),
             (Frame::Welcome { refusal: Some(why) }, local) => {
-                // The process at this address may have replaced a member that lost its disk, so tell it whether that member has run.
+                // The process at this address may have replaced a member that lost its disk, so tell it whether that
+                // member has run.
                 let mut starts = local.map(|local| local.identities.known_starts()).unwrap_or_default();
                 starts.retain(|start| start.member == caller.hello.to);
                 if !starts.is_empty() {
@@ -252,7 +255,8 @@ pub(super) async fn keep(
             Ok(stream) => {
                 // Keep etcd's wording for this message, because third-party start scripts wait for it.
                 tracing::info!(%to, ?purpose, "established TCP streaming connection with remote peer");
-                // Discard any frames that the driver queued for the previous connection after that connection had ended.
+                // Discard any frames that the driver queued for the previous connection after that connection had
+                // ended.
                 discard(&line, &mut queued);
                 (pause, last_logged) = (BACKOFF.0, String::new());
                 let socket = Arc::new(SharedSocket::new(stream));
@@ -319,8 +323,8 @@ async fn carry(
                     next = if out.len() < WRITE_BYTES { queued.try_recv().ok() } else { None };
                 }
                 let written = write_all(&mut writer, &out).await;
-                // Decrement the counter only after the write, because the driver writes directly to the stream whenever the counter is
-                // zero.
+                // Decrement the counter only after the write, because the driver writes directly to the stream whenever
+                // the counter is zero.
                 line.queued_bytes.fetch_sub(bytes, Ordering::Release);
                 if let Err(error) = written {
                     return error.into();

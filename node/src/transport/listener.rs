@@ -102,8 +102,9 @@ async fn connection(
             .post(DriverInput::Called { call: call(&local.hello, &hello), caller_urls: hello.peer_urls.clone() });
     }
     if let Some(recorded) = local.identities.start_to_verify(&hello).filter(|_| is_link) {
-        // Ask the caller about the process start that is recorded here, and add the answer to the caller's list of earlier starts. The
-        // answer replaces the oldest start in the list, so that the recent starts are still checked.
+        // Ask the caller about the process start that is recorded here, and add the answer to the caller's list of
+        // earlier starts. The answer replaces the oldest start in the list, so that the recent starts are still
+        // checked.
         let reported = ask_for_start(&mut stream, recorded).await?;
         hello.before = Lineage::of(hello.before.boots().take(LINEAGE_MAX - 1).chain([reported]));
     }
@@ -183,8 +184,8 @@ async fn has_met_callee(stream: &mut Stream, hello: &Hello) -> bool {
     matches!(frame, Ok(Ok(Frame::Identity(IdentityMessage::KnownStarts(starts)))) if starts.iter().any(|start| start.member == hello.to))
 }
 
-/// Asks the caller for the nonce of its process start at the recorded generation. The caller is not refused if it has no record of that
-/// start.
+/// Asks the caller for the nonce of its process start at the recorded generation. The caller is not refused if it has
+/// no record of that start.
 async fn ask_for_start(stream: &mut Stream, recorded: Boot) -> Result<Boot> {
     write_frame(stream, &Frame::Identity(IdentityMessage::NonceRequest { generation: recorded.generation })).await?;
     let response =
@@ -200,8 +201,8 @@ async fn share_known_starts(stream: &mut Stream, local: &Local, to: MemberId) ->
     write_frame(stream, &Frame::Identity(IdentityMessage::KnownStarts(starts))).await
 }
 
-/// Checks a peer's identity. The peer must belong to the same cluster and incarnation, and must not run on an old or duplicate copy of
-/// a data directory.
+/// Checks a peer's identity. The peer must belong to the same cluster and incarnation, and must not run on an old or
+/// duplicate copy of a data directory.
 pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     let own = &local.hello;
     if matches!(hello.purpose, ConnectionPurpose::Members | ConnectionPurpose::Restore) {
@@ -220,8 +221,8 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(why.into());
     }
     if hello.incarnation < own.incarnation {
-        // Halt the connecting member. Otherwise, if several members from before the restore returned together, they could elect a
-        // leader and continue the abandoned log.
+        // Halt the connecting member. Otherwise, if several members from before the restore returned together, they
+        // could elect a leader and continue the abandoned log.
         let why = format!(
             "the cluster was recovered without this member (cluster incarnation {} replaced {})",
             own.incarnation, hello.incarnation
@@ -232,8 +233,8 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         return Err(format!("incarnation {} is not {}", hello.incarnation, own.incarnation).into());
     }
     if hello.purpose == ConnectionPurpose::Repair {
-        // Skip the check of the data directory. A repair connection only reads, and its caller cannot report its process generation
-        // because it cannot open its own log.
+        // Skip the check of the data directory. A repair connection only reads, and its caller cannot report its
+        // process generation because it cannot open its own log.
         return Ok(());
     }
     // This member may have connected to itself through another member's outdated address.
@@ -241,8 +242,8 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
         let why =
             format!("the peer uses this member's own id {}: two processes run with the same identity", hello.member);
         local.inbox.post(DriverInput::Halt { why: why.clone() });
-        // If this directory has no record of the member that belongs at this address, it is an early copy of the caller's. Halting the
-        // caller too would cost the cluster a second member.
+        // If this directory has no record of the member that belongs at this address, it is an early copy of the
+        // caller's. Halting the caller too would cost the cluster a second member.
         let (_, config) = locked(&local.members).clone();
         let is_early_copy = !config.contains(hello.to) && !config.removed.contains(&hello.to);
         return Err(Refused { why, halts: !is_early_copy });
@@ -258,8 +259,8 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     local.identities.admit(hello)
 }
 
-/// Responds with the membership only after a majority confirms it, because an outdated configuration could give a joining member an ID
-/// that has been removed.
+/// Responds with the membership only after a majority confirms it, because an outdated configuration could give a
+/// joining member an ID that has been removed.
 async fn members(stream: &mut Stream, local: &Local) -> Result<()> {
     let (sender, view) = oneshot::channel();
     local.inbox.send(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender })?;

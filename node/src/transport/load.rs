@@ -1,4 +1,5 @@
-//! Asks other members for their load summaries and their state. Members before release 0.4 do not support this kind of connection.
+//! Asks other members for their load summaries and their state. Members before release 0.4 do not support this kind of
+//! connection.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,10 @@
 //! Messages between members over TCP, plain or TLS.
 //!
-//! Each member opens two connections to every other member. The control connection carries small messages, so that votes and responses
-//! never queue behind entries. The bulk connection carries appends and forwarded proposals. Snapshots use their own connection. A
-//! message that cannot be sent is dropped. The Raft core is notified immediately of a dropped append. It is also notified when the bulk
-//! connection ends, because the appends in flight are then lost. The core retries all other messages by itself.
+//! Each member opens two connections to every other member. The control connection carries small messages, so that
+//! votes and responses never queue behind entries. The bulk connection carries appends and forwarded proposals.
+//! Snapshots use their own connection. A message that cannot be sent is dropped. The Raft core is notified immediately
+//! of a dropped append. It is also notified when the bulk connection ends, because the appends in flight are then lost.
+//! The core retries all other messages by itself.
 //!
 //! This module must not make consensus decisions, and must not block the driver.
 //!
@@ -82,8 +83,8 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const DIRECT_BYTES_MAX: usize = 16 << 10;
 /// Forwarded client writes are queued in batches of about this size.
 const PORTION_BYTES: usize = 1 << 20;
-/// Connections to a member that is no longer in any configuration stay open for this long after the last message, so that the member
-/// can learn of its removal.
+/// Connections to a member that is no longer in any configuration stay open for this long after the last message, so
+/// that the member can learn of its removal.
 const REMOVED_PEER_KEPT_US: u64 = 60_000_000;
 
 /// The state that all peer connections share.
@@ -112,7 +113,8 @@ pub(crate) struct LocalParts {
 pub(crate) struct PeerAddress {
     /// The peer URLs in the newest configuration that has this member.
     stored: Vec<String>,
-    /// The peer URLs in its latest hello. A member that has missed a change of the leader's address needs them to answer that leader.
+    /// The peer URLs in its latest hello. A member that has missed a change of the leader's address needs them to
+    /// answer that leader.
     announced: Vec<String>,
 }
 
@@ -154,8 +156,8 @@ impl Queued {
     fn size_bytes(&self) -> usize {
         match self {
             Queued::Frame(frame) => frame.size_bytes(),
-            // Count an empty remainder as one byte. The task must still flush the stream, and a nonzero count keeps the driver from
-            // writing during that flush.
+            // Count an empty remainder as one byte. The task must still flush the stream, and a nonzero count keeps the
+            // driver from writing during that flush.
             Queued::Rest(rest) => rest.len().max(1),
         }
     }
@@ -171,7 +173,8 @@ pub(crate) struct ConnectionLine {
     pub traffic: Arc<PeerTraffic>,
 }
 
-/// The driver's end of one connection's queue. The connection's task has the other end, and exits when this value is dropped.
+/// The driver's end of one connection's queue. The connection's task has the other end, and exits when this value is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct Queue {
     sender: mpsc::UnboundedSender<Queued>,
@@ -188,8 +191,8 @@ impl Queue {
         is_taken
     }
 
-    /// Returns whether the frames were written or queued. Only the driver adds frames to the queue, so nothing can be queued between
-    /// the check of `queued_bytes` and a direct write.
+    /// Returns whether the frames were written or queued. Only the driver adds frames to the queue, so nothing can be
+    /// queued between the check of `queued_bytes` and a direct write.
     fn is_taken(&self, frames: Vec<Frame>) -> bool {
         let bytes: usize = frames.iter().map(Frame::size_bytes).sum();
         let queued = self.line.queued_bytes.load(Ordering::Acquire);
@@ -205,8 +208,9 @@ impl Queue {
         }
     }
 
-    /// Writes small frames directly from the driver's thread, because waking the connection's task would cost more than the write. This
-    /// reduces the latency of linearizable reads, which wait for a round trip of small messages to the followers.
+    /// Writes small frames directly from the driver's thread, because waking the connection's task would cost more than
+    /// the write. This reduces the latency of linearizable reads, which wait for a round trip of small messages to the
+    /// followers.
     fn write(&self, stream: &SharedSocket, frames: &[Frame]) -> bool {
         let bytes = frames.iter().map(|frame| FRAME_HEADER_BYTES + frame.size_bytes());
         let mut out = BytesMut::with_capacity(bytes.sum());
@@ -249,8 +253,8 @@ impl Peers {
         Peers { local, runtime, peers: BTreeMap::new() }
     }
 
-    /// Records the members' addresses and connects to each member. Connecting early means that an election does not wait for new
-    /// connections, and that all members learn each other's identities.
+    /// Records the members' addresses and connects to each member. Connecting early means that an election does not
+    /// wait for new connections, and that all members learn each other's identities.
     pub(crate) fn set_members(&mut self, config: &Membership) {
         for (id, info) in &config.members {
             self.local.learn_urls(*id, &info.peer_urls);
@@ -288,8 +292,8 @@ impl Peers {
         }
     }
 
-    /// Sends the queued messages in as few writes as possible. Returns the inputs that notify the local `Member` of any dropped
-    /// messages.
+    /// Sends the queued messages in as few writes as possible. Returns the inputs that notify the local `Member` of any
+    /// dropped messages.
     pub(crate) fn flush(&mut self) -> Vec<MemberInput> {
         let mut unsent = Vec::new();
         for (to, peer) in &mut self.peers {
@@ -322,8 +326,8 @@ impl Peers {
         self.local.versions.all()
     }
 
-    /// Sends a message to a peer. Forwarded client writes are batched until the next [`Peers::flush`]; all other messages are sent at
-    /// once.
+    /// Sends a message to a peer. Forwarded client writes are batched until the next [`Peers::flush`]; all other
+    /// messages are sent at once.
     pub(crate) fn post(&mut self, to: MemberId, message: PeerMessage) {
         let version = self.local.versions.of(to);
         let peer = self.peer(to);
@@ -339,9 +343,9 @@ impl Peers {
         }
     }
 
-    /// Streams the newest checkpoint to a peer in a separate task, and cancels any earlier transfer to that peer. A receiver drops its
-    /// previous connection when it accepts a new connection, so two concurrent transfers would keep interrupting each other and never
-    /// finish.
+    /// Streams the newest checkpoint to a peer in a separate task, and cancels any earlier transfer to that peer. A
+    /// receiver drops its previous connection when it accepts a new connection, so two concurrent transfers would keep
+    /// interrupting each other and never finish.
     pub(crate) fn send_snapshot(&mut self, to: MemberId, term: Term) {
         let local = self.local.clone();
         let sending = self.runtime.spawn(async move {
@@ -355,16 +359,17 @@ impl Peers {
         before.iter().for_each(AbortHandle::abort);
     }
 
-    /// Cancels all snapshot transfers. Only the leader sends snapshots, because a former leader's transfers would interrupt its
-    /// successor's transfers.
+    /// Cancels all snapshot transfers. Only the leader sends snapshots, because a former leader's transfers would
+    /// interrupt its successor's transfers.
     pub(crate) fn stop_snapshots(&mut self) {
         self.peers.values_mut().filter_map(|peer| peer.snapshot.take()).for_each(|sending| sending.abort());
     }
 }
 
 impl Peer {
-    /// Queues forwarded writes, and returns refusals for the writes that do not fit. The writes that accumulate during an election may
-    /// exceed the queue's capacity. They are therefore queued in batches, so that the earliest writes are still sent.
+    /// Queues forwarded writes, and returns refusals for the writes that do not fit. The writes that accumulate during
+    /// an election may exceed the queue's capacity. They are therefore queued in batches, so that the earliest writes
+    /// are still sent.
     fn push_forwards(&mut self, to: MemberId) -> Vec<MemberInput> {
         let mut refusals = Vec::new();
         let mut forwards = std::mem::take(&mut self.forwards).into_iter().map(Frame::Peer).peekable();
@@ -383,7 +388,8 @@ impl Peer {
     }
 }
 
-/// Builds the refusal for a forwarded write that never left this process. The write is in no log, so it can be sent to another leader.
+/// Builds the refusal for a forwarded write that never left this process. The write is in no log, so it can be sent to
+/// another leader.
 fn refused(leader: MemberId, forward: &Frame) -> Option<MemberInput> {
     let Frame::Peer(PeerMessage::Forward { number, term, .. }) = forward else { return None };
     let refusal = ForwardRefusal::NotLeading;
@@ -398,8 +404,8 @@ fn dial(local: &Arc<Local>, runtime: &tokio::runtime::Handle, to: MemberId, purp
     Queue { sender, line }
 }
 
-/// The token hash of a member that has no cluster token, such as a member that joins with the flags from `etcdctl member add`. No token
-/// has this hash.
+/// The token hash of a member that has no cluster token, such as a member that joins with the flags from
+/// `etcdctl member add`. No token has this hash.
 pub(crate) const NO_TOKEN: u64 = 0;
 
 /// The log index that is reported for a snapshot transfer that could not be started.
@@ -447,8 +453,8 @@ mod tests {
 
     const TO: MemberId = MemberId(2);
 
-    /// Creates a member whose peer never confirms a snapshot. Also returns a channel that reports when each connection of the given
-    /// purpose to that peer starts and ends.
+    /// Creates a member whose peer never confirms a snapshot. Also returns a channel that reports when each connection
+    /// of the given purpose to that peer starts and ends.
     async fn beside_slow_peer(
         member: &CheckpointedMember,
         purpose: ConnectionPurpose,

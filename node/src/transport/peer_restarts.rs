@@ -1,5 +1,5 @@
-//! Notifies the tasks that connect to a peer when that peer has restarted. They then reconnect at once, instead of waiting for the old
-//! address to respond or for their backoff to end.
+//! Notifies the tasks that connect to a peer when that peer has restarted. They then reconnect at once, instead of
+//! waiting for the old address to respond or for their backoff to end.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,5 +1,5 @@
-//! Requests to another member, on a separate connection for each protocol. They bypass the driver, so they cannot delay an
-//! election.
+//! Requests to another member, on a separate connection for each protocol. They bypass the driver, so they cannot delay
+//! an election.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,8 +22,8 @@ pub(crate) trait Inquiry: Send + 'static {
     type Question: Send + 'static;
     type Answer: Send + 'static;
     const PURPOSE: ConnectionPurpose;
-    /// Whether the responding member must prove the identity of its data directory. This is necessary if its responses depend on the
-    /// contents of its disk.
+    /// Whether the responding member must prove the identity of its data directory. This is necessary if its responses
+    /// depend on the contents of its disk.
     const NEEDS_IDENTITY: bool;
     /// The maximum number of requests in flight on one connection. Further requests wait in the socket.
     const AT_ONCE: usize;
@@ -92,7 +92,8 @@ impl<I: Inquiry> QuestionLink<I> {
     }
 }
 
-/// One connection to each member. A connection is opened on first use, and is reopened on the next use after it has closed.
+/// One connection to each member. A connection is opened on first use, and is reopened on the next use after it has
+/// closed.
 #[derive(Debug)]
 pub(crate) struct MemberLinks<I: Inquiry> {
     local: Arc<Local>,

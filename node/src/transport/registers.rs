@@ -52,8 +52,8 @@ impl RegisterLinks {
     }
 }
 
-/// Serves register requests until the peer closes the connection. If this member has lost its registers, it closes the connection
-/// instead of responding.
+/// Serves register requests until the peer closes the connection. If this member has lost its registers, it closes the
+/// connection instead of responding.
 pub(super) async fn answer(mut stream: Stream, local: &Local, from: MemberId) -> Result<()> {
     let handler = local.handlers.registers.get()?;
     questions::introduce(local, ConnectionPurpose::Registers, from, &mut stream).await?;

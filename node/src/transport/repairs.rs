@@ -1,4 +1,5 @@
-//! Fetches log entries from a peer to repair a corrupt log. The request is read-only, so any member of the cluster may send it.
+//! Fetches log entries from a peer to repair a corrupt log. The request is read-only, so any member of the cluster may
+//! send it.
 
 use anyhow::{Context, Result, bail};
 use quorate_log::MissingEntries;

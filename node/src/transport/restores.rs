@@ -1,4 +1,5 @@
-//! The requests with which members [agree on a restore](quorate_member::restore_agreement). Each request uses a new connection.
+//! The requests with which members [agree on a restore](quorate_member::restore_agreement). Each request uses a new
+//! connection.
 
 use std::time::Duration;
 
@@ -55,7 +56,8 @@ pub(super) async fn answer<F: Future<Output = RestoreReply>>(
     write_frame(stream, &Frame::RestoreAnswer(handler(call).await)).await
 }
 
-/// Serves the peer port of a member that has no log yet, until the future is dropped. Connections for other purposes are closed.
+/// Serves the peer port of a member that has no log yet, until the future is dropped. Connections for other purposes
+/// are closed.
 pub(crate) async fn serve_restores(
     sockets: &[TcpListener],
     peer_tls: &ListenerGroup,

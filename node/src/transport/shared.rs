@@ -9,7 +9,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::tls::Stream;
 
-/// A stream that two threads write to. The lock protects the TLS state, and is held for only one non-blocking operation at a time.
+/// A stream that two threads write to. The lock protects the TLS state, and is held for only one non-blocking operation
+/// at a time.
 #[derive(Debug)]
 pub(crate) struct SharedSocket(Mutex<Stream>);
 
@@ -22,9 +23,9 @@ impl SharedSocket {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes without waiting. Returns the number of bytes that the stream accepted, and whether all of `bytes` were written and
-    /// flushed. If they were not, the connection's task must write the remainder and flush. The task then also detects a broken
-    /// connection.
+    /// Writes without waiting. Returns the number of bytes that the stream accepted, and whether all of `bytes` were
+    /// written and flushed. If they were not, the connection's task must write the remainder and flush. The task then
+    /// also detects a broken connection.
     ///
     /// The connection's task must not be writing at the same time, because this call can replace the task's waker.
     pub(super) fn write_now(&self, bytes: &[u8]) -> (usize, bool) {

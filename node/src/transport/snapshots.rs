@@ -1,8 +1,9 @@
 //! Transfers snapshots between members, each over its own connection.
 //!
-//! The sender announces the log position and the checkpoint files, and the receiver replies with the number of chunks that it already
-//! has. Chunks follow, numbered across all files. The receiver verifies each chunk and requests damaged chunks again. If the connection
-//! breaks, the sender reconnects and resumes. File I/O runs on blocking threads, so it never delays heartbeats.
+//! The sender announces the log position and the checkpoint files, and the receiver replies with the number of chunks
+//! that it already has. Chunks follow, numbered across all files. The receiver verifies each chunk and requests damaged
+//! chunks again. If the connection breaks, the sender reconnects and resumes. File I/O runs on blocking threads, so it
+//! never delays heartbeats.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -50,8 +51,8 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
     let hello = Hello { purpose: ConnectionPurpose::Snapshot, to, ..local.hello.clone() };
     let (mut held, mut fruitless) = (0, 0);
     loop {
-        // Use the newest checkpoint for each attempt. Its first files are often the same as in the previous checkpoint, so the transfer
-        // can still resume.
+        // Use the newest checkpoint for each attempt. Its first files are often the same as in the previous checkpoint,
+        // so the transfer can still resume.
         let Some(chain) = local.snapshots.newest() else {
             return (NO_SNAPSHOT, Err(anyhow::anyhow!("there is no checkpoint to send yet")));
         };
@@ -74,8 +75,8 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
     }
 }
 
-/// Sends the snapshot over one connection. Sets `held` to the number of chunks that the peer reports having, because some of the sent
-/// chunks may have been lost.
+/// Sends the snapshot over one connection. Sets `held` to the number of chunks that the peer reports having, because
+/// some of the sent chunks may have been lost.
 async fn attempt(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     term: Term,
@@ -116,8 +117,8 @@ async fn attempt(
     }
 }
 
-/// Reads the chunks of a checkpoint, numbered across all of its files. The reader keeps the files open, so it can continue even if the
-/// checkpoint is deleted.
+/// Reads the chunks of a checkpoint, numbered across all of its files. The reader keeps the files open, so it can
+/// continue even if the checkpoint is deleted.
 #[derive(Debug)]
 struct ChainReader {
     runs: Vec<(RunFile, PathBuf, RunReader)>,
@@ -233,7 +234,8 @@ pub(super) async fn receive(
     let chunks = incoming.have();
     let loaded = keeping_alive(stream, chunks, KEEP_ALIVE_INTERVAL, load(incoming)).await;
     let staged = loaded.inspect_err(|error| {
-        // If this member cannot decode the snapshot or lacks the memory to load it, the member stops and keeps its data.
+        // If this member cannot decode the snapshot or lacks the memory to load it, the member stops and keeps its
+        // data.
         if is_undecodable(error) {
             let what = format!("the snapshot from member {from} ({})", error.root_cause());
             inbox.post(DriverInput::TooOld { why: why_undecodable(&what) });
@@ -245,8 +247,8 @@ pub(super) async fn receive(
     write_frame(stream, &Frame::SnapshotTaken).await
 }
 
-/// Loads a complete snapshot at a low CPU priority. It uses a new thread, because a thread from the pool could not raise its priority
-/// again afterwards.
+/// Loads a complete snapshot at a low CPU priority. It uses a new thread, because a thread from the pool could not
+/// raise its priority again afterwards.
 async fn load(incoming: IncomingSnapshot) -> Result<Staged> {
     let (sender, loaded) = oneshot::channel();
     std::thread::Builder::new().name("snapshot-load".to_owned()).spawn(move || {
@@ -257,9 +259,9 @@ async fn load(incoming: IncomingSnapshot) -> Result<Staged> {
     loaded.await.context("the thread that loads the snapshot failed")?
 }
 
-/// Runs `work`, which may take longer than the sender's timeout. To keep the connection alive, this function repeatedly requests the
-/// chunk after the final chunk. A sender of any release answers that request with another end marker. `work` runs to completion even if
-/// the connection breaks.
+/// Runs `work`, which may take longer than the sender's timeout. To keep the connection alive, this function repeatedly
+/// requests the chunk after the final chunk. A sender of any release answers that request with another end marker.
+/// `work` runs to completion even if the connection breaks.
 async fn keeping_alive<T>(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     chunks: u64,
@@ -291,7 +293,8 @@ mod tests {
 
     const PIPE_BYTES: usize = 64;
 
-    /// Relays at most `limit` bytes from sender to receiver, then disconnects both. Returns the number of bytes relayed.
+    /// Relays at most `limit` bytes from sender to receiver, then disconnects both. Returns the number of bytes
+    /// relayed.
     async fn carry(sender: DuplexStream, receiver: DuplexStream, limit: u64) -> u64 {
         let (mut from_sender, mut to_sender) = tokio::io::split(sender);
         let (mut from_receiver, mut to_receiver) = tokio::io::split(receiver);

@@ -29,7 +29,8 @@ impl CheckpointedMember {
     }
 }
 
-/// A member with one full and two incremental checkpoints, each of which contains `keys` keys. If `keys` is 0, it has no checkpoint.
+/// A member with one full and two incremental checkpoints, each of which contains `keys` keys. If `keys` is 0, it has
+/// no checkpoint.
 pub(crate) fn small_member(keys: usize) -> CheckpointedMember {
     let dir = tempfile::tempdir().expect("a directory");
     let snapshots = Snapshots::open_with_chunk_bytes(dir.path().join("snap"), CHUNK_BYTES).expect("opens").snapshots;

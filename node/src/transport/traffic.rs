@@ -86,7 +86,8 @@ impl PeerTraffic {
     pub(super) fn note_sent(&self, msg: &Msg) {
         if let Msg::Heartbeat { term, round, .. } = *msg {
             let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-            // Measure the round trip of only one heartbeat at a time, although more heartbeats may be sent before its reply arrives.
+            // Measure the round trip of only one heartbeat at a time, although more heartbeats may be sent before its
+            // reply arrives.
             if awaited.is_none_or(|before| before.term != term) {
                 *awaited = Some(AwaitedHeartbeat { term, round, sent: clock::now() });
             }
@@ -100,7 +101,8 @@ impl PeerTraffic {
                 return;
             };
             *awaited = None;
-            // Record no time if the reply is for a later heartbeat round. In that case, the timed heartbeat or its reply was lost.
+            // Record no time if the reply is for a later heartbeat round. In that case, the timed heartbeat or its
+            // reply was lost.
             if heartbeat.round == round {
                 self.round_trips.record(clock::now().since(heartbeat.sent));
             }

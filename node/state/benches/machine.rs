@@ -1,5 +1,5 @@
-//! Benchmarks operations on a store with a million keys. `cargo bench -p quorate-state` prints microseconds per operation. It
-//! measures CPU time where available, so that other load on the machine has little effect.
+//! Benchmarks operations on a store with a million keys. `cargo bench -p quorate-state` prints microseconds per
+//! operation. It measures CPU time where available, so that other load on the machine has little effect.
 #![allow(clippy::unwrap_used, reason = "a benchmark may fail by panicking")]
 
 use std::sync::LazyLock;

@@ -1,9 +1,9 @@
 //! The replicated state machine: a multi-version key-value store with etcd's revisions, transactions and compaction.
 //!
-//! [`Machine`] consumes committed log entries in order and is a pure function of them: it uses no clock, randomness, I/O or hash
-//! iteration order. Equal prefixes of the log yield equal states, responses and hashes on every member. A [`View`] is an immutable copy
-//! of the whole state, taken in O(1). Readers, watchers and snapshots use views while the machine keeps applying entries, and obtain
-//! them from a [`StateReader`].
+//! [`Machine`] consumes committed log entries in order and is a pure function of them: it uses no clock, randomness,
+//! I/O or hash iteration order. Equal prefixes of the log yield equal states, responses and hashes on every member. A
+//! [`View`] is an immutable copy of the whole state, taken in O(1). Readers, watchers and snapshots use views while the
+//! machine keeps applying entries, and obtain them from a [`StateReader`].
 //!
 //! # Layers
 //!
@@ -23,59 +23,63 @@
 //! # Revisions
 //!
 //! The store counts its changes. An empty store is at revision 1; each command that changes something makes the next
-//! *main revision*, and one that changes nothing makes none. A key has a chain of *versions*. Each notes the revision that
-//! created the key, the one that made this version, and how many versions there have been since the creation. A delete
-//! appends a *tombstone*, so that readers of older revisions still find what was there. A read may name a revision and
-//! then sees the store as it was; a watch starts at a revision and gets every change from there on.
+//! *main revision*, and one that changes nothing makes none. A key has a chain of *versions*. Each notes the revision
+//! that created the key, the one that made this version, and how many versions there have been since the creation. A
+//! delete appends a *tombstone*, so that readers of older revisions still find what was there. A read may name a
+//! revision and then sees the store as it was; a watch starts at a revision and gets every change from there on.
 //!
 //! # Transactions
 //!
-//! A transaction compares keys, then executes one of two lists of operations. All of its changes belong to one main revision and are
-//! numbered within it by *sub-revisions* from 0. Validation rejects a transaction that changes a key twice, so a key and a main
-//! revision identify one version. Compares, including those of nested transactions, see the state before the transaction; a read inside
-//! it sees the changes made before the read. A transaction is atomic: a rejected command changes nothing and produces no event.
-//! Long reads are returned as [`Response::Deferred`], so that only the member that answers the client evaluates them.
+//! A transaction compares keys, then executes one of two lists of operations. All of its changes belong to one main
+//! revision and are numbered within it by *sub-revisions* from 0. Validation rejects a transaction that changes a key
+//! twice, so a key and a main revision identify one version. Compares, including those of nested transactions, see the
+//! state before the transaction; a read inside it sees the changes made before the read. A transaction is atomic: a
+//! rejected command changes nothing and produces no event. Long reads are returned as [`Response::Deferred`], so that
+//! only the member that answers the client evaluates them.
 //!
 //! # Compaction
 //!
-//! Compaction at revision `C` discards the history below `C`. From then on, reads and watches that start below `C` are refused. Each
-//! key keeps its newest version at or below `C`, and all later versions. A tombstone at exactly `C` is also kept, so that a watch may
-//! start at `C`. The version that this tombstone deleted is discarded. Readers see the effect at once, but memory is freed in bounded
-//! steps while the following entries are applied ([`machine::COMPACTION_STEP`]). These steps are part of the deterministic state, so
-//! all members free the same versions at the same entry.
+//! Compaction at revision `C` discards the history below `C`. From then on, reads and watches that start below `C` are
+//! refused. Each key keeps its newest version at or below `C`, and all later versions. A tombstone at exactly `C` is
+//! also kept, so that a watch may start at `C`. The version that this tombstone deleted is discarded. Readers see the
+//! effect at once, but memory is freed in bounded steps while the following entries are applied
+//! ([`machine::COMPACTION_STEP`]). These steps are part of the deterministic state, so all members free the same
+//! versions at the same entry.
 //!
 //! # Checkpoints
 //!
-//! [`View::snapshot_chunks`] writes the whole state as a *run* of checksummed chunks, and [`View::change_chunks`] writes only the
-//! changes since an earlier run. A checkpoint is one full run and the incremental runs that follow it. [`Restorer`] merges them and
-//! verifies the result against the hash in the newest run. A member writes checkpoints to disk so that its log can be compacted, and a
-//! leader sends them to members that need compacted entries. [`snapshot`] describes the format.
+//! [`View::snapshot_chunks`] writes the whole state as a *run* of checksummed chunks, and [`View::change_chunks`]
+//! writes only the changes since an earlier run. A checkpoint is one full run and the incremental runs that follow it.
+//! [`Restorer`] merges them and verifies the result against the hash in the newest run. A member writes checkpoints to
+//! disk so that its log can be compacted, and a leader sends them to members that need compacted entries. [`snapshot`]
+//! describes the format.
 //!
 //! # Versions of the program
 //!
-//! A command that an earlier release cannot apply is refused until all members have agreed on a version that supports it; see
-//! [`cluster_version`].
+//! A command that an earlier release cannot apply is refused until all members have agreed on a version that supports
+//! it; see [`cluster_version`].
 //!
 //! # Leases
 //!
-//! A key that is put with a lease is deleted when the lease ends. The machine stores the leases and their keys, but has no clock: the
-//! leader decides when a lease has expired; see [`lease`].
+//! A key that is put with a lease is deleted when the lease ends. The machine stores the leases and their keys, but has
+//! no clock: the leader decides when a lease has expired; see [`lease`].
 //!
 //! # Guarded writes
 //!
-//! A write may have a [`guard`]. The guard can name a lock that the caller must still hold, and a request ID under which the write is
-//! executed at most once.
+//! A write may have a [`guard`]. The guard can name a lock that the caller must still hold, and a request ID under
+//! which the write is executed at most once.
 //!
 //! # The catalog
 //!
-//! The [`catalog`] stores the cluster's internal data, separately from user keys and without creating revisions. Its [`setting`]s take
-//! effect on all members at the same entry. The [`register_epoch`] lists the members that store the registers. The registers themselves
-//! are not part of the state machine.
+//! The [`catalog`] stores the cluster's internal data, separately from user keys and without creating revisions. Its
+//! [`setting`]s take effect on all members at the same entry. The [`register_epoch`] lists the members that store the
+//! registers. The registers themselves are not part of the state machine.
 //!
 //! # Transactions across clusters
 //!
-//! A [`transaction`] may change keys in several clusters. When this cluster prepares its part, it stores the operations in the catalog
-//! and locks their keys. Other writes to the locked keys are refused. When the transaction commits, the operations create one revision.
+//! A [`transaction`] may change keys in several clusters. When this cluster prepares its part, it stores the operations
+//! in the catalog and locks their keys. Other writes to the locked keys are refused. When the transaction commits, the
+//! operations create one revision.
 //!
 //! # Pending writes
 //!
@@ -83,11 +87,11 @@
 //!
 //! # Replica clusters
 //!
-//! A cluster can follow another Quorate cluster or an etcd cluster as a read-only [`replica`]. It can later take over as the primary
-//! and keep the same revisions.
+//! A cluster can follow another Quorate cluster or an etcd cluster as a read-only [`replica`]. It can later take over
+//! as the primary and keep the same revisions.
 //!
-//! Lease timers, password checks, the storage quota and watch delivery are in other crates. This crate must not depend on Raft messages, protobuf,
-//! files or sockets.
+//! Lease timers, password checks, the storage quota and watch delivery are in other crates. This crate must not depend
+//! on Raft messages, protobuf, files or sockets.
 
 mod live;
 pub mod machine;

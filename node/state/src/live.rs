@@ -1,11 +1,12 @@
 //! The current state, shared by one writer thread and many readers.
 //!
-//! While a view exists, it shares its data with the state machine, so the state machine must copy any data before modifying it. Views
-//! are therefore created only on demand. While no view exists, entries modify the state machine in place, which is much cheaper.
+//! While a view exists, it shares its data with the state machine, so the state machine must copy any data before
+//! modifying it. Views are therefore created only on demand. While no view exists, entries modify the state machine in
+//! place, which is much cheaper.
 //!
-//! The writer applies entries in batches, called turns, and holds a lock while it does so. If a reader arrives during a turn, the
-//! writer releases the lock and finishes the turn on a clone of the state. The reader waits for at most one entry that is fast to
-//! apply.
+//! The writer applies entries in batches, called turns, and holds a lock while it does so. If a reader arrives during a
+//! turn, the writer releases the lock and finishes the turn on a clone of the state. The reader waits for at most one
+//! entry that is fast to apply.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -19,7 +20,8 @@ struct SharedState {
     live: Mutex<Live>,
     /// Number of readers waiting for the lock.
     waiting: AtomicUsize,
-    /// The latest state without its keys. This field is updated before `live` is unlocked, so it is never older than any view.
+    /// The latest state without its keys. This field is updated before `live` is unlocked, so it is never older than
+    /// any view.
     overview: RwLock<Arc<Overview>>,
 }
 
@@ -63,8 +65,8 @@ impl StateReader {
         view.get_or_insert_with(|| Arc::new(machine.view())).clone()
     }
 
-    /// Returns the current state without the keys. It is at least as recent as any earlier view, and the call does not wait for the
-    /// writer's current batch.
+    /// Returns the current state without the keys. It is at least as recent as any earlier view, and the call does not
+    /// wait for the writer's current batch.
     pub fn overview(&self) -> Arc<Overview> {
         self.0.overview.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -141,8 +143,8 @@ impl StateTurn<'_> {
         self.aside.as_mut().expect(THERE).apply(index, term, command)
     }
 
-    /// Releases the lock before slow work, and continues on a clone of the state. Until this batch is published, readers see the state
-    /// as it was when the lock was released.
+    /// Releases the lock before slow work, and continues on a clone of the state. Until this batch is published,
+    /// readers see the state as it was when the lock was released.
     pub fn step_aside(&mut self) {
         if let Some(live) = self.live.take() {
             self.shared.publish_overview(&live);
@@ -192,7 +194,8 @@ mod tests {
         Command::DeleteRange(DeleteRange { range: KeyRange::prefix(Bytes::new()), prev_kv: false })
     }
 
-    /// Takes views between batches of various lengths. Each view must contain the published state and must never change.
+    /// Takes views between batches of various lengths. Each view must contain the published state and must never
+    /// change.
     #[test]
     fn views_are_immutable_and_contain_the_published_state() {
         let commands = [put("a", "1"), put("b", "22"), delete_all(), put("a", "333"), Command::Compact { revision: 3 }];

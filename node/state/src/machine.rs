@@ -62,12 +62,14 @@ impl<S: Store> Machine<S> {
         Machine { state }
     }
 
-    /// Applies the entry at `index` and `term`. `command` is `None` for a leader's no-op entry or a configuration change.
+    /// Applies the entry at `index` and `term`. `command` is `None` for a leader's no-op entry or a configuration
+    /// change.
     ///
     /// Each call also frees up to [`COMPACTION_STEP`] changes that are older than the compact revision.
     ///
     /// # Panics
-    /// Panics if `index` is not the next index or `term` decreases, which means that entries were lost, duplicated or reordered.
+    /// Panics if `index` is not the next index or `term` decreases, which means that entries were lost, duplicated or
+    /// reordered.
     pub fn apply(&mut self, index: u64, term: u64, command: Option<&Command>) -> Applied {
         let state = &mut self.state;
         assert_eq!(index, state.applied_index + 1, "entries are applied in order, without a gap");
@@ -144,8 +146,8 @@ impl<S: Store> Machine<S> {
         self.state.whole_hash()
     }
 
-    /// Returns the hash of the part of the state that replica clusters copy, in O(1). At the same log position, a replica has the same
-    /// hash as its source.
+    /// Returns the hash of the part of the state that replica clusters copy, in O(1). At the same log position, a
+    /// replica has the same hash as its source.
     pub fn data_hash(&self) -> u64 {
         self.state.data_hash()
     }
@@ -198,8 +200,8 @@ impl Machine {
         restorer.finish()
     }
 
-    /// Builds a state with the contents of an etcd snapshot. The [`View::snapshot_chunks`] of this state serve as the initial data for
-    /// a replica of that etcd cluster.
+    /// Builds a state with the contents of an etcd snapshot. The [`View::snapshot_chunks`] of this state serve as the
+    /// initial data for a replica of that etcd cluster.
     ///
     /// # Errors
     /// Fails if a version or the compact revision contradicts the snapshot's revision.
@@ -215,7 +217,8 @@ impl Machine {
         Machine::restored_at(ClusterVersion::SUPPORTED, image, plan, term)
     }
 
-    /// Like [`Machine::restored`], but uses the given cluster version. That version must support everything in the image.
+    /// Like [`Machine::restored`], but uses the given cluster version. That version must support everything in the
+    /// image.
     ///
     /// # Errors
     /// Fails if the image is invalid.

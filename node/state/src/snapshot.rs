@@ -1,21 +1,22 @@
 //! Serializes the state as sequences of checksummed chunks, called runs, and restores the state from them.
 //!
-//! A *run* is either full or incremental. A full run holds the whole state at one index. An incremental run identifies the previous run
-//! and holds the changes since the end of that run. A full run and the incremental runs after it together give the state at the index
-//! of the last run. The cost of a checkpoint is therefore proportional to the changes since the previous checkpoint, and older runs are
-//! never rewritten.
+//! A *run* is either full or incremental. A full run holds the whole state at one index. An incremental run identifies
+//! the previous run and holds the changes since the end of that run. A full run and the incremental runs after it
+//! together give the state at the index of the last run. The cost of a checkpoint is therefore proportional to the
+//! changes since the previous checkpoint, and older runs are never rewritten.
 //!
-//! A run is a sequence of chunks, each with a header of [`CHUNK_HEADER_BYTES`] and a body. The header holds a magic number, the
-//! format version, a last-chunk flag, a sequence number, the body length, the CRC32C of the previous chunk (0 for the first) and
-//! the CRC32C of the header and body. This detects corrupt, missing, duplicated, reordered and unrelated chunks, and the last
-//! checksum identifies the whole run.
+//! A run is a sequence of chunks, each with a header of [`CHUNK_HEADER_BYTES`] and a body. The header holds a magic
+//! number, the format version, a last-chunk flag, a sequence number, the body length, the CRC32C of the previous chunk
+//! (0 for the first) and the CRC32C of the header and body. This detects corrupt, missing, duplicated, reordered and
+//! unrelated chunks, and the last checksum identifies the whole run.
 //!
-//! Records do not span chunks, so chunks can be decoded in parallel. The first body starts with the run header, which includes
-//! `meta`. The records are the key versions in (key, revision) order, then all leases, then the whole catalog. The last body ends
-//! with the record count. The restored state must match the hash in the newest run header.
+//! Records do not span chunks, so chunks can be decoded in parallel. The first body starts with the run header, which
+//! includes `meta`. The records are the key versions in (key, revision) order, then all leases, then the whole catalog.
+//! The last body ends with the record count. The restored state must match the hash in the newest run header.
 //!
-//! Merging runs drops the same versions that compaction has removed. A version is dropped if the change that replaced it has been
-//! compacted. A tombstone is dropped if its own change has been compacted. The run header records how far compaction had progressed.
+//! Merging runs drops the same versions that compaction has removed. A version is dropped if the change that replaced
+//! it has been compacted. A tombstone is dropped if its own change has been compacted. The run header records how far
+//! compaction had progressed.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -36,11 +37,11 @@ use crate::storage::state::{ALARMS_MAX, State};
 use crate::storage::store::{Loader, Store, TreeStore};
 use crate::view::View;
 
-/// The target chunk size. A chunk ends with the first record that reaches this size. The size is large enough to stream at disk speed
-/// and small enough to resend a chunk.
+/// The target chunk size. A chunk ends with the first record that reaches this size. The size is large enough to stream
+/// at disk speed and small enough to resend a chunk.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// The maximum chunk size, including the header. It exceeds the target size because the last record of a chunk may be as large as a log
-/// entry (16 MiB).
+/// The maximum chunk size, including the header. It exceeds the target size because the last record of a chunk may be
+/// as large as a log entry (16 MiB).
 pub const CHUNK_BYTES_MAX: usize = 20 << 20;
 /// Field sizes: magic 4, version 1, last flag 1, sequence 4, body length 4, previous CRC 4, CRC 4.
 pub const CHUNK_HEADER_BYTES: usize = 22;
@@ -50,7 +51,8 @@ const MAGIC: u32 = 0x5153_4E50;
 pub const FORMAT_VERSION: u8 = 3;
 const RECORD: u8 = 1;
 const END: u8 = 2;
-/// Lease records follow the versions. They exist only if the cluster version supports leases, so older programs never see them.
+/// Lease records follow the versions. They exist only if the cluster version supports leases, so older programs never
+/// see them.
 const LEASE: u8 = 3;
 /// Catalog records follow the lease records. Like those, they exist only if the cluster version supports them.
 const CATALOG_ENTRY: u8 = 4;
@@ -59,8 +61,8 @@ const RECORD_OVERHEAD_BYTES: u64 = 57;
 const LEASE_RECORD_BYTES: u64 = 25;
 /// Covers the headers of a run and the blocks of its file and directory.
 const RUN_OVERHEAD_BYTES: u64 = 32 << 10;
-/// A position after every change. It is stored as `first_unpruned` if compaction has already removed the versions that all retained
-/// changes replaced.
+/// A position after every change. It is stored as `first_unpruned` if compaction has already removed the versions that
+/// all retained changes replaced.
 const AFTER_ALL: ChangePosition = (i64::MAX, u32::MAX);
 
 /// An invalid snapshot.
@@ -140,8 +142,8 @@ fn crc_of(chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&chunk[..CHUNK_HEADER_BYTES - 4]), &chunk[CHUNK_HEADER_BYTES..])
 }
 
-/// If `bytes` start with an intact chunk of another format version, returns that version. Such data must not be treated as
-/// corrupt.
+/// If `bytes` start with an intact chunk of another format version, returns that version. Such data must not be treated
+/// as corrupt.
 pub fn other_format(bytes: &[u8]) -> Option<u8> {
     let version = *bytes.get(VERSION_AT)?;
     let body_bytes = bytes.get(BODY_BYTES_AT..)?.first_chunk().map(|length| u32::from_le_bytes(*length))?;
@@ -218,8 +220,8 @@ pub struct RunEnd {
     pub crc: u32,
 }
 
-/// An iterator over the chunks of one full or incremental checkpoint. It owns its data, so it can be used on any thread for any length
-/// of time.
+/// An iterator over the chunks of one full or incremental checkpoint. It owns its data, so it can be used on any thread
+/// for any length of time.
 #[derive(Clone, Debug)]
 pub struct SnapshotChunks {
     source: Source,
@@ -240,8 +242,8 @@ pub struct SnapshotChunks {
 enum Source {
     /// A full run, which contains all versions in `view`. `after` is the last version that has been written.
     Whole { view: Box<View>, after: Option<(Bytes, i64)> },
-    /// An incremental run. `versions` has the changed versions in ascending order of (key, revision). `first_unpruned` is the position
-    /// of the oldest change whose replaced version compaction has not yet removed.
+    /// An incremental run. `versions` has the changed versions in ascending order of (key, revision). `first_unpruned`
+    /// is the position of the oldest change whose replaced version compaction has not yet removed.
     Changes { versions: Peekable<IntoIter<KeyValue>>, first_unpruned: ChangePosition },
 }
 
@@ -548,8 +550,8 @@ pub struct DecodedChunk {
     promised: Option<u64>,
 }
 
-/// Verifies and decodes one chunk. This function does most of the work of loading and has no side effects, so chunks can be decoded in
-/// parallel. `at` is the chunk number for error messages.
+/// Verifies and decodes one chunk. This function does most of the work of loading and has no side effects, so chunks
+/// can be decoded in parallel. `at` is the chunk number for error messages.
 ///
 /// # Errors
 /// Fails if the chunk is corrupt.
@@ -591,8 +593,8 @@ impl DecodedChunk {
         self.versions.len() + self.leases.len() + self.catalog.len()
     }
 
-    /// Replaces each version that `view` also holds with a reference to the copy in `view`, so that a member can load a snapshot
-    /// without keeping two copies of its unchanged keys in memory.
+    /// Replaces each version that `view` also holds with a reference to the copy in `view`, so that a member can load a
+    /// snapshot without keeping two copies of its unchanged keys in memory.
     pub fn share_with(&mut self, view: &View) {
         for version in &mut self.versions {
             if let Some(held) = view.state().store.at(version.key(), version.mod_revision())
@@ -663,8 +665,8 @@ impl TakenRun {
     }
 }
 
-/// Builds a state machine from decoded checkpoint chunks. Push the incremental runs first, from oldest to newest, and then the full run
-/// on which they are based. The chunks of the full run are merged with the changes as they arrive.
+/// Builds a state machine from decoded checkpoint chunks. Push the incremental runs first, from oldest to newest, and
+/// then the full run on which they are based. The chunks of the full run are merged with the changes as they arrive.
 ///
 /// # Errors
 /// After an error, the restorer must be discarded.
@@ -716,8 +718,8 @@ impl Restorer {
         decoded.versions.into_iter().try_for_each(|version| merge.push(version))
     }
 
-    /// Sorts the changes, and drops those that compaction had removed by the end of the last run. Loading therefore needs little more
-    /// memory than the member used while it wrote the runs.
+    /// Sorts the changes, and drops those that compaction had removed by the end of the last run. Loading therefore
+    /// needs little more memory than the member used while it wrote the runs.
     fn prune_changes(&mut self) {
         let Some((newest, _)) = self.ended.last() else { return };
         // Use the stable sort, which is fast on input that consists of several sorted sequences.
@@ -738,8 +740,8 @@ impl Restorer {
         let run = std::mem::take(&mut self.run);
         let header = run.header.expect("a completed snapshot run has a header");
         let end = RunEnd { index: header.applied_index, crc: run.place.crc };
-        // Keep the leases and the catalog of the newest run. The full run is read last but is the oldest, so use its values only if
-        // there is no incremental run.
+        // Keep the leases and the catalog of the newest run. The full run is read last but is the oldest, so use its
+        // values only if there is no incremental run.
         if header.follows.is_some() || self.ended.is_empty() {
             (self.leases, self.catalog) = (run.leases, run.catalog);
         }
@@ -873,8 +875,8 @@ impl Merge {
     }
 }
 
-/// Whether `start` is the beginning of a run that was written in a later format, or at a cluster version above `version`. Returns false
-/// if `start` is damaged, or ends before the run header does.
+/// Whether `start` is the beginning of a run that was written in a later format, or at a cluster version above
+/// `version`. Returns false if `start` is damaged, or ends before the run header does.
 pub fn is_newer_than(start: &[u8], version: ClusterVersion) -> bool {
     let Some((head, mut body)) = start.split_at_checked(CHUNK_HEADER_BYTES) else { return false };
     let is_newer_format = head[VERSION_AT] > FORMAT_VERSION;
@@ -905,7 +907,8 @@ impl View {
         self.size_bytes() - versions_min * (VERSION_OVERHEAD_BYTES - RECORD_OVERHEAD_BYTES) + RUN_OVERHEAD_BYTES
     }
 
-    /// An upper estimate of the file size of an incremental run with these changes. Every run repeats the leases and the catalog.
+    /// An upper estimate of the file size of an incremental run with these changes. Every run repeats the leases and
+    /// the catalog.
     pub fn incremental_run_bytes(&self, changes: &[KeyValue]) -> u64 {
         let catalog_bytes: u64 = self.catalog().entries().map(|(key, value)| catalog::entry_bytes(key, value)).sum();
         let change_bytes: u64 = changes.iter().map(KeyValue::size_bytes).sum();
@@ -917,8 +920,8 @@ impl View {
         SnapshotChunks::whole(self.clone(), meta)
     }
 
-    /// Serializes an incremental run, which covers the changes between the end of the run `follows` and this view. `changes` must
-    /// contain all of those changes, in any order, as reported by [`crate::Applied::events`].
+    /// Serializes an incremental run, which covers the changes between the end of the run `follows` and this view.
+    /// `changes` must contain all of those changes, in any order, as reported by [`crate::Applied::events`].
     pub fn change_chunks(&self, changes: Vec<KeyValue>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::changes(self, changes, follows, meta)
     }

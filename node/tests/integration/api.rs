@@ -238,8 +238,8 @@ async fn transactions_run_in_one_revision_and_can_be_nested() {
     let Some(Answer::ResponseRange(found)) = &second.responses[0].response else { panic!("{second:?}") };
     assert_eq!(found.kvs[0].value, "1");
 
-    // Later operations see the effects of earlier operations, all in one revision. Nested compares see the state before the
-    // transaction.
+    // Later operations see the effects of earlier operations, all in one revision. Nested compares see the state before
+    // the transaction.
     let inner = pb::TxnRequest {
         compare: vec![if_mod("new", 0)],
         success: vec![op(Op::RequestPut(put_request("inner", "x")))],
@@ -480,8 +480,8 @@ async fn a_member_reports_its_status() {
 async fn adding_a_learner_is_idempotent_and_checks_the_expected_configuration() {
     let member = Member::ready();
     let mut operator = member.admin().await;
-    // Wait until the member has published its name. Publishing the name is itself a membership change, and it blocks other membership
-    // changes until it completes.
+    // Wait until the member has published its name. Publishing the name is itself a membership change, and it blocks
+    // other membership changes until it completes.
     let status = until("the member has published its name", || async {
         let status = member.cluster.members[0].status().await?;
         status.members.iter().all(|m| !m.client_urls.is_empty()).then_some(status)

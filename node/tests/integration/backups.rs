@@ -84,7 +84,8 @@ async fn backup_and_restore_preserve_the_keys_despite_member_failures() {
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     succeeds(&copy, &others, &["restore", path]).await;
     copy.members[leader].kill();
-    // A client that remembers a revision of the source cluster must not wait forever for that revision on the restored cluster.
+    // A client that remembers a revision of the source cluster must not wait forever for that revision on the restored
+    // cluster.
     let remembered = RangeRequest { key: "1/1".into(), revision: 1_000, ..Default::default() };
     let refused = copy.members[others[0]].kv().range(remembered).await.unwrap_err();
     assert!(refused.message().contains("compacted"), "{refused}");
@@ -113,8 +114,8 @@ async fn a_member_without_a_quorum_can_still_be_backed_up() {
     for lost in [(left + 1) % 3, (left + 2) % 3] {
         cluster.members[lost].kill();
     }
-    // The member cannot rule out that newer writes exist, so the backup fails unless a stale backup is requested explicitly. The failed
-    // backup leaves the earlier backup file in place.
+    // The member cannot rule out that newer writes exist, so the backup fails unless a stale backup is requested
+    // explicitly. The failed backup leaves the earlier backup file in place.
     assert!(!backup(&cluster, &[left], &["save", file]).await.status.success());
     assert_eq!(content(&succeeds(&cluster, &[left], &["check", file]).await), before);
     let alone = ["save", file, "--consistency", "eventual"];

@@ -1,5 +1,5 @@
-//! Tests compatibility with etcd's tools and clients. The tests start members with etcd's flags, and send requests in the same way as
-//! client libraries for other languages.
+//! Tests compatibility with etcd's tools and clients. The tests start members with etcd's flags, and send requests in
+//! the same way as client libraries for other languages.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -73,7 +73,8 @@ async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_the_variables_
         .await;
     }
 
-    // Send the same request as `etcdctl member add m3 --peer-urls=…`, and build the environment variables that etcdctl would print.
+    // Send the same request as `etcdctl member add m3 --peer-urls=…`, and build the environment variables that etcdctl
+    // would print.
     let request = pb::MemberAddRequest { peer_ur_ls: vec![url(ports[3].1)], is_learner: false };
     let added = until("the member is added", || async {
         ClusterClient::new(channel(ports[0].0)).member_add(request.clone()).await.ok()
@@ -227,8 +228,8 @@ async fn compressed_requests_get_compressed_responses() {
         );
         assert_eq!(found.into_inner().kvs[0].value, value);
     }
-    // Most client libraries advertise that they accept compression. The member compresses a response only if the request was compressed
-    // too.
+    // Most client libraries advertise that they accept compression. The member compresses a response only if the
+    // request was compressed too.
     let mut kv = KvClient::new(channel(port)).accept_compressed(CompressionEncoding::Gzip);
     let found = kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("reads");
     assert!(found.metadata().get("grpc-encoding").is_none());

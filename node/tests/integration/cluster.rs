@@ -1,4 +1,5 @@
-//! Tests clusters of real processes: bootstrap, failure, restart, joining, removal and shutdown. No test depends on timing.
+//! Tests clusters of real processes: bootstrap, failure, restart, joining, removal and shutdown. No test depends on
+//! timing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,7 +95,8 @@ async fn a_late_joiner_catches_up_by_snapshot_and_can_be_promoted_and_removed() 
 
 #[tokio::test]
 async fn a_stopping_leader_transfers_leadership_without_failing_requests() {
-    // Use a long election timeout, so that a slow disk or a pause of the machine does not cause an additional leader change.
+    // Use a long election timeout, so that a slow disk or a pause of the machine does not cause an additional leader
+    // change.
     let mut cluster = Cluster::start(3, &["--election-timeout=3000"]);
     cluster.members[0].put_surely("k", "v").await;
     let leader = cluster.leader().await;
@@ -288,7 +290,8 @@ async fn a_member_that_resumes_after_a_pause_serves_no_stale_read() {
         cluster.members[paused].freeze();
         let value = round.to_string();
         cluster.members[awake].put_surely("k", &value).await;
-        // The request waits in the paused member's socket, so it is the first thing that the member reads when it resumes.
+        // The request waits in the paused member's socket, so it is the first thing that the member reads when it
+        // resumes.
         let (read, ()) = tokio::join!(cluster.members[paused].get("k"), async {
             tokio::time::sleep(Duration::from_millis(50)).await;
             cluster.members[paused].resume();

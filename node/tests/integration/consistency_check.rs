@@ -25,8 +25,8 @@ fn checks(cluster: &Cluster) -> u64 {
     sum
 }
 
-/// Returns the consistency violation that a member reports in its status. Considers only members whose metrics also count a violation
-/// of the given `kind`.
+/// Returns the consistency violation that a member reports in its status. Considers only members whose metrics also
+/// count a violation of the given `kind`.
 async fn violation(cluster: &Cluster, kind: &str) -> Option<String> {
     for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
         let reported = member.status().await.map(|status| status.consistency_violation).unwrap_or_default();
@@ -93,8 +93,8 @@ fn restored(whole: &Path, changes: &[PathBuf]) -> RestoredMachine {
     restorer.finish().expect("a whole state")
 }
 
-/// Simulates silent data loss by rewriting a checkpoint without the writes in its incremental files. The checkpoint keeps its log
-/// index, and its checksums remain valid.
+/// Simulates silent data loss by rewriting a checkpoint without the writes in its incremental files. The checkpoint
+/// keeps its log index, and its checksums remain valid.
 fn forget_writes(checkpoints: &Path) {
     let runs = runs(checkpoints);
     let (whole, changes) = runs.split_first().expect("a checkpoint");
@@ -148,8 +148,8 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
     assert_eq!(corrupt_alarm(diverged, "GET", 0).await["alarms"][0]["memberID"], id.to_string());
 
-    // The check raises the alarm again after it is disarmed. The new alarm can end the watch while it is starting, so retry until a
-    // watch has started.
+    // The check raises the alarm again after it is disarmed. The new alarm can end the watch while it is starting, so
+    // retry until a watch has started.
     let mut watch = until("a watch begins", || async {
         corrupt_alarm(diverged, "DEACTIVATE", id).await;
         JsonSocket::watch(diverged).await
@@ -173,8 +173,8 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
 }
 
-/// One member has an injected bug: it serves a read before it has applied the writes that the client has already seen. The check must
-/// identify that member.
+/// One member has an injected bug: it serves a read before it has applied the writes that the client has already seen.
+/// The check must identify that member.
 #[tokio::test]
 #[ignore = "needs a member with the mutant token-not-awaited: `cargo xtask test mutants`"]
 async fn a_member_that_gives_stale_answers_is_named() {

@@ -1,5 +1,5 @@
-//! Tests the CORRUPT alarm when an administrator raises it. `consistency_check.rs` tests the same alarm when a consistency check raises
-//! it.
+//! Tests the CORRUPT alarm when an administrator raises it. `consistency_check.rs` tests the same alarm when a
+//! consistency check raises it.
 
 use quorate_proto::etcdserverpb::MemberRemoveRequest;
 use serde_json::{Value, json};

@@ -97,8 +97,9 @@ async fn a_duplicated_data_directory_halts_both_the_copy_and_the_original() {
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
     quorate_testbed::copy_directory(&original, &copy).expect("the directory is copied");
-    // The member now starts once from the original directory and once from the copy. Each start increments the directory's generation
-    // and picks a random nonce, so the two directories end up with the same generation but different nonces.
+    // The member now starts once from the original directory and once from the copy. Each start increments the
+    // directory's generation and picks a random nonce, so the two directories end up with the same generation but
+    // different nonces.
     cluster.run(2, "new");
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
@@ -149,14 +150,14 @@ async fn lost_log_entries_are_detected_even_after_the_leader_has_failed() {
     let leader = cluster.leader().await;
     let (reverted, witness) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[reverted].put_surely("k", "v").await;
-    // Copy the directory while the member is running. The copy then has the current generation (the member's start count), so the
-    // generation cannot reveal that the copy is outdated.
+    // Copy the directory while the member is running. The copy then has the current generation (the member's start
+    // count), so the generation cannot reveal that the copy is outdated.
     let (original, copy) = (cluster.data_dir(reverted), cluster.data_dir(reverted).with_extension("copy"));
     cluster.members[reverted].signal(Signal::STOP).expect("the member runs");
     quorate_testbed::copy_directory(&original, &copy).expect("the directory is copied");
     cluster.members[reverted].signal(Signal::CONT).expect("the member runs");
-    // The leader periodically reports the log index that each member has stored. The test cannot observe these reports, so it keeps
-    // writing for longer than the reporting interval.
+    // The leader periodically reports the log index that each member has stored. The test cannot observe these reports,
+    // so it keeps writing for longer than the reporting interval.
     for _ in 0..30 {
         cluster.members[reverted].put_surely("k", "v").await;
         tokio::time::sleep(Duration::from_millis(50)).await;

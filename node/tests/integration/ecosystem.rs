@@ -1,4 +1,5 @@
-//! Unmodified third-party programs, while members fail. `cargo xtask test ecosystem` installs them and runs these tests.
+//! Unmodified third-party programs, while members fail. `cargo xtask test ecosystem` installs them and runs these
+//! tests.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::io::{BufRead, BufReader};

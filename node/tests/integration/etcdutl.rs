@@ -38,7 +38,8 @@ fn etcdutl_restore(file: &Path, dir: &Path, flags: &[&str]) {
     );
 }
 
-/// Stops a member and replaces its directory. `names_members` selects whether etcdutl gets the flags of etcd's manual, or none.
+/// Stops a member and replaces its directory. `names_members` selects whether etcdutl gets the flags of etcd's manual,
+/// or none.
 fn restore(cluster: &mut Cluster, at: usize, file: &Path, names_members: bool, flags: &[&str]) {
     cluster.members[at].kill();
     fs::remove_dir_all(cluster.data_dir(at)).unwrap();

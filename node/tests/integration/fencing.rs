@@ -62,8 +62,9 @@ async fn a_lock_holder_paused_beyond_its_lease_ttl_cannot_write() {
     let round = |number: usize| async move {
         let (name, key) = (format!("lock/{number}"), format!("stock/{number}"));
         let [first, second, third] = [0, 1, 2].map(|at| &members[(number + at) % 3]);
-        // The lease is never renewed. This simulates a lock holder that is paused from its first write until another client has the
-        // lock. On a busy machine the lease can expire before that write; the write then has no effect and is retried.
+        // The lease is never renewed. This simulates a lock holder that is paused from its first write until another
+        // client has the lock. On a busy machine the lease can expire before that write; the write then has no effect
+        // and is retried.
         let fence = until("the first holder writes", || async {
             let fence = try_lock(first, &name, grant(first, 1).await).await.ok()?;
             let written = put(first, (&key, "first"), &[(FENCE, &fence)]).await;
@@ -216,8 +217,8 @@ async fn a_partitioned_member_serves_a_read_only_if_the_consistency_level_allows
     until("it is answered again", plain).await;
 }
 
-/// The default consistency level applies only to `serializable` reads. All other reads still need the leader, because locks rely on
-/// them.
+/// The default consistency level applies only to `serializable` reads. All other reads still need the leader, because
+/// locks rely on them.
 #[tokio::test]
 async fn the_default_consistency_level_applies_only_to_serializable_reads() {
     let cluster = Cluster::start(3, &[]);

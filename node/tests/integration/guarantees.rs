@@ -1,5 +1,5 @@
-//! Tests every write RPC with every guarantee, over gRPC and over JSON. The RPC must either provide the guarantee or reject the request
-//! with an error that names the guarantee.
+//! Tests every write RPC with every guarantee, over gRPC and over JSON. The RPC must either provide the guarantee or
+//! reject the request with an error that names the guarantee.
 //!
 //! The tests use the base64 form of keys and values directly, and never decode it.
 
@@ -17,17 +17,17 @@ const FENCE: &str = "quorate-fence";
 const REQUEST_ID: &str = "quorate-request-id";
 const ACK: &str = "quorate-ack";
 const SESSION: &str = "quorate-session";
-/// Names for two guarantees that are not requested by a header: the cluster's synchronous replication policy, and the key locks of a
-/// prepared transaction.
+/// Names for two guarantees that are not requested by a header: the cluster's synchronous replication policy, and the
+/// key locks of a prepared transaction.
 const POLICY: &str = "policy";
 const LOCKS: &str = "locks";
 const ALL: &[&str] = &[FENCE, REQUEST_ID, ACK, SESSION, POLICY, LOCKS];
 
 const EXECUTE: &str = "quorate.v1.Transactions/Execute";
 
-/// Lists each gRPC method with its gateway path and the guarantees that it supports. A request with a header for any other guarantee is
-/// rejected with an error that names the header. A method without `POLICY` needs only a majority of the members. A method without
-/// `LOCKS` does not write the key that its request names.
+/// Lists each gRPC method with its gateway path and the guarantees that it supports. A request with a header for any
+/// other guarantee is rejected with an error that names the header. A method without `POLICY` needs only a majority of
+/// the members. A method without `LOCKS` does not write the key that its request names.
 const PATHS: &[(&str, &str, &[&str])] = &[
     ("etcdserverpb.KV/Put", "v3/kv/put", ALL),
     ("etcdserverpb.KV/DeleteRange", "v3/kv/deleterange", ALL),
@@ -97,8 +97,8 @@ impl DegradedCluster {
         id
     }
 
-    /// Prepares a write to `key` in a cross-cluster transaction whose coordinator is unreachable. Returns the request that commits the
-    /// write.
+    /// Prepares a write to `key` in a cross-cluster transaction whose coordinator is unreachable. Returns the request
+    /// that commits the write.
     async fn prepare(&self, key: &str) -> Value {
         let (id, own) = (format!("1.1.{}", unique()), self.ok("quorate.v1.Participant/Identify", json!({})).await);
         let vote = self.ok("quorate.v1.Participant/Prepare", json!({"id": id, "to": own, "share": share(key)})).await;

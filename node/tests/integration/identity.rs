@@ -1,4 +1,5 @@
-//! Tests that a member does not serve from a lost, outdated or misplaced data directory. `quorate-e2e lives` explores the combinations.
+//! Tests that a member does not serve from a lost, outdated or misplaced data directory. `quorate-e2e lives` explores
+//! the combinations.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
@@ -32,7 +33,8 @@ fn replace_directory(cluster: &mut Cluster, at: usize, copy: Option<&Path>) {
     copy.iter().for_each(|copy| copy_directory(copy, &cluster.data_dir(at)).unwrap());
 }
 
-/// Grows a cluster from one member to three. Returns it with a copy of the first member's directory from before the growth.
+/// Grows a cluster from one member to three. Returns it with a copy of the first member's directory from before the
+/// growth.
 async fn grown_cluster() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::start(1, &[]);
     let early = cluster.data_dir(0).with_extension("early");

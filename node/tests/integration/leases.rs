@@ -84,15 +84,15 @@ async fn list(member: &Member) -> Option<usize> {
 #[ignore = "slow: `cargo xtask test slow`"]
 async fn leases_expire_but_never_before_their_ttl_even_if_leaders_are_killed() {
     const KILLS: usize = 4;
-    /// The maximum number of times that the test kills the leader. If this machine was too slow to renew the leases in time after a
-    /// kill, that round proves nothing and is repeated.
+    /// The maximum number of times that the test kills the leader. If this machine was too slow to renew the leases in
+    /// time after a kill, that round proves nothing and is repeated.
     const KILLS_MAX: usize = 12;
     const TTL: Duration = Duration::from_secs(15);
     let leases = test_size(100, 1_000);
     let mut cluster = Cluster::start(3, &[]);
     until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
-    // The earliest time at which a lease may expire. From the client's point of view, the TTL starts when the client sends the call
-    // that grants or renews the lease.
+    // The earliest time at which a lease may expire. From the client's point of view, the TTL starts when the client
+    // sends the call that grants or renews the lease.
     let mut promised = Instant::now() + TTL;
     let ttl = i64::try_from(TTL.as_secs()).expect("short");
     let granted = futures::future::join_all((1..=leases).map(|id| grant(&cluster.members[0], id, ttl))).await;
@@ -116,7 +116,8 @@ async fn leases_expire_but_never_before_their_ttl_even_if_leaders_are_killed() {
             assert!(!ttls.contains(&0), "a lease ended early: {ttls:?}");
             seen += 1;
         } else {
-            // The TTL passed before the renewal completed, so leases were allowed to expire. Grant the expired leases again.
+            // The TTL passed before the renewal completed, so leases were allowed to expire. Grant the expired leases
+            // again.
             for (id, _) in (1..).zip(&ttls).filter(|(_, left)| **left == 0) {
                 until("it is granted again", || async { grant(&cluster.members[0], id, ttl).await.ok() }).await;
             }
@@ -279,15 +280,15 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
 
     members[first].resume();
     members[first].put_surely("awake", "v").await;
-    // The paused member now notices that its lock call was cancelled. It must not remove the lock key, which belongs to the retried
-    // call. Wait long enough for such a removal to happen.
+    // The paused member now notices that its lock call was cancelled. It must not remove the lock key, which belongs to
+    // the retried call. Wait long enough for such a removal to happen.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let keys: Vec<_> = in_line(&members[leader], 2).await.into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from its holder");
     assert!(!behind.is_finished());
 
-    // Second case: the key of the original call reaches the head of the queue while its member is paused, so the original call does not
-    // learn that it has the lock.
+    // Second case: the key of the original call reaches the head of the queue while its member is paused, so the
+    // original call does not learn that it has the lock.
     LockClient::new(members[leader].client_channel())
         .unlock(UnlockRequest { key: "l/2".into() })
         .await
@@ -310,8 +311,8 @@ async fn a_retried_lock_call_keeps_its_place_in_the_queue() {
     in_line(&members[leader], 2).await;
     assert!(!behind.is_finished(), "the lock is taken from its holder");
 
-    // Third case: the member that serves the original call is killed, and then the retried call is cancelled. The lock key must leave
-    // the queue.
+    // Third case: the member that serves the original call is killed, and then the retried call is cancelled. The lock
+    // key must leave the queue.
     let early = lock(&members[first], 1);
     in_line(&members[leader], 3).await;
     cluster.members[first].kill();

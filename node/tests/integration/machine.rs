@@ -1,4 +1,5 @@
-//! Tests how a member copes with its host environment: processes that read its log output, signals, resource limits and other OS users.
+//! Tests how a member copes with its host environment: processes that read its log output, signals, resource limits and
+//! other OS users.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -174,7 +175,8 @@ async fn a_follower_that_keeps_being_stopped_fails_readiness_but_still_serves() 
     let leader = cluster.leader().await;
     let (slow, other) = (&cluster.members[(leader + 1) % 3], &cluster.members[(leader + 2) % 3]);
     let code = |member: &Member, path| http(member.client_address(), path).map(|(code, _)| code);
-    // On a busy machine, any member can be slow for a while, and for another reason. Wait until only the stops explain the reports.
+    // On a busy machine, any member can be slow for a while, and for another reason. Wait until only the stops explain
+    // the reports.
     until("only the stopped follower is slow, and it is still healthy", || async {
         slow.signal(Signal::STOP).expect("it runs");
         tokio::time::sleep(std::time::Duration::from_millis(900)).await;

@@ -263,8 +263,8 @@ async fn a_member_that_lost_its_disk_does_not_count_toward_quorums() {
     std::fs::remove_dir_all(cluster.data_dir(1)).expect("the directory can be removed");
     // With an empty disk and the same flags, the member bootstraps again under the same ID.
     cluster.run(1, "new");
-    // The wiped member halts as soon as it connects to a member that knows its previous data directory. Wait until the wiped member is
-    // up before starting another member.
+    // The wiped member halts as soon as it connects to a member that knows its previous data directory. Wait until the
+    // wiped member is up before starting another member.
     until("the member without its disk is up", || cluster.members[1].status()).await;
     cluster.run(2, "new");
     until("the other member is up", || cluster.members[2].status()).await;

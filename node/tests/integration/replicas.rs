@@ -1,5 +1,5 @@
-//! Tests the Replica service on real members, as it is used by clients and by the follower processes that copy the source's log to a
-//! replica cluster. The tests of `quoratectl replica` cover complete switchovers.
+//! Tests the Replica service on real members, as it is used by clients and by the follower processes that copy the
+//! source's log to a replica cluster. The tests of `quoratectl replica` cover complete switchovers.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
@@ -69,7 +69,8 @@ fn log_contains(cluster: &Cluster, text: &str) -> bool {
     contents.any(|bytes| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
 }
 
-/// Pushes the rest of the source cluster's log to the replica cluster. Each request is sent twice, to simulate two follower processes.
+/// Pushes the rest of the source cluster's log to the replica cluster. Each request is sent twice, to simulate two
+/// follower processes.
 async fn push(from: &Member, to: &Member) {
     let pb::ReplicaStatus { source, position: mut after, .. } = status(to).await;
     let mark = after.map(|after| pb::LogMark { index: after.index, term: after.term, ..Default::default() });
@@ -125,8 +126,9 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     lock(7).await.unwrap();
     old.put("key", "1").await.unwrap();
 
-    // Seed the replica with a copy of the source whose revision is lower than the replica's own. This discards the revisions that
-    // existing watchers have seen, so those watchers are cancelled. Watchers that start later miss no events.
+    // Seed the replica with a copy of the source whose revision is lower than the replica's own. This discards the
+    // revisions that existing watchers have seen, so those watchers are cancelled. Watchers that start later miss no
+    // events.
     for _ in 0..9 {
         new.put_surely("key", "discarded").await;
     }
@@ -169,7 +171,8 @@ async fn clients_continue_or_get_a_specific_error_at_each_step_of_a_switchover()
     assert_eq!(new.put("key", "3").await.unwrap(), before + 2);
 }
 
-/// Neither etcd nor a cluster at version 0.4 has a founding ID, so the replica has none after it has copied such a source.
+/// Neither etcd nor a cluster at version 0.4 has a founding ID, so the replica has none after it has copied such a
+/// source.
 #[tokio::test]
 async fn a_token_from_before_the_copy_is_reported_as_lost_if_the_source_has_no_founding_id() {
     let (source, replica) = (Cluster::start(1, &["--max-cluster-version=0.4"]), Cluster::start(1, &[]));

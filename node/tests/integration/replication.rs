@@ -1,5 +1,5 @@
-//! Tests synchronous replication on real processes: how a write reports the members that did not acknowledge it, and how a write is
-//! rolled back.
+//! Tests synchronous replication on real processes: how a write reports the members that did not acknowledge it, and
+//! how a write is rolled back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use tonic::{Code, Response, Status};
 
-/// The name of an environment variable and its default value. The variable sets how many times the test kills the leader between the
-/// log entry that stores a pending write and the entry that executes or discards it.
+/// The name of an environment variable and its default value. The variable sets how many times the test kills the
+/// leader between the log entry that stores a pending write and the entry that executes or discards it.
 const KILLS: (&str, usize) = ("TEST_KILLS", 4);
 
 async fn put(member: &Member, key: &str, headers: &[(&'static str, &str)]) -> Result<Response<PutResponse>, Status> {
@@ -72,7 +72,8 @@ async fn a_write_reports_acknowledging_and_missing_members() {
         assert_eq!((refused.code(), refused.message()), (Code::Aborted, &why[..]));
         assert_eq!(cluster.members[at].get("dropped").await.expect("reads"), None, "it never was");
     }
-    // If the request has no `quorate-ack-timeout` header, the response must still arrive before the client's gRPC deadline.
+    // If the request has no `quorate-ack-timeout` header, the response must still arrive before the client's gRPC
+    // deadline.
     let refused = until("a response arrives before the deadline", || async {
         let mut with_deadline = with_headers(put_request("a", ""), &[("quorate-ack", "ALL")]);
         with_deadline.set_timeout(Duration::from_secs(2));
@@ -149,8 +150,8 @@ async fn shows(member: &Member, key: &str) -> bool {
     member.kv().range(range).await.is_ok_and(|found| found.into_inner().count > 0)
 }
 
-/// The test kills the leader while a write waits for a paused member. The next leader then executes or discards the write. The write's
-/// response, the concurrent reads and the final state must all agree on which of the two happened.
+/// The test kills the leader while a write waits for a paused member. The next leader then executes or discards the
+/// write. The write's response, the concurrent reads and the final state must all agree on which of the two happened.
 #[tokio::test]
 async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_crash() {
     let kills = std::env::var(KILLS.0).ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS.1);
@@ -163,8 +164,8 @@ async fn a_write_with_the_rollback_policy_is_never_half_applied_after_a_leader_c
         let leader = cluster.leader().await;
         let (taker, hanging) = ((leader + 1) % 3, (leader + 2) % 3);
         let key = format!("kill{kill}");
-        // In even rounds, the killed leader is restarted before the write times out. In odd rounds, it stays down until the write has
-        // returned.
+        // In even rounds, the killed leader is restarted before the write times out. In odd rounds, it stays down until
+        // the write has returned.
         let comes_back = kill % 2 == 0;
         let timeout = if comes_back { "60s" } else { "1s" };
         cluster.members[hanging].freeze();
@@ -233,7 +234,8 @@ async fn a_member_that_resumes_after_a_pause_uses_the_current_settings() {
         leader.kv().txn(TxnRequest { success: operations, ..TxnRequest::default() }).await.expect("it is written");
     }
     configure(leader, &[("synchronous", "ALL"), ("synchronous-timeout", "60s")]).await;
-    // A member treats its copy of the cluster settings as current for two seconds. Wait until the follower's copy has expired.
+    // A member treats its copy of the cluster settings as current for two seconds. Wait until the follower's copy has
+    // expired.
     tokio::time::sleep(Duration::from_secs(2)).await;
     follower.resume();
     let put = put(follower, "b", &[]).await.expect("all are there");

@@ -23,7 +23,8 @@ fn key(number: usize) -> String {
     format!("k{number:03}")
 }
 
-/// Returns a stopped member that has checkpoints, later log entries and registers. Its first log segments have been deleted.
+/// Returns a stopped member that has checkpoints, later log entries and registers. Its first log segments have been
+/// deleted.
 async fn stopped_member() -> Cluster {
     let mut cluster = Cluster::start(1, &["--snapshot-count=30", "--audit-interval=0", "--log-segment-bytes=1048576"]);
     for number in 0..KEYS {
@@ -77,10 +78,11 @@ async fn recovery_after_any_flipped_byte_returns_all_data_or_reports_the_loss() 
     let (mut random, mut losses) = (fastrand::Rng::with_seed(seed), 0);
     for path in files(&data_dir) {
         let bytes = fs::read(&path).expect("the file is readable");
-        // Most bytes of the file are unused space or the padding in values. Aim most of the bit flips at the remaining bytes.
+        // Most bytes of the file are unused space or the padding in values. Aim most of the bit flips at the remaining
+        // bytes.
         let structure: Vec<usize> = (0..bytes.len()).filter(|offset| ![0, b'x'].contains(&bytes[*offset])).collect();
-        // Random bit flips might miss all the log entries that were written after the last checkpoint, so one flip always targets such
-        // an entry.
+        // Random bit flips might miss all the log entries that were written after the last checkpoint, so one flip
+        // always targets such an entry.
         let value = format!("value-{}-", FIRST_UNCOVERED + 5);
         let mut offsets = Vec::from_iter(bytes.windows(value.len()).position(|window| window == value.as_bytes()));
         for round in 0..FLIPS_PER_FILE.min(bytes.len()).min(structure.len() + 2) {

@@ -95,7 +95,8 @@ impl CaIssuer {
 
 // ---- callers ---------------------------------------------------------------------------------------------------
 
-/// Opens a new connection. If `pair` is `None`, the client presents no certificate. If `ca` is `None`, the connection does not use TLS.
+/// Opens a new connection. If `pair` is `None`, the client presents no certificate. If `ca` is `None`, the connection
+/// does not use TLS.
 async fn channel(port: u16, ca: Option<&str>, pair: Option<&Pair>) -> Result<Channel, tonic::transport::Error> {
     let scheme = if ca.is_some() { "https" } else { "http" };
     let mut endpoint = Endpoint::from_shared(format!("{scheme}://127.0.0.1:{port}")).expect("a valid address");
@@ -330,7 +331,8 @@ async fn each_port_accepts_only_certificates_for_its_role() {
     );
     assert!(status(admin_port, ca, Some(&client)).await.is_err(), "the admin port accepted a client certificate");
     assert!(status(admin_port, ca, None).await.is_err(), "the admin port accepted a caller without a certificate");
-    // The peer port does not serve gRPC, so a put fails with any certificate. Only the log shows that the role was rejected.
+    // The peer port does not serve gRPC, so a put fails with any certificate. Only the log shows that the role was
+    // rejected.
     for (role, pair) in [("client", &client), ("admin", &admin)] {
         assert!(put(peer_port, ca, Some(pair)).await.is_err(), "the peer port accepted the {role} certificate");
         let (found, wanted) = (format!("quorate://{CLUSTER}/{role}"), format!("quorate://{CLUSTER}/peer"));
@@ -428,8 +430,8 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     for at in 0..3 {
         reported.push(cluster.await_ready(at, Some(&old_ca), &admin).await.tls);
     }
-    // Waits until `is_new` returns true for every listener of every member. `is_new` receives the listener's current TLS status and its
-    // previous TLS status.
+    // Waits until `is_new` returns true for every listener of every member. `is_new` receives the listener's current
+    // TLS status and its previous TLS status.
     async fn await_reload(
         cluster: &Cluster,
         ca: &str,

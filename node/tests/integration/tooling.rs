@@ -1,5 +1,5 @@
-//! Tests what generic gRPC tools and etcd's deployment tools expect: reflection, the version output, the readiness log line and
-//! automatic TLS.
+//! Tests what generic gRPC tools and etcd's deployment tools expect: reflection, the version output, the readiness log
+//! line and automatic TLS.
 #![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::os::unix::process::CommandExt;

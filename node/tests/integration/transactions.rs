@@ -1,8 +1,8 @@
-//! Tests cross-cluster transactions that transfer money between clusters of real processes, while leaders are killed and whole clusters
-//! are paused.
+//! Tests cross-cluster transactions that transfer money between clusters of real processes, while leaders are killed
+//! and whole clusters are paused.
 //!
-//! For a longer run, use `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration transactions`. The default is 2
-//! rounds.
+//! For a longer run, use `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration
+//! transactions`. The default is 2 rounds.
 
 mod leaderless;
 mod lost_clusters;
@@ -156,8 +156,8 @@ async fn a_transaction_across_two_clusters_is_atomic() {
         assert!(refused.message().contains(part), "{refused:?}");
     }
 
-    // A retry still returns the outcome after the cluster has been configured to refuse new transactions and the participant has been
-    // removed from its settings.
+    // A retry still returns the outcome after the cluster has been configured to refuse new transactions and the
+    // participant has been removed from its settings.
     let closed = [("transactions", "refused"), ("participant/b", "")];
     let closed = closed.map(|(name, value)| (name.to_owned(), value.to_owned()));
     until("the settings are taken", || async {
@@ -284,8 +284,8 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
     is_untouched(member, &["k0", "k1"]).await;
 }
 
-/// The test plays the role of the other cluster. It simulates a restore of the coordinator or of the participant by using a different
-/// incarnation in its requests.
+/// The test plays the role of the other cluster. It simulates a restore of the coordinator or of the participant by
+/// using a different incarnation in its requests.
 #[tokio::test]
 async fn after_a_restore_an_in_doubt_transaction_accepts_only_a_safe_manual_decision() {
     let clusters = [Cluster::start(1, &[])];
@@ -319,7 +319,8 @@ async fn after_a_restore_an_in_doubt_transaction_accepts_only_a_safe_manual_deci
     transactions(member).resolve(resolve(Decision::Abort)).await.expect("a person may");
     is_untouched(member, &["x"]).await;
 
-    // A transaction that its coordinator has no record of counts as aborted, even if an administrator requests a commit.
+    // A transaction that its coordinator has no record of counts as aborted, even if an administrator requests a
+    // commit.
     assert!(participant.prepare(prepare(id(own), own)).await.expect("it answers").into_inner().yes);
     let commit = pb::ResolveRequest { id: id(own), decision: Decision::Commit.into(), ..Default::default() };
     let refused = transactions(member).resolve(commit).await.expect_err("it would not be safe");
@@ -343,8 +344,8 @@ async fn in_doubt_transactions_of_a_lost_coordinator_do_not_delay_other_transact
             (participant.clone(), pb::PrepareRequest { id, to: Some(own), share, ..Default::default() });
         async move { assert!(participant.prepare(request).await.expect("it answers").get_ref().yes) }
     };
-    // These transactions name cluster 1 as their coordinator. That cluster is not configured as a participant, so it cannot be reached,
-    // and its low ID makes its transactions sort first.
+    // These transactions name cluster 1 as their coordinator. That cluster is not configured as a participant, so it
+    // cannot be reached, and its low ID makes its transactions sort first.
     futures::future::join_all((1..=LOST).map(|number| prepare(format!("1.1.{number}"), format!("lost/{number}"))))
         .await;
     prepare(format!("{:x}.{}.1", own.cluster_id, own.incarnation), "x".to_owned()).await;
@@ -503,8 +504,8 @@ async fn all(cluster: &Cluster, prefix: &str) -> BTreeMap<String, String> {
     found.await.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
 }
 
-/// Whether an ordinary write to the key is refused because a transaction has locked the key. The write does not change the value, so it
-/// does not disturb the test.
+/// Whether an ordinary write to the key is refused because a transaction has locked the key. The write does not change
+/// the value, so it does not disturb the test.
 async fn is_locked(member: &Member, key: &str) -> bool {
     let range = etcd::RangeRequest { key: key.to_owned().into(), serializable: true, ..Default::default() };
     let found = member.kv().range(range).await.expect("it is read").into_inner().kvs;
@@ -519,9 +520,9 @@ async fn is_locked(member: &Member, key: &str) -> bool {
     }
 }
 
-/// Pauses all members of the cluster `still` while the cluster `other` has prepared a transaction that `still` coordinates. Checks that
-/// the transaction's keys stay locked and that other keys stay writable. If a decision that was made just before the pause releases the
-/// locks, the function tries again.
+/// Pauses all members of the cluster `still` while the cluster `other` has prepared a transaction that `still`
+/// coordinates. Checks that the transaction's keys stay locked and that other keys stay writable. If a decision that
+/// was made just before the pause releases the locks, the function tries again.
 async fn pause_cluster(still: &Cluster, other: &Cluster, written: &AtomicU64) {
     until("a participant waits for a coordinator that stands still", || async {
         still.members.iter().for_each(|member| member.freeze());
@@ -593,8 +594,9 @@ async fn the_total_balance_is_preserved_while_leaders_are_killed_and_clusters_ar
     assert!(!reported.aborted.iter().any(|mark| done[0].contains_key(mark)), "what was told as aborted is not there");
 }
 
-/// Each round starts six transactions at once, and each transaction needs a key in both clusters. Sometimes a younger transaction locks
-/// the key in one cluster while an older transaction locks the key in the other cluster. The two transactions are then deadlocked.
+/// Each round starts six transactions at once, and each transaction needs a key in both clusters. Sometimes a younger
+/// transaction locks the key in one cluster while an older transaction locks the key in the other cluster. The two
+/// transactions are then deadlocked.
 #[tokio::test]
 #[ignore = "slow: `cargo xtask test slow`"]
 async fn deadlocked_transactions_all_finish() {
@@ -679,8 +681,8 @@ async fn clusters_reach_each_other_over_tls() {
 async fn three_phase_participants_finish_without_the_coordinator() {
     let names = ["a", "b", "c", "coordinator"];
     let mut clusters: Vec<Cluster> = names.iter().map(|_| Cluster::start(1, &[])).collect();
-    // At first, only the coordinator has the addresses of all clusters. The participants therefore vote no, because they would be
-    // unable to reach each other if they had to take over from the coordinator.
+    // At first, only the coordinator has the addresses of all clusters. The participants therefore vote no, because
+    // they would be unable to reach each other if they had to take over from the coordinator.
     introduce(&clusters[3..], &names[3..], "http").await;
     let url = |at: usize| format!("http://{}", clusters[at].members[0].client_address());
     let settings: std::collections::HashMap<_, _> =

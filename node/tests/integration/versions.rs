@@ -50,8 +50,8 @@ async fn an_alarm_stops_writes_that_add_data_on_every_member() {
     assert!(alarm(&cluster, 2, AlarmAction::Get, 0).await.expect("told").is_empty());
     cluster.members[0].put_surely("k1", "v").await;
 
-    // The cluster version is also stored in a file outside the log, so that a binary that is too old for this version stops before it
-    // answers any peer.
+    // The cluster version is also stored in a file outside the log, so that a binary that is too old for this version
+    // stops before it answers any peer.
     let kept = cluster.data_dir(2).join("cluster-version");
     assert!(std::fs::read_to_string(&kept).expect("it is kept").starts_with(&ClusterVersion::SUPPORTED.to_string()));
     cluster.members[2].kill();
@@ -188,7 +188,8 @@ async fn an_unknown_checkpoint_record_stops_the_member_and_is_not_treated_as_cor
     .await;
     assert!(cluster.members[0].terminate());
 
-    // The file consists of one chunk, which ends with the end tag and a one-byte record count. Replace the end tag with an unknown tag.
+    // The file consists of one chunk, which ends with the end tag and a one-byte record count. Replace the end tag with
+    // an unknown tag.
     let original = std::fs::read(&path).expect("readable");
     let mut newer = original.clone();
     newer[original.len() - 2] = 0xfe;

@@ -176,7 +176,8 @@ async fn a_token_is_accepted_in_every_form_that_etcd_accepts() {
     let login = call("auth/authenticate", &[], root).await;
     let token = login["token"].as_str().unwrap();
     let (protocols, cookie) = (format!("Bearer, {token}"), format!("theme=dark; token={token}"));
-    // The token is sent as a WebSocket subprotocol, so it must contain only characters that browsers accept in a subprotocol name.
+    // The token is sent as a WebSocket subprotocol, so it must contain only characters that browsers accept in a
+    // subprotocol name.
     assert!(token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)), "{token}");
     for (headers, expected) in [
         (&[("authorization", token)][..], "events"),

@@ -14,8 +14,8 @@ pub const LABEL_SCHEDULE_UID: &str = "quorate.dev/schedule-uid";
 /// Annotation on the backups of a schedule. See [`VerifiedBackup::source_hash`].
 pub const ANNOTATION_SOURCE_HASH: &str = "quorate.dev/source-hash";
 
-/// A condition type of both backup resources. It is true if the backup is verified and still in the repository. For a schedule, it
-/// refers to the latest backup.
+/// A condition type of both backup resources. It is true if the backup is verified and still in the repository. For a
+/// schedule, it refers to the latest backup.
 pub const READY: &str = "Ready";
 /// Condition of a schedule: the log is being archived. Absent if point-in-time restore is off.
 pub const ARCHIVING: &str = "Archiving";
@@ -50,22 +50,22 @@ pub struct BackupSettings {
     /// Name of the ConsistentCluster in this namespace.
     #[schemars(length(min = 1, max = 40))]
     pub cluster_name: String,
-    /// Other clusters in this namespace to back up together with this cluster. The backups are consistent with each other, so a
-    /// transaction among these clusters is restored either completely or not at all.
+    /// Other clusters in this namespace to back up together with this cluster. The backups are consistent with each
+    /// other, so a transaction among these clusters is restored either completely or not at all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 7), inner(length(min = 1, max = 40)))]
     pub together_with: Vec<String>,
     pub repository: BackupRepository,
-    /// Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last verified backup
-    /// is always kept.
+    /// Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last
+    /// verified backup is always kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<BackupRetention>,
     /// Time after which an unfinished backup fails. Defaults to 1h.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), transform = rules::duration)]
     pub deadline: Option<String>,
-    /// Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
-    /// verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
+    /// Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member,
+    /// because verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
     /// cluster's storage quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
@@ -73,7 +73,8 @@ pub struct BackupSettings {
     /// backup needs three times the size of the data. The volume and the pod are deleted when the backup ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scratch_volume: Option<Box<ScratchVolume>>,
-    /// Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
+    /// Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's
+    /// spec.podTemplate.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub pod_metadata: Metadata,
 }
@@ -89,9 +90,9 @@ pub struct BackupRetention {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), transform = rules::duration)]
     pub keep_for: Option<String>,
-    /// How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
-    /// earlier histories are removed after this period. The period starts with the first verified backup of the current history that is
-    /// taken with this field set. By default, earlier histories are kept.
+    /// How long to keep the backups and the log archive from before a restore. Each restore begins a new backup
+    /// history, and the earlier histories are removed after this period. The period starts with the first verified
+    /// backup of the current history that is taken with this field set. By default, earlier histories are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), transform = rules::duration)]
     pub keep_histories_for: Option<String>,
@@ -104,7 +105,8 @@ pub struct ArchiveSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), transform = rules::duration)]
     pub keep_for: Option<String>,
-    /// Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests. Defaults to 10s.
+    /// Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests.
+    /// Defaults to 10s.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), transform = rules::duration)]
     pub max_lag: Option<String>,
@@ -117,8 +119,8 @@ pub struct ArchiveSettings {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentBackupStatus {
-    /// Pending, Running, Completed or Failed. Completed and Failed are final. The phase therefore does not show whether a completed
-    /// backup still exists; the condition Ready does.
+    /// Pending, Running, Completed or Failed. Completed and Failed are final. The phase therefore does not show whether
+    /// a completed backup still exists; the condition Ready does.
     pub phase: BackupPhase,
     /// Name of the backup in the repository, and of its Job.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,7 +137,8 @@ pub struct ConsistentBackupStatus {
     /// The latest check of whether the completed backup is still in the repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_check: Option<BackupCheck>,
-    /// Ready is true while the backup is verified and in the repository, and unknown if the repository cannot be checked.
+    /// Ready is true while the backup is verified and in the repository, and unknown if the repository cannot be
+    /// checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -145,7 +148,8 @@ pub struct ConsistentBackupStatus {
 pub struct BackupCheck {
     /// When the check began.
     pub time: String,
-    /// Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be checked.
+    /// Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be
+    /// checked.
     pub reason: String,
     /// Explains any reason other than Intact.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -206,7 +210,8 @@ pub struct BackedUpCluster {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentScheduledBackupSpec {
-    /// Five-field cron expression, or @hourly, @daily, @weekly, @monthly or @yearly. The first backup starts immediately.
+    /// Five-field cron expression, or @hourly, @daily, @weekly, @monthly or @yearly. The first backup starts
+    /// immediately.
     #[schemars(length(max = 256))]
     pub schedule: String,
     /// IANA time zone of the schedule, such as Europe/Paris. Defaults to UTC.
@@ -216,7 +221,8 @@ pub struct ConsistentScheduledBackupSpec {
     /// If true, no further backups are started. A running backup finishes, and log archiving continues.
     #[serde(default)]
     pub suspend: bool,
-    /// Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version is below 0.3.
+    /// Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version
+    /// is below 0.3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub point_in_time: Option<bool>,
     /// Settings of the log archive.
@@ -238,25 +244,27 @@ pub struct ScheduledBackupStatus {
     /// When the next backup or retry starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_schedule_time: Option<String>,
-    /// The time at which the next verified backup becomes overdue. This is the first scheduled time after the last verified backup,
-    /// plus spec.deadline.
+    /// The time at which the next verified backup becomes overdue. This is the first scheduled time after the last
+    /// verified backup, plus spec.deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overdue_time: Option<String>,
-    /// The newest verified backup that has not been lost. A backup is verified by restoring it into a temporary member and checking the
-    /// hash of the data.
+    /// The newest verified backup that has not been lost. A backup is verified by restoring it into a temporary member
+    /// and checking the hash of the data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verified_backup: Option<VerifiedBackup>,
-    /// The schedule's newest backup, if that backup is damaged or no longer in the repository. The field is cleared when another backup
-    /// is verified.
+    /// The schedule's newest backup, if that backup is damaged or no longer in the repository. The field is cleared
+    /// when another backup is verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_backup: Option<VerifiedBackup>,
-    /// The latest check of the repository. It refers to lostBackup if that field is set, and to lastVerifiedBackup otherwise.
+    /// The latest check of the repository. It refers to lostBackup if that field is set, and to lastVerifiedBackup
+    /// otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_check: Option<BackupCheck>,
     /// The newest range in which any revision or time can be restored, as of the last scan of the repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<PointInTimeWindow>,
-    /// Ready is true if the latest backup is verified and still in the repository. Archiving is true if the log is being archived.
+    /// Ready is true if the latest backup is verified and still in the repository. Archiving is true if the log is
+    /// being archived.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -271,8 +279,8 @@ pub struct VerifiedBackup {
     pub time: String,
     /// What was stored of each cluster.
     pub clusters: Vec<BackedUpCluster>,
-    /// A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new backup starts
-    /// immediately.
+    /// A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new
+    /// backup starts immediately.
     pub source_hash: String,
 }
 
@@ -299,8 +307,8 @@ impl BackupCheck {
     pub const INTACT: &str = "Intact";
     pub const MISSING: &str = "BackupMissing";
     pub const DAMAGED: &str = "BackupDamaged";
-    /// The backup exists but cannot be read: it is in cold storage, its encryption key is not available, or the credentials do not
-    /// permit access.
+    /// The backup exists but cannot be read: it is in cold storage, its encryption key is not available, or the
+    /// credentials do not permit access.
     pub const UNREADABLE: &str = "BackupUnreadable";
     /// The backup is missing because the retention policy removed it after a later backup.
     pub const EXPIRED: &str = "Expired";

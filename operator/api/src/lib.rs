@@ -1,6 +1,7 @@
 //! The custom resources of the operator, with their names, labels and units.
 //!
-//! The crate has no clock, I/O or client. The CRDs in `crds/` are generated from these types, and a test keeps them current.
+//! The crate has no clock, I/O or client. The CRDs in `crds/` are generated from these types, and a test keeps them
+//! current.
 
 pub mod backup;
 pub mod guarantees;
@@ -53,8 +54,8 @@ pub use text::{printable, printable_copy};
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 pub use vocabulary::{ConditionReason, ConditionType, EventReason};
 
-// The derive macros refer to `::kube::core`, so alias this crate as `kube`. With a dependency on the real `kube` crate, this crate
-// could not be compiled until the HTTP client of `kube` has been compiled.
+// The derive macros refer to `::kube::core`, so alias this crate as `kube`. With a dependency on the real `kube` crate,
+// this crate could not be compiled until the HTTP client of `kube` has been compiled.
 extern crate self as kube;
 use kube_core as core;
 use kube_core::CustomResourceExt;
@@ -68,8 +69,8 @@ pub struct GeneratedCrd {
     pub yaml: String,
 }
 
-/// Returns the definitions of all custom resources. The files in `crds/` are generated from this list, and so are the Helm chart's
-/// CRDs, admission policies and aggregated roles.
+/// Returns the definitions of all custom resources. The files in `crds/` are generated from this list, and so are the
+/// Helm chart's CRDs, admission policies and aggregated roles.
 pub fn definitions() -> Vec<GeneratedCrd> {
     vec![
         definition::<ConsistentCluster>(),

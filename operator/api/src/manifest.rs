@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::ConsistentCluster;
 
-/// Finds the single ConsistentCluster among the YAML or JSON documents of `text`. Returns it both as raw JSON and parsed.
+/// Finds the single ConsistentCluster among the YAML or JSON documents of `text`. Returns it both as raw JSON and
+/// parsed.
 ///
 /// # Errors
 /// Returns one message per problem, with the path of the field. An unknown field is an error.

@@ -1,15 +1,16 @@
-//! Defines the names, labels and annotations of the objects that the operator owns. Also defines the cluster token, which prevents
-//! members of different clusters from connecting to each other.
+//! Defines the names, labels and annotations of the objects that the operator owns. Also defines the cluster token,
+//! which prevents members of different clusters from connecting to each other.
 //!
-//! Object names only have to be unique and readable, because destructive calls identify objects by UID and members by ID.
+//! Object names only have to be unique and readable, because destructive calls identify objects by UID and members by
+//! ID.
 
-/// On every owned object: the UID of the ConsistentCluster that first created the cluster. The value does not change when another
-/// ConsistentCluster adopts the cluster.
+/// On every owned object: the UID of the ConsistentCluster that first created the cluster. The value does not change
+/// when another ConsistentCluster adopts the cluster.
 pub const LABEL_CLUSTER_UID: &str = "quorate.dev/cluster-uid";
 /// On every owned object: the name of the ConsistentCluster.
 pub const LABEL_CLUSTER: &str = "quorate.dev/cluster";
-/// On StatefulSets, pods and claims: the cluster's incarnation, which increases with each recovery. The label is removed from a
-/// terminating pod, so that its member's Service no longer selects the pod.
+/// On StatefulSets, pods and claims: the cluster's incarnation, which increases with each recovery. The label is
+/// removed from a terminating pod, so that its member's Service no longer selects the pod.
 pub const LABEL_INCARNATION: &str = "quorate.dev/incarnation";
 /// On pods and claims: the name of the member.
 pub const LABEL_MEMBER: &str = "quorate.dev/member";
@@ -17,10 +18,11 @@ pub const LABEL_MEMBER: &str = "quorate.dev/member";
 pub const LABEL_TASK: &str = "quorate.dev/task";
 /// On the pod that copies the source of a replica: `true`.
 pub const LABEL_FOLLOWER: &str = "quorate.dev/follower";
-/// On the StatefulSets and pods that the PodDisruptionBudget covers. The label is removed when the member is marked for removal.
+/// On the StatefulSets and pods that the PodDisruptionBudget covers. The label is removed when the member is marked for
+/// removal.
 pub const LABEL_VOTER: &str = "quorate.dev/voter";
-/// On objects that have an owner: the name of the ConsistentCluster. PersistentVolumeClaims do not get this label, because tools such
-/// as Argo CD delete objects that have the label but have neither an owner nor a manifest.
+/// On objects that have an owner: the name of the ConsistentCluster. PersistentVolumeClaims do not get this label,
+/// because tools such as Argo CD delete objects that have the label but have neither an owner nor a manifest.
 pub const LABEL_INSTANCE: &str = "app.kubernetes.io/instance";
 /// On every managed object: `quorate`.
 pub const LABEL_MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -59,30 +61,32 @@ pub const ANNOTATION_RECORD_UID: &str = "quorate.dev/record-uid";
 pub const ANNOTATION_SIZE: &str = "quorate.dev/size";
 /// On claims: the storage class that the spec named, if any.
 pub const ANNOTATION_CLASS: &str = "quorate.dev/storage-class";
-/// On the peer Service: the cluster ID, in hexadecimal. Once it is set, the operator never bootstraps the cluster again.
+/// On the peer Service: the cluster ID, in hexadecimal. Once it is set, the operator never bootstraps the cluster
+/// again.
 pub const ANNOTATION_BOOTSTRAPPED: &str = "quorate.dev/bootstrapped";
 /// On the peer Service: the incarnation that `quorate.dev/bootstrapped` refers to. Defaults to 1.
 pub const ANNOTATION_BOOTSTRAPPED_INCARNATION: &str = "quorate.dev/bootstrapped-incarnation";
-/// On claims: the claim's own UID. If a backup tool copies the claim, the copy keeps the annotation but gets a different UID, which
-/// identifies it as a copy.
+/// On claims: the claim's own UID. If a backup tool copies the claim, the copy keeps the annotation but gets a
+/// different UID, which identifies it as a copy.
 pub const ANNOTATION_CLAIM_UID: &str = "quorate.dev/claim-uid";
-/// On the ConsistentCluster, written by the operator: the cluster's first UID, its incarnation and the origin of its data, as JSON.
+/// On the ConsistentCluster, written by the operator: the cluster's first UID, its incarnation and the origin of its
+/// data, as JSON.
 pub const ANNOTATION_IDENTITY: &str = "quorate.dev/identity";
-/// Set this annotation on a ConsistentCluster to choose which retained volumes it adopts. The value is the `quorate.dev/cluster-uid`
-/// label of those volumes, or `none`.
+/// Set this annotation on a ConsistentCluster to choose which retained volumes it adopts. The value is the
+/// `quorate.dev/cluster-uid` label of those volumes, or `none`.
 pub const ANNOTATION_ADOPT: &str = "quorate.dev/adopt";
 /// On endpoint Services: the member that the Service leads to.
 pub const ANNOTATION_TARGET: &str = "quorate.dev/target";
 /// On the shared Services and the NetworkPolicy: the hash of what the operator applied.
 pub const ANNOTATION_OBJECTS_HASH: &str = "quorate.dev/objects-hash";
 
-/// On the peer Service and the NetworkPolicy: the version of the defaults under which the cluster was created. Unset fields keep those
-/// defaults, so that upgrading the operator changes no cluster.
+/// On the peer Service and the NetworkPolicy: the version of the defaults under which the cluster was created. Unset
+/// fields keep those defaults, so that upgrading the operator changes no cluster.
 pub const ANNOTATION_DEFAULTS: &str = "quorate.dev/defaults";
 /// On the peer Service: the image of the operator that created the cluster. Members run it unless `spec.image` is set.
 pub const ANNOTATION_IMAGE: &str = "quorate.dev/founding-image";
-/// Set this annotation on a ConsistentCluster to rotate the CA. The value is the SHA-256 hash of the CA to replace, as shown in the
-/// annotation `quorate.dev/issuer` of the cluster's Secrets.
+/// Set this annotation on a ConsistentCluster to rotate the CA. The value is the SHA-256 hash of the CA to replace, as
+/// shown in the annotation `quorate.dev/issuer` of the cluster's Secrets.
 pub const ANNOTATION_ROTATE_CA: &str = "quorate.dev/rotate-authority";
 /// On pods: the TLS modes of the client and peer listeners, such as `Required/Preferred`.
 pub const ANNOTATION_TLS: &str = "quorate.dev/tls";
@@ -91,10 +95,11 @@ pub const ANNOTATION_APPROVE: &str = "quorate.dev/approve";
 /// To promote a replica cluster without its primary, set this annotation on the ConsistentCluster to the value of
 /// `status.replica.failoverToken`.
 pub const ANNOTATION_FAILOVER: &str = "quorate.dev/failover";
-/// To discard a replica cluster's data and copy its source again, set this annotation on the ConsistentCluster to the value of
-/// `status.replica.reseedToken`.
+/// To discard a replica cluster's data and copy its source again, set this annotation on the ConsistentCluster to the
+/// value of `status.replica.reseedToken`.
 pub const ANNOTATION_RESEED: &str = "quorate.dev/reseed";
-/// An alternative to `spec.maxClusterVersion` on a ConsistentCluster, because the CRD of release 0.1 does not have that field.
+/// An alternative to `spec.maxClusterVersion` on a ConsistentCluster, because the CRD of release 0.1 does not have that
+/// field.
 pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-version";
 
 /// On StatefulSets: holds the deletion until the member has left the cluster.
@@ -105,8 +110,8 @@ pub const FINALIZER_CLUSTER: &str = "quorate.dev/cluster";
 /// The data directory of a member, relative to the root of its volume.
 pub const DATA_DIRECTORY: &str = "member";
 
-/// The characters of a member name's suffix. There are no vowels or easily confused characters, so a suffix forms no word and is hard
-/// to misread.
+/// The characters of a member name's suffix. There are no vowels or easily confused characters, so a suffix forms no
+/// word and is hard to misread.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjkmnpqrstvwxz2456789";
 const SUFFIX_CHARS: usize = 5;
 
@@ -148,7 +153,8 @@ fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The token that the members of one cluster and incarnation share. Members check it at startup, when joining and between peers.
+/// The token that the members of one cluster and incarnation share. Members check it at startup, when joining and
+/// between peers.
 pub fn token(cluster_uid: &str, incarnation: u64) -> String {
     format!("{cluster_uid}-{incarnation}")
 }
@@ -244,7 +250,8 @@ mod tests {
     fn object_names_fit_the_length_limit_with_the_longest_cluster_name() {
         let cluster = "c".repeat(crate::spec::NAME_BYTES_MAX);
         let record = member(&cluster, 1, 1, 1);
-        // The `controller-revision-hash` label of a StatefulSet's pod is eleven characters longer than the StatefulSet's name.
+        // The `controller-revision-hash` label of a StatefulSet's pod is eleven characters longer than the
+        // StatefulSet's name.
         assert!(record.len() + 11 <= 63);
         assert!(pod(&record).len() <= 63 && volume(&record).len() <= 63 && leader_service(&cluster).len() <= 63);
     }

@@ -10,28 +10,30 @@ use crate::pods::bounded;
 use crate::rules;
 use crate::scheduling::LabelSelectorRequirement;
 
-/// Which sources may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
+/// Which sources may connect to the members. The operator turns this into a NetworkPolicy that denies all other
+/// connections.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Network {
-    /// Whether the operator creates a NetworkPolicy. Defaults to Enabled. For clusters that were created before Enabled became the
-    /// default, the default remains Disabled.
+    /// Whether the operator creates a NetworkPolicy. Defaults to Enabled. For clusters that were created before Enabled
+    /// became the default, the default remains Disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<NetworkPolicyMode>,
     /// The sources that may connect to the client port. Defaults to every pod in the cluster's namespace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub allow_from: Vec<NetworkPeer>,
-    /// The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in the
-    /// namespaces of the cluster and of the operator, or in any namespace for clusters created before release 0.6.
+    /// The sources that may read metrics, in addition to the operator. Defaults to pods labelled
+    /// app.kubernetes.io/name=prometheus in the namespaces of the cluster and of the operator, or in any namespace for
+    /// clusters created before release 0.6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub monitoring_from: Vec<NetworkPeer>,
     #[serde(default, skip_serializing_if = "ClientService::is_default")]
     pub client_service: ClientService,
-    /// Whether the operator maintains the Services NAME-endpoint-0 to NAME-endpoint-2. Each leads to a different voter, and their names
-    /// stay valid when members are replaced. Defaults to Enabled, except for clusters created before release 0.5 and clusters with
-    /// spec.tls.client.secretRef.
+    /// Whether the operator maintains the Services NAME-endpoint-0 to NAME-endpoint-2. Each leads to a different voter,
+    /// and their names stay valid when members are replaced. Defaults to Enabled, except for clusters created before
+    /// release 0.5 and clusters with spec.tls.client.secretRef.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint_services: Option<EndpointServices>,
 }
@@ -42,14 +44,14 @@ pub enum EndpointServices {
     Disabled,
 }
 
-/// The Service with the cluster's name, through which clients reach the ready members. You can edit the Service itself for anything that is
-/// not set here.
+/// The Service with the cluster's name, through which clients reach the ready members. You can edit the Service itself
+/// for anything that is not set here.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 #[schemars(transform = bounded, transform = rules::service_type)]
 pub struct ClientService {
-    /// Type of the Service. NodePort and LoadBalancer admit clients from outside the Kubernetes cluster, and open the client port to everyone
-    /// unless allowFrom is set. Defaults to ClusterIP.
+    /// Type of the Service. NodePort and LoadBalancer admit clients from outside the Kubernetes cluster, and open the
+    /// client port to everyone unless allowFrom is set. Defaults to ClusterIP.
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<ServiceType>,
     /// Additional labels of the Service.
@@ -70,12 +72,13 @@ pub struct ClientService {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub load_balancer_source_ranges: Vec<String>,
-    /// The port that every node opens for clients. Kubernetes chooses one by default. Only with type NodePort or LoadBalancer.
+    /// The port that every node opens for clients. Kubernetes chooses one by default. Only with type NodePort or
+    /// LoadBalancer.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65_535))]
     pub node_port: Option<i32>,
-    /// Cluster: a node forwards clients to any member. Local: a node forwards clients only to members that run on it, which keeps the
-    /// clients' addresses. Only with type NodePort or LoadBalancer.
+    /// Cluster: a node forwards clients to any member. Local: a node forwards clients only to members that run on it,
+    /// which keeps the clients' addresses. Only with type NodePort or LoadBalancer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external_traffic_policy: Option<ExternalTrafficPolicy>,
 }

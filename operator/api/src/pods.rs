@@ -38,12 +38,13 @@ pub struct PodTemplate {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub scheduler_name: Option<String>,
-    /// Name of an existing ServiceAccount. Defaults to the namespace's default account. Its token is not mounted into the pods.
+    /// Name of an existing ServiceAccount. Defaults to the namespace's default account. Its token is not mounted into
+    /// the pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
-    /// User, group and SELinux options of the members. Defaults to user and group 65532, as in the image. If set, it replaces these defaults
-    /// as a whole: {} lets the platform choose, which OpenShift needs.
+    /// User, group and SELinux options of the members. Defaults to user and group 65532, as in the image. If set, it
+    /// replaces these defaults as a whole: {} lets the platform choose, which OpenShift needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub security_context: Option<PodSecurityContext>,
     /// Environment variables of the member program. Use the fields of spec.options for its settings.
@@ -84,12 +85,13 @@ pub struct PodSecurityContext {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub run_as_group: Option<i64>,
-    /// Group that owns the volume and the mounted certificates. If it is not set, the platform must choose one, or members cannot read
-    /// these files.
+    /// Group that owns the volume and the mounted certificates. If it is not set, the platform must choose one, or
+    /// members cannot read these files.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub fs_group: Option<i64>,
-    /// Whether the kubelet changes the owner of the files at every mount (Always), or only if the root directory differs (OnRootMismatch).
+    /// Whether the kubelet changes the owner of the files at every mount (Always), or only if the root directory
+    /// differs (OnRootMismatch).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fs_group_change_policy: Option<FsGroupChangePolicy>,
     /// Further group IDs of the member process.
@@ -188,7 +190,8 @@ pub struct Toleration {
     /// Effect of the taint. Defaults to every effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<TaintEffect>,
-    /// How many seconds a pod stays on a node after the node gets the taint. Defaults to forever. Only with effect NoExecute.
+    /// How many seconds a pod stays on a node after the node gets the taint. Defaults to forever. Only with effect
+    /// NoExecute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 31_536_000))]
     pub toleration_seconds: Option<i64>,

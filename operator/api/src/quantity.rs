@@ -58,8 +58,8 @@ pub(crate) fn required_size(generator: &mut SchemaGenerator) -> Schema {
     schema
 }
 
-/// The schema of a CPU quantity. A CRD has no type for "string or fraction", so the field is untyped, and the planner rejects other
-/// values such as `true`.
+/// The schema of a CPU quantity. A CRD has no type for "string or fraction", so the field is untyped, and the planner
+/// rejects other values such as `true`.
 pub(crate) fn cores(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "x-kubernetes-preserve-unknown-fields": true, "maxLength": 20, "pattern": r"^[0-9]{1,6}(\.[0-9]{1,3})?m?$",
@@ -67,7 +67,8 @@ pub(crate) fn cores(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Accepts any JSON value, so that an invalid value is reported in the status instead of making the resource unreadable.
+/// Accepts any JSON value, so that an invalid value is reported in the status instead of making the resource
+/// unreadable.
 pub(crate) fn read_cores<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     let value = Option::<serde_json::Value>::deserialize(from)?;
     Ok(value.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)))

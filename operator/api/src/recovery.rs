@@ -11,7 +11,8 @@ use crate::{Condition, Resources, ScratchVolume};
 /// The initial data of a new cluster.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterBootstrap {
-    /// Backup to install before the first client is served. It is ignored if the cluster already has data, including retained volumes.
+    /// Backup to install before the first client is served. It is ignored if the cluster already has data, including
+    /// retained volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<BackupLocation>,
 }
@@ -23,17 +24,19 @@ pub struct ClusterBootstrap {
     validation = Rule::new("has(self.claimName) != has(self.repository)").message("set exactly one of claimName and repository")
 )]
 pub struct BackupLocation {
-    /// PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
+    /// PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local
+    /// mode.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 253))]
     pub claim_name: String,
-    /// With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
-    /// relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
-    /// cluster's folder, which defaults to NAMESPACE/NAME.
+    /// With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode,
+    /// the path is relative to the manifest. If the path is a directory of backups, the newest backup is used. With
+    /// repository, the path is the cluster's folder, which defaults to NAMESPACE/NAME.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 1024))]
     pub path: String,
-    /// The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+    /// The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is
+    /// used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<BackupRepository>>,
     /// Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
@@ -48,17 +51,20 @@ pub struct BackupLocation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub to_time: Option<String>,
-    /// Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
+    /// Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the
+    /// folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub history: Option<String>,
     /// What a new cluster does if the repository is readable and has no backup of it. Defaults to Fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_no_backup: Option<NoBackupPolicy>,
-    /// If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+    /// If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a
+    /// source is refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_data_loss: bool,
-    /// Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+    /// Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the
+    /// download.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Box<Resources>>,
     /// Downloads the backup to a temporary volume instead of the node's disk. Only with repository.
@@ -82,8 +88,8 @@ impl BackupLocation {
         self.repository.as_ref().map_or(&self.claim_name, |repository| repository.location())
     }
 
-    /// Returns the path within the claim or repository, without leading or trailing slashes. For a repository, an empty path defaults
-    /// to `namespace/cluster`.
+    /// Returns the path within the claim or repository, without leading or trailing slashes. For a repository, an empty
+    /// path defaults to `namespace/cluster`.
     pub fn folder(&self, namespace: &str, cluster: &str) -> String {
         match self.path.trim_matches('/') {
             _ if self.path.is_empty() && self.repository.is_some() => format!("{namespace}/{cluster}"),
@@ -118,8 +124,8 @@ pub struct RestoredData {
     /// The last revision of the source that was restored. The restored cluster continues at a higher revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<i64>,
-    /// The time at which the source had this revision. Not set if the source does not record the time. For example, a member's volume
-    /// does not record it.
+    /// The time at which the source had this revision. Not set if the source does not record the time. For example, a
+    /// member's volume does not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
     /// Number of keys that were restored.
@@ -189,20 +195,21 @@ pub struct ConsistentRecoverySpec {
     /// Backup to recover from if spec.backup is not set and no volume survives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_backup: Option<BackupLocation>,
-    /// Allows recovery from a backup of another cluster. Set this to the ID that status.message reports for that cluster. It is not
-    /// needed if spec.backup names a backup history or the folder of the other cluster.
+    /// Allows recovery from a backup of another cluster. Set this to the ID that status.message reports for that
+    /// cluster. It is not needed if spec.backup names a backup history or the folder of the other cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16), pattern(r"^[0-9a-f]+$"))]
     pub from_cluster: Option<String>,
-    /// If a volume's log is damaged, uses the entries before the damage and reports the loss in status.possibleLoss. By default, such a
-    /// volume is unusable.
+    /// If a volume's log is damaged, uses the entries before the damage and reports the loss in status.possibleLoss. By
+    /// default, such a volume is unusable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_data_loss: bool,
-    /// Restores spec.backup over the data of a cluster that still has a quorum. The cluster serves clients until the plan is approved.
+    /// Restores spec.backup over the data of a cluster that still has a quorum. The cluster serves clients until the
+    /// plan is approved.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace_data: bool,
-    /// Members that you confirm are permanently down, for example because their node was destroyed. The operator neither waits for their
-    /// pods to stop nor reads their volumes.
+    /// Members that you confirm are permanently down, for example because their node was destroyed. The operator
+    /// neither waits for their pods to stop nor reads their volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 15), inner(length(min = 1, max = 63)))]
     pub lost_members: Vec<String>,
@@ -263,8 +270,8 @@ pub struct InspectedCopy {
 }
 
 impl ConsistentRecovery {
-    /// Whether the operator has reported that this recovery is blocked with its current spec. A newer ConsistentRecovery replaces a
-    /// blocked one.
+    /// Whether the operator has reported that this recovery is blocked with its current spec. A newer
+    /// ConsistentRecovery replaces a blocked one.
     pub fn is_blocked(&self) -> bool {
         let generation = self.metadata.generation.unwrap_or_default();
         self.status

@@ -1,5 +1,5 @@
-//! `spec.replica` and `status.replica`. These fields describe a replica cluster, the source that it replicates, and switchovers between
-//! the replica and its source.
+//! `spec.replica` and `status.replica`. These fields describe a replica cluster, the source that it replicates, and
+//! switchovers between the replica and its source.
 
 use kube_derive::KubeSchema;
 use schemars::JsonSchema;
@@ -18,16 +18,16 @@ use crate::{Resources, ScratchVolume, SecretRef};
         .message("spec.replica.delay cannot be used with an etcd source; remove it")
 )]
 pub struct ClusterReplica {
-    /// Whether this cluster accepts writes (Primary) or follows its source (Replica). To switch over, exchange the roles of the two
-    /// clusters, in any order. A replica becomes the primary only after the old primary has handed over all writes, or after you request
-    /// a failover with the annotation quorate.dev/failover.
+    /// Whether this cluster accepts writes (Primary) or follows its source (Replica). To switch over, exchange the
+    /// roles of the two clusters, in any order. A replica becomes the primary only after the old primary has handed
+    /// over all writes, or after you request a failover with the annotation quorate.dev/failover.
     pub role: ReplicaRole,
-    /// The source that this cluster follows while it is a replica. On a primary, set this to the replica that takes over in a
-    /// switchover.
+    /// The source that this cluster follows while it is a replica. On a primary, set this to the replica that takes
+    /// over in a switchover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<ReplicaSource>,
-    /// How long the replica waits before it applies each write from a Quorate cluster or a repository, such as 1h. Defaults to no
-    /// delay.
+    /// How long the replica waits before it applies each write from a Quorate cluster or a repository, such as 1h.
+    /// Defaults to no delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::duration)]
     pub delay: Option<String>,
@@ -75,7 +75,8 @@ pub struct ReplicaSource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub path: Option<String>,
-    /// Selects one backup history in the folder. This field is needed if unrelated clusters have used the folder. Only with repository.
+    /// Selects one backup history in the folder. This field is needed if unrelated clusters have used the folder. Only
+    /// with repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub history: Option<String>,
@@ -87,8 +88,9 @@ pub struct RemoteCluster {
     /// Client URLs, such as https://orders.example.com:2379.
     #[schemars(length(min = 1, max = 9), inner(length(min = 1, max = 300)))]
     pub endpoints: Vec<String>,
-    /// A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It can be a copy of
-    /// the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the role root.
+    /// A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It
+    /// can be a copy of the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the
+    /// role root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_secret_ref: Option<SecretRef>,
     /// A Secret in this namespace with the username and password of a user that has the role root.
@@ -113,7 +115,8 @@ pub enum ObservedRole {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterReplicaStatus {
-    /// Primary accepts writes. Replica follows a source. Demoted has stopped accepting writes, and does not follow its successor yet.
+    /// Primary accepts writes. Replica follows a source. Demoted has stopped accepting writes, and does not follow its
+    /// successor yet.
     pub role: ObservedRole,
     /// The source that the replica follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -130,20 +133,21 @@ pub struct ClusterReplicaStatus {
     /// The age of completeTime, including spec.replica.delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_seconds: Option<i64>,
-    /// On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica is ready to
-    /// take over.
+    /// On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica
+    /// is ready to take over.
     #[serde(default, rename = "successorClusterID", skip_serializing_if = "Option::is_none")]
     pub successor_cluster_id: Option<String>,
     /// The pod that copies the source. Its log has the details of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follower_pod: Option<String>,
-    /// Set while spec.replica.role is Primary but the source has not handed over and does not respond. To make this cluster the primary
-    /// without the source, set the annotation quorate.dev/failover to this value. The value expires when it is used, when the source
-    /// responds, or when the spec is edited.
+    /// Set while spec.replica.role is Primary but the source has not handed over and does not respond. To make this
+    /// cluster the primary without the source, set the annotation quorate.dev/failover to this value. The value expires
+    /// when it is used, when the source responds, or when the spec is edited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_token: Option<String>,
-    /// Set while the cluster cannot follow its source with the data that it has. To discard that data and copy the source again, set the
-    /// annotation quorate.dev/reseed to this value. The value expires when it is used or the spec is edited.
+    /// Set while the cluster cannot follow its source with the data that it has. To discard that data and copy the
+    /// source again, set the annotation quorate.dev/reseed to this value. The value expires when it is used or the spec
+    /// is edited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reseed_token: Option<String>,
 }

@@ -32,11 +32,12 @@ pub struct BackupRepository {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub region: Option<String>,
-    /// Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+    /// Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+    /// set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path_style: Option<bool>,
-    /// A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-    /// defaults to ca.crt.
+    /// A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+    /// the Secret defaults to ca.crt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<SecretFileRef>,
     /// Secret whose keys are the provider's environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
@@ -45,8 +46,8 @@ pub struct BackupRepository {
     /// Obtains credentials from the cloud provider.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload_identity: Option<WorkloadIdentity>,
-    /// A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-    /// them are used to decrypt. The key within the Secret defaults to encryption.key.
+    /// A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+    /// encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption_secret_ref: Option<SecretFileRef>,
     /// Time limit of one storage request, including retries. Defaults to 60s.

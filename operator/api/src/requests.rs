@@ -1,13 +1,13 @@
 //! One-time requests, which `kubectl quorate` writes as annotations of the ConsistentCluster.
 //!
-//! Each request names a specific pod, member ID or Raft term. A fulfilled request therefore has no further effect, and its annotation
-//! does not have to be removed. The exception is a request to fence a member (keep it stopped), which stays in effect until the
-//! annotation is removed.
+//! Each request names a specific pod, member ID or Raft term. A fulfilled request therefore has no further effect, and
+//! its annotation does not have to be removed. The exception is a request to fence a member (keep it stopped), which
+//! stays in effect until the annotation is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// To move leadership to a member, set this annotation on the ConsistentCluster to `MEMBER@TERM`. The request applies only during that
-/// Raft term.
+/// To move leadership to a member, set this annotation on the ConsistentCluster to `MEMBER@TERM`. The request applies
+/// only during that Raft term.
 pub const ANNOTATION_TRANSFER: &str = "quorate.dev/transfer-leader-to";
 /// Set it on a ConsistentCluster to `MEMBER,…` to keep these members stopped.
 pub const ANNOTATION_FENCE: &str = "quorate.dev/fence";

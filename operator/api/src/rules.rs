@@ -1,7 +1,7 @@
 //! Admission rules for single fields, written as schema transforms.
 //!
-//! A rule may reject only what the planner's validation rejects, so that every manifest that works keeps applying. The planner's tests
-//! compare the two. The API server puts the field and its value before each message.
+//! A rule may reject only what the planner's validation rejects, so that every manifest that works keeps applying. The
+//! planner's tests compare the two. The API server puts the field and its value before each message.
 
 use schemars::Schema;
 use schemars::transform::transform_subschemas;
@@ -23,7 +23,8 @@ pub(crate) fn add(schema: &mut Schema, rule: &str, message: &str) {
     }
 }
 
-/// Removes the rules of a type that is used in a list, where they would exceed the API server's limit on their total cost.
+/// Removes the rules of a type that is used in a list, where they would exceed the API server's limit on their total
+/// cost.
 pub(crate) fn remove_all(schema: &mut Schema) {
     schema.remove("x-kubernetes-validations");
     transform_subschemas(&mut remove_all, schema);

@@ -128,7 +128,8 @@ pub struct PodAffinityTerm {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct TopologySpreadConstraint {
-    /// A node label. Nodes with the same value form one domain. A constraint replaces the rule of spec.topology for the same label.
+    /// A node label. Nodes with the same value form one domain. A constraint replaces the rule of spec.topology for the
+    /// same label.
     #[schemars(length(min = 1, max = 316))]
     pub topology_key: String,
     /// How many more pods one domain may have than another.
@@ -143,12 +144,12 @@ pub struct TopologySpreadConstraint {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000))]
     pub min_domains: Option<i32>,
-    /// Whether the skew includes nodes that do not match the pod's nodeSelector or affinity. Honor: these nodes are excluded. Ignore:
-    /// they are included. Defaults to Honor.
+    /// Whether the skew includes nodes that do not match the pod's nodeSelector or affinity. Honor: these nodes are
+    /// excluded. Ignore: they are included. Defaults to Honor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_affinity_policy: Option<NodeInclusionPolicy>,
-    /// Whether the skew includes nodes with taints that the pod does not tolerate. Honor: these nodes are excluded. Ignore: they are
-    /// included. Defaults to Ignore.
+    /// Whether the skew includes nodes with taints that the pod does not tolerate. Honor: these nodes are excluded.
+    /// Ignore: they are included. Defaults to Ignore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_taints_policy: Option<NodeInclusionPolicy>,
 }

@@ -1,7 +1,7 @@
 //! The spec of a `ConsistentCluster` in `quorate.dev/v1alpha1`.
 //!
-//! The API server rejects what the schema and its CEL rules can detect, and the planner's validation rejects the rest. A rejected spec
-//! changes nothing. `kubectl explain` prints the doc comments of the fields.
+//! The API server rejects what the schema and its CEL rules can detect, and the planner's validation rejects the rest.
+//! A rejected spec changes nothing. `kubectl explain` prints the doc comments of the fields.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub const REPLICAS_MIN: i32 = 0;
 pub const REPLICAS_MAX: i32 = 9;
 /// The maximum length of a cluster name, in bytes. It keeps the derived member, pod and volume names within 63 bytes.
 pub const NAME_BYTES_MAX: usize = 40;
-/// The default image of the members if the operator cannot determine its own image. `cargo xtask` loads this image into a kind cluster.
+/// The default image of the members if the operator cannot determine its own image. `cargo xtask` loads this image into
+/// a kind cluster.
 pub const DEFAULT_IMAGE: &str = "quorate:dev";
 pub const DEFAULT_SIZE: &str = "1Gi";
 
@@ -78,7 +79,8 @@ pub const DEFAULT_SIZE: &str = "1Gi";
         .message("metadata.name can have lower-case letters, digits and '-', must start with a letter and must not end with '-', because it names Services; choose another name"),
     validation = Rule::new("self.spec.storage.changePolicy == 'Replace' || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.expandingFrom) && quantity(string(self.spec.storage.size)).compareTo(quantity(oldSelf.status.expandingFrom)) >= 0)")
         .message("spec.storage.size cannot shrink below the capacity of the volumes while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace"),
-    // A stored object is exempt, because a failing rule at the root would also block its status and the removal of its finalizer.
+    // A stored object is exempt, because a failing rule at the root would also block its status and the removal of its
+    // finalizer.
     validation = Rule::new("!has(self.spec.replica) || !has(self.spec.replica.source) || !has(self.spec.replica.source.clusterName) || self.spec.replica.source.clusterName != self.metadata.name || (oldSelf.hasValue() && has(oldSelf.value().spec.replica) && has(oldSelf.value().spec.replica.source) && has(oldSelf.value().spec.replica.source.clusterName) && oldSelf.value().spec.replica.source.clusterName == self.metadata.name)")
         .optional_old_self(true)
         .message("spec.replica.source.clusterName names this cluster; name another ConsistentCluster, such as orders-east")
@@ -89,13 +91,13 @@ pub const DEFAULT_SIZE: &str = "1Gi";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentClusterSpec {
-    /// Number of voters, from 0 to 9. Use an odd number. Setting this to 0 stops every member and keeps the volumes. A later change to
-    /// a nonzero number starts the same members with their data.
+    /// Number of voters, from 0 to 9. Use an odd number. Setting this to 0 stops every member and keeps the volumes. A
+    /// later change to a nonzero number starts the same members with their data.
     #[serde(default = "default_replicas")]
     #[schemars(range(min = 0, max = 9))]
     pub replicas: i32,
-    /// Container image of the members. Defaults to the image of the operator that created the cluster, and does not change when the
-    /// operator is upgraded. A new image is rolled out one member at a time, the leader last.
+    /// Container image of the members. Defaults to the image of the operator that created the cluster, and does not
+    /// change when the operator is upgraded. A new image is rolled out one member at a time, the leader last.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 255), transform = rules::image)]
     pub image: String,
@@ -106,39 +108,41 @@ pub struct ConsistentClusterSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub image_pull_secrets: Vec<SecretRef>,
-    /// Highest cluster version that the members may enable, such as "0.3". Set it before an upgrade to keep a rollback possible, and remove
-    /// it to enable the new features. It never lowers the cluster version. A change restarts the members one at a time. Defaults to the
-    /// annotation quorate.dev/max-cluster-version, or to no limit.
+    /// Highest cluster version that the members may enable, such as "0.3". Set it before an upgrade to keep a rollback
+    /// possible, and remove it to enable the new features. It never lowers the cluster version. A change restarts the
+    /// members one at a time. Defaults to the annotation quorate.dev/max-cluster-version, or to no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 11), regex(pattern = r"^[0-9]+\.[0-9]+$"))]
     pub max_cluster_version: Option<String>,
     /// Stops the operator from changing the cluster. Members keep running, and the cluster can still be deleted.
     #[serde(default)]
     pub paused: bool,
-    /// Which changes need your approval. To approve a change, set the annotation quorate.dev/approve to the value of status.planHash.
-    /// Automatic: no change needs approval. Disruptive: changes that restart or remove a healthy voter, or move leadership, need
-    /// approval, but repairs do not. Manual: every change to members and volumes needs approval, including repairs.
+    /// Which changes need your approval. To approve a change, set the annotation quorate.dev/approve to the value of
+    /// status.planHash. Automatic: no change needs approval. Disruptive: changes that restart or remove a healthy
+    /// voter, or move leadership, need approval, but repairs do not. Manual: every change to members and volumes needs
+    /// approval, including repairs.
     #[serde(default)]
     pub approval: Approval,
-    /// How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the condition Stalled
-    /// becomes True.
+    /// How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the
+    /// condition Stalled becomes True.
     #[serde(default = "default_progress_deadline")]
     #[schemars(length(max = 20), transform = rules::positive_duration)]
     pub progress_deadline: String,
     /// The initial data of a new cluster. By default, a new cluster is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<ClusterBootstrap>,
-    /// Makes this cluster a read-only replica of a source, or the primary of such a replica. While this field is absent, the operator
-    /// does not change the cluster's role and runs no follower pod to copy a source. To set the number of members, use spec.replicas.
+    /// Makes this cluster a read-only replica of a source, or the primary of such a replica. While this field is
+    /// absent, the operator does not change the cluster's role and runs no follower pod to copy a source. To set the
+    /// number of members, use spec.replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ClusterReplica>,
     #[serde(default)]
     pub storage: Storage,
     #[serde(default)]
     pub timing: Timing,
-    /// CPU and memory of each member. Members hold all data in memory, so the memory limit bounds how much they can store. A resource
-    /// with neither a request nor a limit gets a request of 100m for CPU and 256Mi for memory. Where Kubernetes can, running members are
-    /// resized without a restart.
+    /// CPU and memory of each member. Members hold all data in memory, so the memory limit bounds how much they can
+    /// store. A resource with neither a request nor a limit gets a request of 100m for CPU and 256Mi for memory. Where
+    /// Kubernetes can, running members are resized without a restart.
     #[serde(default)]
     #[schemars(transform = rules::requests_within_limits)]
     pub resources: Resources,
@@ -154,7 +158,8 @@ pub struct ConsistentClusterSpec {
     pub disruption: Disruption,
     #[serde(default)]
     pub tls: Tls,
-    /// Whether clients must authenticate. While this is absent, the operator neither enables nor disables authentication.
+    /// Whether clients must authenticate. While this is absent, the operator neither enables nor disables
+    /// authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authentication: Option<ClusterAuthentication>,
     #[serde(default)]
@@ -165,8 +170,8 @@ pub struct ConsistentClusterSpec {
     pub consistency: ReadGuarantees,
     #[serde(default, skip_serializing_if = "ClusterTransactions::is_default")]
     pub transactions: ClusterTransactions,
-    /// Labels for the objects that the operator creates for this cluster. A change restarts the members one at a time. Existing volume
-    /// claims keep their labels, and Secrets get new labels when they are renewed.
+    /// Labels for the objects that the operator creates for this cluster. A change restarts the members one at a time.
+    /// Existing volume claims keep their labels, and Secrets get new labels when they are renewed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32, "additionalProperties" = {"type": "string", "maxLength": 63}))]
     #[schemars(transform = rules::labels)]
@@ -244,8 +249,8 @@ pub enum Approval {
         .message("spec.topology: podAntiAffinity Required needs kubernetes.io/hostname in failureDomainKeys; add it, or set Preferred")
 )]
 pub struct Topology {
-    /// Node labels that name failure domains. Members are spread evenly over the domains of each label, and the operator never adds a
-    /// member that would give one domain a majority of the voters.
+    /// Node labels that name failure domains. Members are spread evenly over the domains of each label, and the
+    /// operator never adds a member that would give one domain a majority of the voters.
     #[serde(default = "FailureDomainKey::all")]
     #[schemars(length(max = 2), extend("x-kubernetes-list-type" = "set"))]
     pub failure_domain_keys: Vec<FailureDomainKey>,
@@ -288,13 +293,14 @@ impl FailureDomainKey {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Repair {
-    /// How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this off. A member is
-    /// replaced only while the others form a quorum. A member whose volume is lost is replaced at once.
+    /// How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this
+    /// off. A member is replaced only while the others form a quorum. A member whose volume is lost is replaced at
+    /// once.
     #[serde(default = "default_replace_unhealthy_after")]
     #[schemars(length(max = 20), transform = rules::replace_after)]
     pub replace_unhealthy_after: String,
-    /// How long a member may be much slower than the others before it is replaced by a new one, such as 30m. At least 1m. By default, a
-    /// slow member is only reported.
+    /// How long a member may be much slower than the others before it is replaced by a new one, such as 30m. At least
+    /// 1m. By default, a slow member is only reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::replace_after)]
     pub replace_slow_after: Option<String>,
@@ -323,29 +329,30 @@ pub enum PodAntiAffinity {
         .message("spec.storage.storageClassName cannot change while changePolicy is Expand; set it back, or set changePolicy to Replace")
 )]
 pub struct Storage {
-    /// Size of each member's volume, such as 20Gi. The size can be raised if the storage class allows expansion. While no volume has
-    /// reached the new size, it can be lowered again as far as status.expandingFrom.
+    /// Size of each member's volume, such as 20Gi. The size can be raised if the storage class allows expansion. While
+    /// no volume has reached the new size, it can be lowered again as far as status.expandingFrom.
     #[serde(default = "default_size", deserialize_with = "quantity::read")]
     #[schemars(schema_with = "quantity::required_size")]
     pub size: String,
-    /// StorageClass of the volumes. Defaults to the default class of the Kubernetes cluster. An empty string binds to volumes without a
-    /// class, which you create yourself.
+    /// StorageClass of the volumes. Defaults to the default class of the Kubernetes cluster. An empty string binds to
+    /// volumes without a class, which you create yourself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Which changes of volume size and storage class are allowed. Expand: volumes can only grow, and they are expanded in place.
-    /// Replace: also allows a smaller size, another class, or a larger size on a class that cannot expand. For these changes, members
-    /// are replaced one at a time by new members with new volumes.
+    /// Which changes of volume size and storage class are allowed. Expand: volumes can only grow, and they are expanded
+    /// in place. Replace: also allows a smaller size, another class, or a larger size on a class that cannot expand.
+    /// For these changes, members are replaced one at a time by new members with new volumes.
     #[serde(default)]
     pub change_policy: ChangePolicy,
-    /// Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret. A
-    /// new ConsistentCluster of the same name adopts the retained volumes and the CA Secret.
+    /// Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps
+    /// the CA Secret. A new ConsistentCluster of the same name adopts the retained volumes and the CA Secret.
     #[serde(default = "ReclaimPolicy::retain")]
     pub on_cluster_delete: ReclaimPolicy,
     /// Whether a member's volume is kept (Retain) or deleted (Delete) when the member is removed.
     #[serde(default = "ReclaimPolicy::delete")]
     pub removed_member: ReclaimPolicy,
-    /// Additional labels and annotations of new volume claims, for policies that require them. Existing claims are not changed.
+    /// Additional labels and annotations of new volume claims, for policies that require them. Existing claims are not
+    /// changed.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub metadata: Metadata,
 }
@@ -398,16 +405,17 @@ impl ReclaimPolicy {
         .message("spec.timing.election must be at least 3 heartbeats; raise election or lower heartbeat")
 )]
 pub struct Timing {
-    /// LAN: the leader sends a heartbeat every 50 ms, and an election starts after 150 to 300 ms without a heartbeat. WAN: the
-    /// heartbeat interval is 100 ms, and the election timeout is 1 to 2 s. Custom: the fields heartbeat and election set these values.
+    /// LAN: the leader sends a heartbeat every 50 ms, and an election starts after 150 to 300 ms without a heartbeat.
+    /// WAN: the heartbeat interval is 100 ms, and the election timeout is 1 to 2 s. Custom: the fields heartbeat and
+    /// election set these values.
     #[serde(default)]
     pub profile: TimingProfile,
     /// Time between two heartbeats of the leader, such as 50ms. At least 5ms. Only with profile Custom.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN), transform = rules::heartbeat)]
     pub heartbeat: Option<String>,
-    /// How long a follower waits without a heartbeat before it calls an election, such as 150ms. Each follower waits a random time between
-    /// this and twice this. At least 3 heartbeats, at most 50s. Only with profile Custom.
+    /// How long a follower waits without a heartbeat before it calls an election, such as 150ms. Each follower waits a
+    /// random time between this and twice this. At least 3 heartbeats, at most 50s. Only with profile Custom.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN), transform = rules::election)]
     pub election: Option<String>,
@@ -470,14 +478,15 @@ pub struct Options {
     /// Unit of autoCompactionRetention. Periodic: a time. Revision: a number of revisions. Defaults to Periodic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_compaction_mode: Option<AutoCompactionMode>,
-    /// How much key history is kept, such as 30m; a plain number is in hours. Members compact older versions automatically. With 0, they
-    /// keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
+    /// How much key history is kept, such as 30m; a plain number is in hours. Members compact older versions
+    /// automatically. With 0, they keep everything until a client compacts. Defaults to 30m. Clusters created before
+    /// this field existed keep everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::retention)]
     pub auto_compaction_retention: Option<String>,
-    /// The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is reached, writes that
-    /// add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the volume size or a third of the
-    /// memory limit, whichever is less. From a memory limit of 2Gi, its share is 60%.
+    /// The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is
+    /// reached, writes that add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of
+    /// the volume size or a third of the memory limit, whichever is less. From a memory limit of 2Gi, its share is 60%.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::storage_quota")]
     pub quota_backend_bytes: Option<String>,
@@ -487,30 +496,31 @@ pub struct Options {
     /// Format of the members' log lines. Defaults to text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_format: Option<LogFormat>,
-    /// Requests that members record in the audit log, which is part of their container log. admin: administrative actions, logins and
-    /// denials. writes: also requests that change data. all: also reads. Defaults to admin.
+    /// Requests that members record in the audit log, which is part of their container log. admin: administrative
+    /// actions, logins and denials. writes: also requests that change data. all: also reads. Defaults to admin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_log_level: Option<AuditLogScope>,
-    /// Limits the reads and writes in the audit log to keys with these prefixes. A prefix cannot contain a comma or white space.
-    /// Defaults to all keys.
+    /// Limits the reads and writes in the audit log to keys with these prefixes. A prefix cannot contain a comma or
+    /// white space. Defaults to all keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 256)))]
     pub audit_log_prefixes: Vec<String>,
-    /// Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off. Defaults to 300ms.
+    /// Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off.
+    /// Defaults to 300ms.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::duration)]
     pub slow_request_threshold: Option<String>,
-    /// Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as its leader
-    /// lease is valid. This is faster, but it is safe only if the clocks of all nodes run at the same speed to within 5 % and do not
-    /// stop when a machine is paused.
+    /// Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as
+    /// its leader lease is valid. This is faster, but it is safe only if the clocks of all nodes run at the same speed
+    /// to within 5 % and do not stop when a machine is paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease_reads: bool,
     /// Number of log entries between two checkpoints of the data on disk. Defaults to 100000.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 100_000_000))]
     pub snapshot_count: Option<i64>,
-    /// Number of log entries that are kept after a checkpoint, so that a slow member can catch up without a copy of all data. Defaults to
-    /// 10000.
+    /// Number of log entries that are kept after a checkpoint, so that a slow member can catch up without a copy of all
+    /// data. Defaults to 10000.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1_000, max = 100_000_000))]
     pub snapshot_catchup_entries: Option<i64>,
@@ -526,8 +536,8 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub max_batch_size: Option<i64>,
-    /// Longest time that a write waits for its batch to fill, both on the member that received it and on the leader. At most 1s. Defaults
-    /// to 10ms.
+    /// Longest time that a write waits for its batch to fill, both on the member that received it and on the leader. At
+    /// most 1s. Defaults to 10ms.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::batch_delay)]
     pub max_batch_delay: Option<String>,
@@ -569,8 +579,8 @@ pub enum AuditLogScope {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Disruption {
-    /// Whether the operator maintains a PodDisruptionBudget. With the budget, a node drain evicts at most one voter at a time, and
-    /// never evicts a voter that the quorum needs.
+    /// Whether the operator maintains a PodDisruptionBudget. With the budget, a node drain evicts at most one voter at
+    /// a time, and never evicts a voter that the quorum needs.
     #[serde(default)]
     pub pod_disruption_budget: PodDisruptionBudget,
 }
@@ -582,8 +592,8 @@ pub enum PodDisruptionBudget {
     Disabled,
 }
 
-/// TLS settings for client connections and for connections between members. The TLS modes can be changed while the cluster runs. The
-/// operator's own connections to members use the client mode or the peer mode, whichever is stricter.
+/// TLS settings for client connections and for connections between members. The TLS modes can be changed while the
+/// cluster runs. The operator's own connections to members use the client mode or the peer mode, whichever is stricter.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
@@ -611,34 +621,38 @@ pub struct TlsListener {
     /// Whether connections use TLS. Defaults to Required. Clusters created before TLS was the default keep Disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<TlsMode>,
-    /// The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is the default source.
+    /// The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is
+    /// the default source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator_issued: Option<OperatorIssued>,
     /// cert-manager issues the certificates. The operator creates the Certificate objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cert_manager: Option<CertManager>,
-    /// You provide the certificate: a Secret in this namespace with tls.crt, tls.key and ca.crt. The certificate must be valid for every
-    /// member.
+    /// You provide the certificate: a Secret in this namespace with tls.crt, tls.key and ca.crt. The certificate must
+    /// be valid for every member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretRef>,
-    /// Additional DNS names and IP addresses for the members' certificates, such as db.example.com, *.example.com or 192.0.2.7. Add the
-    /// names by which clients reach a load balancer. Members are not restarted for a change.
+    /// Additional DNS names and IP addresses for the members' certificates, such as db.example.com, *.example.com or
+    /// 192.0.2.7. Add the names by which clients reach a load balancer. Members are not restarted for a change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub extra_names: Vec<String>,
-    /// A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members refuse the listed
-    /// certificates and close their connections. Members are not restarted when the content of the Secret changes.
+    /// A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members
+    /// refuse the listed certificates and close their connections. Members are not restarted when the content of the
+    /// Secret changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revocation_list_secret_ref: Option<SecretRef>,
-    /// Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients. Their certificates
-    /// need no role, and their common name is the user. The holder of such an authority's key can act as any user. Requires members of
-    /// release 0.5. Members are not restarted when the content of the Secret changes.
+    /// Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients.
+    /// Their certificates need no role, and their common name is the user. The holder of such an authority's key can
+    /// act as any user. Requires members of release 0.5. Members are not restarted when the content of the Secret
+    /// changes.
     #[serde(default, rename = "additionalCASecretRef", skip_serializing_if = "Option::is_none")]
     pub additional_ca_secret_ref: Option<SecretRef>,
 }
 
-/// Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the other two. Required:
-/// only TLS with certificates on both sides. Defaults to Required. Clusters created before TLS was the default keep Disabled.
+/// Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the
+/// other two. Required: only TLS with certificates on both sides. Defaults to Required. Clusters created before TLS was
+/// the default keep Disabled.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum TlsMode {
     /// Plain text only.
@@ -681,7 +695,8 @@ pub enum PrivateKeyAlgorithm {
     Rsa,
 }
 
-/// The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each certificate's role.
+/// The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each
+/// certificate's role.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct IssuerRef {

@@ -1,5 +1,5 @@
-//! `ConsistentCluster.status`, which reports what the operator observed. The whole status is derived from one observation of the
-//! cluster. When several sources report on the same member, their data is matched by member ID.
+//! `ConsistentCluster.status`, which reports what the operator observed. The whole status is derived from one
+//! observation of the cluster. When several sources report on the same member, their data is matched by member ID.
 //!
 //! 64-bit IDs are strings, because JSON readers lose digits of such large numbers. Times are in RFC 3339 format.
 
@@ -28,8 +28,8 @@ pub struct ConsistentClusterStatus {
     /// When the members were last read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_observed_time: Option<String>,
-    /// The operator installation that manages this cluster. Other installations do not change the cluster as long as the managing
-    /// operator keeps renewing this entry.
+    /// The operator installation that manages this cluster. Other installations do not change the cluster as long as
+    /// the managing operator keeps renewing this entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<OperatorStatus>,
     /// Number of voters in the cluster's membership.
@@ -44,8 +44,8 @@ pub struct ConsistentClusterStatus {
     /// The ID that members report to clients. A rebuilt cluster has a new one.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Identifies the cluster's data, and stays the same across restores and recoveries. The first backup assigns this ID. The name of
-    /// each backup history starts with it.
+    /// Identifies the cluster's data, and stays the same across restores and recoveries. The first backup assigns this
+    /// ID. The name of each backup history starts with it.
     #[serde(default, rename = "datasetID", skip_serializing_if = "Option::is_none")]
     pub dataset_id: Option<String>,
     /// The source, revision and time of the latest restore or recovery.
@@ -57,7 +57,8 @@ pub struct ConsistentClusterStatus {
     /// Starts at 1 and rises when the cluster is recovered or restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<i64>,
-    /// The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier version.
+    /// The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier
+    /// version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_version: Option<String>,
     /// The serving leader. Not set while there is none.
@@ -103,18 +104,20 @@ pub struct ConsistentClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 30), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub participants: Vec<ParticipantStatus>,
-    /// A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to these participants.
+    /// A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to
+    /// these participants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub participant_hashes: Vec<String>,
-    /// The values in effect for unset fields whose default depends on the release that created the cluster. Each key is the
-    /// path of a field.
+    /// The values in effect for unset fields whose default depends on the release that created the cluster. Each key is
+    /// the path of a field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub defaults: BTreeMap<String, String>,
-    /// The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or unsafe.
+    /// The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or
+    /// unsafe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_valid_spec: Option<String>,
-    /// The spec that all members had before the change in progress, as JSON. Its limits apply again if the data outgrows
-    /// the new ones. Not set while no change is in progress.
+    /// The spec that all members had before the change in progress, as JSON. Its limits apply again if the data
+    /// outgrows the new ones. Not set while no change is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_applied_spec: Option<String>,
     /// The changes of the spec that wait because the edit is invalid or unsafe, needs approval, or is paused. Each has
@@ -208,7 +211,8 @@ pub struct RaftStatus {
     pub pending_entries: i64,
     /// Longest time since a follower last heard from the leader.
     pub leader_heartbeat_age_ms: i64,
-    /// Largest number of elections that one of the running members has seen since it started, including those without a winner.
+    /// Largest number of elections that one of the running members has seen since it started, including those without a
+    /// winner.
     pub elections: i64,
 }
 
@@ -223,7 +227,8 @@ pub struct QuorumStatus {
     pub caught_up: i32,
     /// How many voters may fail now without an outage.
     pub tolerates: i32,
-    /// Whether the cluster would survive the loss of any one node or zone now. Not set while the locations of members are unknown.
+    /// Whether the cluster would survive the loss of any one node or zone now. Not set while the locations of members
+    /// are unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub survives: Option<SurvivesStatus>,
 }
@@ -272,8 +277,8 @@ pub struct OperationStatus {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct AwaitedVoterStatus {
-    /// When the cluster began to need a new voter, or when the set of voters last changed. spec.progressDeadline is measured from this
-    /// time, regardless of how many learners are tried.
+    /// When the cluster began to need a new voter, or when the set of voters last changed. spec.progressDeadline is
+    /// measured from this time, regardless of how many learners are tried.
     pub since: String,
     /// Hash of the IDs of the voters at that time.
     pub voters_hash: String,
@@ -328,8 +333,8 @@ pub struct MemberStatus {
     /// Zone of the node on which the member runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The source of this information. Direct: the member itself reported it. Leader: only the leader reported it, because the member
-    /// did not answer. None: no member reported it.
+    /// The source of this information. Direct: the member itself reported it. Leader: only the leader reported it,
+    /// because the member did not answer. None: no member reported it.
     pub source: String,
 }
 
@@ -404,8 +409,8 @@ impl Condition {
 }
 
 impl ConsistentClusterStatus {
-    /// Whether an operator has written this status. Before the first write, `observedGeneration` has the default value -1, which the
-    /// API server supplies.
+    /// Whether an operator has written this status. Before the first write, `observedGeneration` has the default value
+    /// -1, which the API server supplies.
     pub fn is_written(&self) -> bool {
         self.observed_generation.is_none_or(|generation| generation >= 0)
     }
@@ -415,14 +420,14 @@ impl ConsistentClusterStatus {
     }
 }
 
-/// Whether the new status must be written. A change that affects only frequently changing numbers, such as log indexes and lags, does
-/// not require a write. Those numbers are written with the next significant change.
+/// Whether the new status must be written. A change that affects only frequently changing numbers, such as log indexes
+/// and lags, does not require a write. Those numbers are written with the next significant change.
 pub fn status_differs(old: &ConsistentClusterStatus, new: &ConsistentClusterStatus) -> bool {
     steady(old) != steady(new)
 }
 
-/// Returns the status without the values that change even on a healthy, idle cluster. These are the observation time, the commit and
-/// applied indexes, lags, heartbeat ages, and such numbers within messages and plan lines.
+/// Returns the status without the values that change even on a healthy, idle cluster. These are the observation time,
+/// the commit and applied indexes, lags, heartbeat ages, and such numbers within messages and plan lines.
 fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let mut status = status.clone();
     status.last_observed_time = None;
@@ -430,7 +435,8 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     // An older CRD lacks this field, and its absence must not cause a write in every pass.
     status.defaults.clear();
     status.data = None;
-    // An older CRD lacks these fields. They are still written promptly, because the generation or a condition changes too.
+    // An older CRD lacks these fields. They are still written promptly, because the generation or a condition changes
+    // too.
     (status.last_valid_spec, status.last_applied_spec, status.waiting_changes) = (None, None, Vec::new());
     if let Some(raft) = &mut status.raft {
         raft.commit_index = 0;
@@ -444,8 +450,8 @@ fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     }
     if let Some(replica) = &mut status.replica {
         (replica.revision, replica.source_revision, replica.complete_time) = (None, None, None);
-        // Round the lag to ten seconds, so that a growing lag causes a status write every ten seconds. Users rely on the lag to decide
-        // on a failover.
+        // Round the lag to ten seconds, so that a growing lag causes a status write every ten seconds. Users rely on
+        // the lag to decide on a failover.
         replica.lag_seconds = replica.lag_seconds.map(|seconds| seconds / 10);
     }
     for step in &mut status.plan {

@@ -7,8 +7,8 @@ pub(crate) const DURATION: &str = "[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µ
 /// The duration grammar without days, for fields that a CEL rule passes to `duration()`.
 pub(crate) const CEL_DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$";
 
-/// Parses a size such as `20Gi` or `1.5Gi` into bytes. Returns `None` if it is invalid or uses the suffix `m`, since `512m` is a typo for
-/// `512Mi`.
+/// Parses a size such as `20Gi` or `1.5Gi` into bytes. Returns `None` if it is invalid or uses the suffix `m`, since
+/// `512m` is a typo for `512Mi`.
 pub fn size_bytes(text: &str) -> Option<u64> {
     if text.ends_with('m') { None } else { quantity_bytes(text) }
 }
@@ -33,8 +33,8 @@ fn whole_bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// Parses a Kubernetes quantity into bytes, rounded up. Accepts normalized forms (`1Pi` for `1024Ti`, `1610612736` for `1.5Gi`) and forms
-/// that other clients write (`1e9`, `1500m`). Returns `None` if it is invalid.
+/// Parses a Kubernetes quantity into bytes, rounded up. Accepts normalized forms (`1Pi` for `1024Ti`, `1610612736` for
+/// `1.5Gi`) and forms that other clients write (`1e9`, `1500m`). Returns `None` if it is invalid.
 pub fn quantity_bytes(text: &str) -> Option<u64> {
     if let Some(bytes) = whole_bytes(text) {
         return Some(bytes);
@@ -61,8 +61,8 @@ pub fn duration_ms(text: &str) -> Option<u64> {
     u64::try_from(quorate_units::duration::parse(text).ok()?.as_nanos().div_ceil(1_000_000)).ok()
 }
 
-/// Rewrites a duration so that members of release 0.1 can parse it. That release accepts only whole numbers of hours, minutes, seconds
-/// and milliseconds.
+/// Rewrites a duration so that members of release 0.1 can parse it. That release accepts only whole numbers of hours,
+/// minutes, seconds and milliseconds.
 pub fn portable_duration(text: &str) -> String {
     let is_portable = text != "0" && text.chars().all(|c| c.is_ascii_digit() || "hms".contains(c));
     duration_ms(text).filter(|_| !is_portable).map_or_else(|| text.to_owned(), |ms| format!("{ms}ms"))

@@ -26,13 +26,16 @@ pub const LABEL_USER: &str = "quorate.dev/user";
         .message("spec.authentication.grants cannot limit users while authentication is disabled; set enabled to true, or remove the grants")
 )]
 pub struct ClusterAuthentication {
-    /// Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires cluster version 0.3.
+    /// Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires
+    /// cluster version 0.3.
     pub enabled: bool,
-    /// The keys that transactions coordinated by other clusters may access while authentication is enabled. By default, none.
+    /// The keys that transactions coordinated by other clusters may access while authentication is enabled. By default,
+    /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub participants: Vec<ParticipantGrant>,
-    /// The other namespaces whose ConsistentUsers may use this cluster, and their limits. Removing an entry revokes its users.
+    /// The other namespaces whose ConsistentUsers may use this cluster, and their limits. Removing an entry revokes its
+    /// users.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["namespace"]))]
     pub grants: Vec<NamespaceGrant>,
@@ -128,8 +131,8 @@ pub struct ConsistentUserSpec {
     /// Name of the ConsistentCluster.
     #[schemars(length(min = 1, max = 40))]
     pub cluster_name: String,
-    /// Namespace of the ConsistentCluster. Defaults to this namespace. A cluster in another namespace must list this one in
-    /// spec.authentication.grants, which limits the user.
+    /// Namespace of the ConsistentCluster. Defaults to this namespace. A cluster in another namespace must list this
+    /// one in spec.authentication.grants, which limits the user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), pattern(r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub cluster_namespace: Option<String>,
@@ -140,8 +143,8 @@ pub struct ConsistentUserSpec {
     /// Grants the role root: all keys, compaction, snapshots, membership and user management.
     #[serde(default)]
     pub superuser: bool,
-    /// How the user authenticates. Defaults to Certificate if the operator issues the cluster's client certificates, and to Password
-    /// otherwise. The JSON API needs Password. A change rotates the credentials.
+    /// How the user authenticates. Defaults to Certificate if the operator issues the cluster's client certificates,
+    /// and to Password otherwise. The JSON API needs Password. A change rotates the credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<LoginMethod>,
     /// Name of the Secret that the operator creates. Defaults to NAME-credentials.
@@ -156,8 +159,8 @@ pub struct ConsistentUserSpec {
     pub secret_keys: SecretKeys,
     #[serde(default)]
     pub rotation: CredentialRotation,
-    /// Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the usage. Requires
-    /// cluster version 0.4.
+    /// Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the
+    /// usage. Requires cluster version 0.4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<UserQuota>,
 }
@@ -219,13 +222,13 @@ impl SecretKeys {
     }
 }
 
-/// Limits on the cluster resources that a user may consume. A resource without a value is unlimited. Deletes and lease renewals are
-/// never refused.
+/// Limits on the cluster resources that a user may consume. A resource without a value is unlimited. Deletes and lease
+/// renewals are never refused.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct UserQuota {
-    /// The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the prefixes,
-    /// regardless of which user wrote them. Defaults to the prefixes that the user may write.
+    /// The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the
+    /// prefixes, regardless of which user wrote them. Defaults to the prefixes that the user may write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), inner(length(max = 1024)))]
     pub prefixes: Option<Vec<String>>,
@@ -233,8 +236,9 @@ pub struct UserQuota {
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub bytes: Option<String>,
-    /// Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
-    /// until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at least 1Mi.
+    /// Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts
+    /// are refused until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at
+    /// least 1Mi.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub history_bytes: Option<String>,
@@ -274,8 +278,8 @@ pub struct UserQuota {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 2_147_483_647))]
     pub lock_waiters: Option<i64>,
-    /// If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and are neither
-    /// refused nor delayed.
+    /// If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and
+    /// are neither refused nor delayed.
     #[serde(default)]
     pub report_only: bool,
 }
@@ -287,8 +291,8 @@ pub struct UserQuotaStatus {
     /// The limits in force, under the names of spec.quota. Sizes are in bytes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<String, i64>,
-    /// The current usage, with the same field names as spec.quota. The operator reads it about every 15 seconds. The usage of rates,
-    /// watchers and lock waiters is reported only in the members' metrics.
+    /// The current usage, with the same field names as spec.quota. The operator reads it about every 15 seconds. The
+    /// usage of rates, watchers and lock waiters is reported only in the members' metrics.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub used: BTreeMap<String, i64>,
     /// Whether the limits are only reported and not enforced.
@@ -309,8 +313,8 @@ pub enum LoginMethod {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct CredentialRotation {
-    /// Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By default,
-    /// credentials are not rotated automatically.
+    /// Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By
+    /// default, credentials are not rotated automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), transform = rules::duration)]
     pub interval: Option<String>,
@@ -344,8 +348,8 @@ pub struct ConsistentUserStatus {
     /// The limits and usage of spec.quota, or of the quota in the namespace's grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<UserQuotaStatus>,
-    /// Ready is True when the cluster and the Secret match the spec. Stalled is True while an edit is needed. WithinQuota is False while
-    /// the user has reached a limit.
+    /// Ready is True when the cluster and the Secret match the spec. Stalled is True while an edit is needed.
+    /// WithinQuota is False while the user has reached a limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

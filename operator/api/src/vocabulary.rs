@@ -1,4 +1,5 @@
-//! The conditions, reasons and Events of a ConsistentCluster. The comments here are the source of docs/reference/conditions.md.
+//! The conditions, reasons and Events of a ConsistentCluster. The comments here are the source of
+//! docs/reference/conditions.md.
 
 /// Defines an enum whose variants expose their name, their doc comment, and the tags listed in brackets.
 macro_rules! vocabulary {
@@ -42,9 +43,11 @@ macro_rules! vocabulary {
 vocabulary! {
     /// The condition types of a ConsistentCluster. Each variant's comment says when the condition is True.
     ConditionType {
-        /// The cluster matches its spec: it serves reads and writes, follows its source as a replica, or is scaled to zero.
+        /// The cluster matches its spec: it serves reads and writes, follows its source as a replica, or is scaled to
+        /// zero.
         Ready [],
-        /// A linearizable read succeeded. On a replica cluster, the members have a quorum and hold a copy of the source's data.
+        /// A linearizable read succeeded. On a replica cluster, the members have a quorum and hold a copy of the
+        /// source's data.
         Available [],
         /// The leader commits writes, no alarm restricts them, and the replication policy can be met.
         Writable [],
@@ -70,12 +73,13 @@ vocabulary! {
         ReplicationSatisfied [],
         /// A prepared transaction has waited more than 10 s for its outcome.
         TransactionsInDoubt [],
-        /// This cluster and each of its transaction participants are configured for each other. The condition is absent if there are no
-        /// participants.
+        /// This cluster and each of its transaction participants are configured for each other. The condition is absent
+        /// if there are no participants.
         ParticipantsReady [],
         /// The certificates are valid. Absent without TLS.
         TLSReady [],
-        /// The cluster is a replica, and keeps up with its source. The condition is absent on a primary without `spec.replica`.
+        /// The cluster is a replica, and keeps up with its source. The condition is absent on a primary without
+        /// `spec.replica`.
         Following [],
     }
 }
@@ -91,7 +95,8 @@ vocabulary! {
         Unavailable [Ready],
         /// Writes fail. The condition `Writable` has the cause.
         WritesRefused [Ready],
-        /// A step of the operator failed, usually because of a resource quota, a missing permission or an admission rule.
+        /// A step of the operator failed, usually because of a resource quota, a missing permission or an admission
+        /// rule.
         ReconcileFailed [Ready, Degraded],
         /// No member's pod is ready, so the Services have no endpoints.
         NoEndpoints [Ready, Writable],
@@ -107,8 +112,8 @@ vocabulary! {
         Interrupted [Writable],
         /// The members of a new or resumed cluster are starting.
         Starting [Writable],
-        /// A NOSPACE alarm is active, because the data has reached the quota, a member is short of memory, or an administrator raised
-        /// the alarm.
+        /// A NOSPACE alarm is active, because the data has reached the quota, a member is short of memory, or an
+        /// administrator raised the alarm.
         NoSpace [Writable, Degraded, StorageHealthy],
         /// The disk of the leader, or of too many voters, is nearly full.
         DiskFull [Writable, Degraded],
@@ -184,7 +189,8 @@ vocabulary! {
         BootstrapRefused [Ready, Progressing, Stalled],
         /// It is not clear which retained volumes to adopt.
         AdoptionAmbiguous [Ready, Progressing, Stalled],
-        /// A recovery has no usable volume or backup to rebuild the cluster from, or a setting or quota prevents the recovery.
+        /// A recovery has no usable volume or backup to rebuild the cluster from, or a setting or quota prevents the
+        /// recovery.
         RecoveryBlocked [Ready, Progressing, Stalled],
         /// A recovery waits for approval.
         RecoveryUnapproved [Ready, Progressing, Stalled],
@@ -246,7 +252,8 @@ vocabulary! {
         MemberQuarantined [DataConsistent, Degraded],
         /// Writes reach all members that the replication policy requires.
         PolicyMet [ReplicationSatisfied],
-        /// Writes do not wait for a required member that is unavailable, because `spec.replication.onUnavailable` is Degrade.
+        /// Writes do not wait for a required member that is unavailable, because `spec.replication.onUnavailable` is
+        /// Degrade.
         Degraded [ReplicationSatisfied],
         /// Writes are waiting for a member that the replication policy requires.
         WritesWait [ReplicationSatisfied],
@@ -270,8 +277,8 @@ vocabulary! {
         NoCertificates [ParticipantsReady],
         /// There are more participants than a cluster supports.
         TooManyParticipants [ParticipantsReady],
-        /// The cluster was restored from a backup that lists transaction participants. It does not write to those participants until
-        /// they are confirmed.
+        /// The cluster was restored from a backup that lists transaction participants. It does not write to those
+        /// participants until they are confirmed.
         Unconfirmed [ParticipantsReady],
         /// All certificates are valid.
         CertificatesValid [TLSReady],
@@ -295,8 +302,8 @@ vocabulary! {
         ChangingRole [Progressing],
         /// `spec.replica.role` cannot be applied without discarding data or letting two clusters accept writes.
         RoleConflict [Ready, Progressing, Stalled],
-        /// The replica is more than 30 s behind a source cluster, or more than 3 min behind a source repository. `spec.replica.delay`
-        /// does not count toward this lag.
+        /// The replica is more than 30 s behind a source cluster, or more than 3 min behind a source repository.
+        /// `spec.replica.delay` does not count toward this lag.
         Lagging [Following],
         /// The follower pod, which copies the source's data, cannot reach the source.
         SourceUnavailable [Following],
@@ -354,10 +361,11 @@ vocabulary! {
         VolumeDeleted [Normal],
         /// The cluster continues with the data on its volumes.
         VolumesAdopted [Normal],
-        /// The retained volumes may be outdated copies of the original volumes. Members cannot safely resume from such volumes, so the
-        /// cluster is rebuilt from their data.
+        /// The retained volumes may be outdated copies of the original volumes. Members cannot safely resume from such
+        /// volumes, so the cluster is rebuilt from their data.
         VolumesFound [Normal],
-        /// A restore or recovery installed data. The message gives its source, revision and time, as does `status.lastRestore`.
+        /// A restore or recovery installed data. The message gives its source, revision and time, as does
+        /// `status.lastRestore`.
         Restored [Normal],
         /// The CPU or memory of a running member is being changed.
         MemberResized [Normal],
@@ -391,8 +399,8 @@ vocabulary! {
         FailedOver [Warning],
         /// A replica stopped following its source, or a failover has replaced this primary.
         NotFollowing [Warning],
-        /// `Writable` became False, or has a new cause. This Event is not emitted during elections, at startup, when scaling to zero,
-        /// during a recovery, or on a replica.
+        /// `Writable` became False, or has a new cause. This Event is not emitted during elections, at startup, when
+        /// scaling to zero, during a recovery, or on a replica.
         WritesRefused [Warning],
         /// Fewer members respond than an election needs, and the operator did not stop them.
         QuorumLost [Warning],
@@ -418,7 +426,8 @@ vocabulary! {
         UnsafeEdit [Warning],
         /// A member cannot run with the changed spec, or became worse with it.
         UpgradePaused [Warning],
-        /// A step needs manual intervention for a cause that no other Event covers. The condition `Ready` names the cause.
+        /// A step needs manual intervention for a cause that no other Event covers. The condition `Ready` names the
+        /// cause.
         StepBlocked [Warning],
         /// A prepared transaction has waited too long for its outcome.
         TransactionsInDoubt [Warning],

@@ -1,9 +1,9 @@
-//! Decides when the operator issues, renews and rotates certificates. This module uses only validity periods and certificate digests,
-//! never private keys.
+//! Decides when the operator issues, renews and rotates certificates. This module uses only validity periods and
+//! certificate digests, never private keys.
 //!
-//! A CA is rotated in three phases, so that every certificate in use is always trusted: add the new CA to the trust bundle, reissue the
-//! certificates with it, and remove the old CA. A phase ends when every running member reports that it has loaded the change and the grace
-//! period for clients has passed.
+//! A CA is rotated in three phases, so that every certificate in use is always trusted: add the new CA to the trust
+//! bundle, reissue the certificates with it, and remove the old CA. A phase ends when every running member reports that
+//! it has loaded the change and the grace period for clients has passed.
 //!
 //! A faulty Secret delays CA rotation but not other renewals.
 
@@ -25,14 +25,14 @@ impl CertificateInfo {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 3 * 2
     }
 
-    /// Whether the certificate is due for renewal. A certificate cannot outlive its issuer, so it is not renewed if it already expires
-    /// at the same time as its issuer.
+    /// Whether the certificate is due for renewal. A certificate cannot outlive its issuer, so it is not renewed if it
+    /// already expires at the same time as its issuer.
     pub fn needs_renewal(&self, issuer: &CertificateInfo, now: i64) -> bool {
         self.is_due(now) && self.not_after < issuer.not_after
     }
 
-    /// Whether at most a tenth of the certificate's lifetime is left. Renewal is due after two thirds of the lifetime, so a certificate
-    /// in this state has failed to renew.
+    /// Whether at most a tenth of the certificate's lifetime is left. Renewal is due after two thirds of the lifetime,
+    /// so a certificate in this state has failed to renew.
     pub fn is_overdue(&self, now: i64) -> bool {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 10 * 9
     }
@@ -70,8 +70,8 @@ pub struct IssuedCertificate {
     pub trust_sha256: String,
 }
 
-/// The digests of the certificates and trust bundles that a member has loaded. Only listeners with operator-issued certificates are
-/// included.
+/// The digests of the certificates and trust bundles that a member has loaded. Only listeners with operator-issued
+/// certificates are included.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InUse {
     pub leaf_sha256s: BTreeSet<String>,
@@ -83,8 +83,8 @@ pub struct InUse {
 pub struct CertificateInventory {
     pub cas: Option<ClusterCas>,
     pub held: BTreeMap<CertificateHolder, IssuedCertificate>,
-    /// The certificates that each running member uses, by member name. The value is `None` if the member did not report its
-    /// certificates.
+    /// The certificates that each running member uses, by member name. The value is `None` if the member did not report
+    /// its certificates.
     pub running: BTreeMap<String, Option<InUse>>,
     /// The digests of the CA bundles with which other clusters verify this cluster's members. They are compared with
     /// `ClusterCas::trust_sha256`.
@@ -119,15 +119,15 @@ impl CertificateChange {
         }
     }
 
-    /// Whether this change is a phase of a CA rotation. A phase must not start until all certificate holders have received the previous
-    /// change.
+    /// Whether this change is a phase of a CA rotation. A phase must not start until all certificate holders have
+    /// received the previous change.
     pub fn is_phase(&self) -> bool {
         matches!(self, CertificateChange::TrustNext | CertificateChange::IssueByNext | CertificateChange::DropPrevious)
     }
 }
 
-/// Returns the changes to apply now, in order. `wanted` lists the holders that need a certificate. `grace_seconds` is the time that clients
-/// get to load a change. `rotate` is the digest of a CA that the user asked to rotate early.
+/// Returns the changes to apply now, in order. `wanted` lists the holders that need a certificate. `grace_seconds` is
+/// the time that clients get to load a change. `rotate` is the digest of a CA that the user asked to rotate early.
 pub fn changes(
     inventory: &CertificateInventory,
     wanted: &[CertificateHolder],
@@ -159,12 +159,13 @@ fn due(
     }
 }
 
-/// How long a CA rotation waits for other clusters to trust the new CA. The wait is limited because those clusters may be paused or
-/// broken. After this time the rotation continues, and transactions with those clusters stall until the clusters receive the new CA.
+/// How long a CA rotation waits for other clusters to trust the new CA. The wait is limited because those clusters may
+/// be paused or broken. After this time the rotation continues, and transactions with those clusters stall until the
+/// clusters receive the new CA.
 const ELSEWHERE_SECONDS_MAX: i64 = 3_600;
 
-/// Decides whether a CA rotation can advance to its next phase. This function is called only when all Secrets are up to date, so it
-/// checks which certificates the members have loaded.
+/// Decides whether a CA rotation can advance to its next phase. This function is called only when all Secrets are up to
+/// date, so it checks which certificates the members have loaded.
 fn next_phase(
     inventory: &CertificateInventory,
     cas: &ClusterCas,
@@ -191,19 +192,19 @@ fn next_phase(
             && (inventory.trusted_elsewhere.iter().all(|trust| trust == trust_sha256)
                 || now >= next.not_before.saturating_add(ELSEWHERE_SECONDS_MAX));
         let is_time = now >= next.not_before.saturating_add(grace_seconds);
-        // Do not wait for the members if the CA has expired. Its certificates are then rejected, so the operator cannot query the
-        // members.
+        // Do not wait for the members if the CA has expired. Its certificates are then rejected, so the operator cannot
+        // query the members.
         let is_over = issuer.not_after <= now;
         return ((all && is_time) || is_over).then_some(CertificateChange::IssueByNext);
     }
-    // A rotation request names the digest of the CA to replace. After the rotation, the request no longer matches the issuer, so the
-    // user does not have to remove the request.
+    // A rotation request names the digest of the CA to replace. After the rotation, the request no longer matches the
+    // issuer, so the user does not have to remove the request.
     let is_asked = rotate == Some(issuer.sha256.as_str());
     (is_asked || issuer.is_due(now)).then_some(CertificateChange::TrustNext)
 }
 
-/// Returns the TLS mode to roll out next. A change between `Disabled` and `Required` passes through `Preferred`, so that updated members
-/// can still communicate with the rest.
+/// Returns the TLS mode to roll out next. A change between `Disabled` and `Required` passes through `Preferred`, so
+/// that updated members can still communicate with the rest.
 pub fn mode_now(wanted: TlsMode, running: impl IntoIterator<Item = TlsMode>) -> TlsMode {
     let opposite = match wanted {
         TlsMode::Disabled => TlsMode::Required,

@@ -1,8 +1,8 @@
-//! The planner, which decides what the operator does next. It takes the observed state of a cluster, the validated spec and the current
-//! time. It returns at most one step, and a report for the status.
+//! The planner, which decides what the operator does next. It takes the observed state of a cluster, the validated spec
+//! and the current time. It returns at most one step, and a report for the status.
 //!
-//! The crate has no I/O, clock or randomness, so the same planner drives Kubernetes, local mode and the test model. The caller observes
-//! the cluster, calls [`plan`], executes the step, and observes again.
+//! The crate has no I/O, clock or randomness, so the same planner drives Kubernetes, local mode and the test model. The
+//! caller observes the cluster, calls [`plan`], executes the step, and observes again.
 //!
 //! ```text
 //! Intent::of(&cluster) ─┐
@@ -30,19 +30,20 @@
 //!
 //! # Inputs
 //!
-//! An [`Observation`] holds the member records (StatefulSets), pods and volumes, and a fresh [`MemberReport`] from each member that
-//! answered. Only the members know which member is the leader, which members are voters, and which are caught up. A step that affects
-//! the quorum is therefore based only on the members' reports. If an object could not be read, it is listed in `unread`, and no step is
-//! taken.
+//! An [`Observation`] holds the member records (StatefulSets), pods and volumes, and a fresh [`MemberReport`] from each
+//! member that answered. Only the members know which member is the leader, which members are voters, and which are
+//! caught up. A step that affects the quorum is therefore based only on the members' reports. If an object could not be
+//! read, it is listed in `unread`, and no step is taken.
 //!
 //! An [`Intent`] is the validated spec with its defaults. An edit that is invalid, or that would make writes fail, is
-//! held. The planner then follows the last spec that it accepted, plus the changes that add capacity or restrict access.
+//! held. The planner then follows the last spec that it accepted, plus the changes that add capacity or restrict
+//! access.
 //!
 //! # Decisions
 //!
-//! `planner` runs rule sets, called *concerns*, in order of precedence: shared objects, bootstrap, removal, growth, rollout and so on.
-//! The first concern that returns a [`Step`] or a reason to wait decides. The planner keeps no state between calls, so after a crash it
-//! continues from whatever the last step changed.
+//! `planner` runs rule sets, called *concerns*, in order of precedence: shared objects, bootstrap, removal, growth,
+//! rollout and so on. The first concern that returns a [`Step`] or a reason to wait decides. The planner keeps no state
+//! between calls, so after a crash it continues from whatever the last step changed.
 //!
 //! ```text
 //! Act(step)      execute this step, then observe again
@@ -51,26 +52,32 @@
 //! Steady         the cluster matches its spec
 //! ```
 //!
-//! A [`MemberStep`] is sent to a member, and an [`ObjectStep`] creates, changes or deletes an object. Both kinds of step carry their
-//! preconditions: UIDs, resource versions or the committed Raft configuration. If a precondition no longer holds, the step fails
-//! without effect.
+//! A [`MemberStep`] is sent to a member, and an [`ObjectStep`] creates, changes or deletes an object. Both kinds of
+//! step carry their preconditions: UIDs, resource versions or the committed Raft configuration. If a precondition no
+//! longer holds, the step fails without effect.
 //!
 //! # Operations
 //!
-//! - **Create.** One seed starts and elects itself. `RecordBootstrap` durably records that the cluster exists, after which an empty disk
-//!   never starts a new one. Only then does `Activate` admit clients.
-//! - **Add a member.** Create its record and volume, `AddLearner`, and start it. When it has caught up, raise the budget and `Promote`.
-//! - **Remove a member.** `MarkRetiring` records the decision. A leader transfers leadership first. Its process, volume and record are
-//!   deleted only after `RemoveMember` has committed.
-//! - **Replace a member.** A learner catches up while the old member remains, and `SwapVoter` exchanges them in one change.
-//! - **Change the template.** Members restart one at a time, the leader last. If the first does not start, the others are left alone.
-//! - **Switch over.** The primary is demoted in favor of one replica, which is promoted once it has applied the demotion.
+//! - **Create.** One seed starts and elects itself. `RecordBootstrap` durably records that the cluster exists, after
+//!   which an empty disk never starts a new one. Only then does `Activate` admit clients.
+//! - **Add a member.** Create its record and volume, `AddLearner`, and start it. When it has caught up, raise the
+//!   budget and `Promote`.
+//! - **Remove a member.** `MarkRetiring` records the decision. A leader transfers leadership first. Its process, volume
+//!   and record are deleted only after `RemoveMember` has committed.
+//! - **Replace a member.** A learner catches up while the old member remains, and `SwapVoter` exchanges them in one
+//!   change.
+//! - **Change the template.** Members restart one at a time, the leader last. If the first does not start, the others
+//!   are left alone.
+//! - **Switch over.** The primary is demoted in favor of one replica, which is promoted once it has applied the
+//!   demotion.
 //!
 //! # Invariants
 //!
 //! - A removal needs a retirement mark that names the member ID. A count alone never removes a member.
-//! - A voter is stopped only if a caught-up quorum remains. With one or two voters, editing the spec accepts the interruption.
-//! - An unreachable member may still be running. It is replaced only after a timeout, and only by a learner that has caught up.
+//! - A voter is stopped only if a caught-up quorum remains. With one or two voters, editing the spec accepts the
+//!   interruption.
+//! - An unreachable member may still be running. It is replaced only after a timeout, and only by a learner that has
+//!   caught up.
 //! - A replica becomes the primary only after a handover, or after a request that names the current failover token.
 //! - A pass takes at most one step.
 

@@ -1,7 +1,7 @@
 //! Finds the other clusters that take part in transactions, with their endpoints and CAs.
 //!
-//! Both clusters must be configured for each other. A participant with a transaction in doubt asks the coordinator for the outcome, so
-//! each cluster must be able to reach the other. Otherwise, keys could stay locked indefinitely.
+//! Both clusters must be configured for each other. A participant with a transaction in doubt asks the coordinator for
+//! the outcome, so each cluster must be able to reach the other. Otherwise, keys could stay locked indefinitely.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ use crate::model::observation::{ClusterAccess, Observation, OtherCluster};
 /// The prefixes of the participants' settings. See docs/reference/settings.md.
 pub(crate) const PARTICIPANT: &str = "participant/";
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
-/// When a backup is restored into a new cluster, each participant's setting is renamed to use this prefix, which marks the participant
-/// as unconfirmed. To confirm the participant, write the setting again under its original name.
+/// When a backup is restored into a new cluster, each participant's setting is renamed to use this prefix, which marks
+/// the participant as unconfirmed. To confirm the participant, write the setting again under its original name.
 pub(crate) const UNCONFIRMED: &str = "unconfirmed-participant/";
 const CLIENT_PORT: u16 = 2379;
 /// The maximum number of participants in the status.
@@ -40,8 +40,8 @@ impl OtherCluster {
 }
 
 impl ClusterAccess {
-    /// Builds the connection details of a cluster. `cas` holds the CA certificates that the operator manages for the cluster. Returns
-    /// `None` if the CAs are needed but not loaded yet.
+    /// Builds the connection details of a cluster. `cas` holds the CA certificates that the operator manages for the
+    /// cluster. Returns `None` if the CAs are needed but not loaded yet.
     pub fn of(cluster: &ValidatedCluster, cas: Option<String>) -> Option<ClusterAccess> {
         let modes = TlsModes { client: cluster.tls.client.mode, peer: cluster.tls.peer.mode };
         let sources = [&cluster.tls.client.source, &cluster.tls.peer.source];
@@ -72,8 +72,8 @@ pub enum Standing {
 }
 
 impl TransactionsIntent {
-    /// Whether the cluster `own`, which has these transaction settings, accepts transactions with the cluster `other`, whose settings
-    /// are `others`.
+    /// Whether the cluster `own`, which has these transaction settings, accepts transactions with the cluster `other`,
+    /// whose settings are `others`.
     fn wants(&self, own: &ClusterKey, other: &ClusterKey, others: &TransactionsIntent) -> bool {
         self.clusters.contains(other)
             || (self.allowed_namespaces.contains(&other.namespace)
@@ -110,7 +110,8 @@ pub(crate) fn participants(cluster: &ValidatedCluster, observed: &Observation) -
         .iter()
         .map(|(name, settings)| FoundParticipant { name: name.clone(), standing: Standing::Ready(settings.clone()) });
     let mut all: Vec<_> = found.chain(external).collect();
-    // Sort the clusters that are admitted through `allowedNamespaces` last, so that they cannot displace explicitly named participants.
+    // Sort the clusters that are admitted through `allowedNamespaces` last, so that they cannot displace explicitly
+    // named participants.
     let is_let_in = |one: &FoundParticipant| {
         let named = intent.clusters.iter().any(|key| key.seen_from(&own.namespace) == one.name);
         !named && !intent.external.contains_key(&one.name)
@@ -178,7 +179,8 @@ impl UrlSchemes {
     }
 }
 
-/// Returns the URL schemes with which members of `from` can reach members of `to`, or the reason why they cannot reach them.
+/// Returns the URL schemes with which members of `from` can reach members of `to`, or the reason why they cannot reach
+/// them.
 fn protocol(
     (from, here): (&ClusterKey, &ClusterAccess),
     (to, there): (&ClusterKey, &ClusterAccess),
@@ -199,7 +201,8 @@ fn protocol(
 }
 
 fn settings_for(key: &ClusterKey, uid: &str, protocol: UrlSchemes, cas: Option<&String>) -> ParticipantSettings {
-    // List the leader Service first, because the request must be handled by the leader in any case. The client Service is the fallback.
+    // List the leader Service first, because the request must be handled by the leader in any case. The client Service
+    // is the fallback.
     let services = [names::leader_service(&key.name), names::client_service(&key.name)];
     let url = |service: &String, scheme: &str| format!("{scheme}://{service}.{}.svc:{CLIENT_PORT}", key.namespace);
     let urls = services.iter().flat_map(|service| protocol.schemes().iter().map(move |scheme| url(service, scheme)));
@@ -212,9 +215,10 @@ pub(crate) fn participant_of(setting: &str) -> Option<&str> {
     [PARTICIPANT, PARTICIPANT_TLS].iter().find_map(|prefix| setting.strip_prefix(prefix))
 }
 
-/// Whether the operator manages the participant settings. It does if `spec.transactions` is set, or if the operator wrote the existing
-/// settings. Manually created settings of a cluster without `spec.transactions` are left unchanged. The operator recognizes its own
-/// settings because they list this cluster as a participant, with the URL of its leader Service.
+/// Whether the operator manages the participant settings. It does if `spec.transactions` is set, or if the operator
+/// wrote the existing settings. Manually created settings of a cluster without `spec.transactions` are left unchanged.
+/// The operator recognizes its own settings because they list this cluster as a participant, with the URL of its leader
+/// Service.
 pub(crate) fn are_kept(cluster: &ValidatedCluster, applied: &BTreeMap<String, String>) -> bool {
     let own = key_of(&cluster.identity);
     let service = format!("{}.{}.svc", names::leader_service(&own.name), own.namespace);
@@ -222,8 +226,8 @@ pub(crate) fn are_kept(cluster: &ValidatedCluster, applied: &BTreeMap<String, St
     !cluster.transactions.is_empty() || applied.get(&format!("{PARTICIPANT}{}", own.name)).is_some_and(is_own)
 }
 
-/// Returns the desired settings of all participants, given the current settings in `applied`. The `awaited` participants keep their
-/// current settings, because unfinished transactions need them.
+/// Returns the desired settings of all participants, given the current settings in `applied`. The `awaited`
+/// participants keep their current settings, because unfinished transactions need them.
 pub(crate) fn settings(
     cluster: &ValidatedCluster,
     observed: &Observation,
@@ -246,8 +250,8 @@ pub(crate) fn settings(
     for (name, settings) in ready {
         put(&mut all, &name, settings);
     }
-    // A cluster that has participants is also listed as its own participant. It connects to itself in the same way as to other
-    // clusters.
+    // A cluster that has participants is also listed as its own participant. It connects to itself in the same way as
+    // to other clusters.
     if let Some(here) = here.filter(|_| !all.is_empty())
         && let Ok(protocol) = protocol((&own, here), (&own, here))
     {
@@ -274,13 +278,14 @@ pub(crate) fn participant_hashes(settings: &BTreeMap<String, String>) -> Vec<Str
     with_prefix(settings, PARTICIPANT).map(|(name, urls)| participant_hash(name, urls)).collect()
 }
 
-/// A transaction participant whose settings were restored from a backup. The cluster does not write to this participant until the
-/// participant is confirmed.
+/// A transaction participant whose settings were restored from a backup. The cluster does not write to this participant
+/// until the participant is confirmed.
 pub(crate) struct UnconfirmedParticipant<'a> {
     pub name: &'a str,
     pub urls: &'a str,
-    /// Whether the cluster was using this participant, with the same URLs, at the time when the operator rebuilt the cluster. This is
-    /// always false for a participant that was inherited from another cluster's backup, even if the cluster is rebuilt later.
+    /// Whether the cluster was using this participant, with the same URLs, at the time when the operator rebuilt the
+    /// cluster. This is always false for a participant that was inherited from another cluster's backup, even if the
+    /// cluster is rebuilt later.
     pub was_in_use: bool,
 }
 

@@ -48,7 +48,8 @@ impl<'a> Pass<'a> {
         self.voter_records(leader).into_iter().filter(|r| r.retirement.is_none()).collect()
     }
 
-    /// The voters of the committed configuration that have a member record (StatefulSet), including voters that are marked for removal.
+    /// The voters of the committed configuration that have a member record (StatefulSet), including voters that are
+    /// marked for removal.
     pub fn voter_records(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
         let is_voter = |r: &&&MemberRecord| r.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
         self.view.records.values().filter(is_voter).copied().collect()
@@ -73,7 +74,8 @@ impl<'a> Pass<'a> {
                 || observed.volumes.iter().any(|v| v.record == name)
                 || observed.reports.iter().any(|w| w.members.iter().any(|m| m.name == name))
         };
-        // Vary the random seed by incarnation, because retained volumes of earlier incarnations still use the old member names.
+        // Vary the random seed by incarnation, because retained volumes of earlier incarnations still use the old
+        // member names.
         let seed = self.seed.wrapping_add(self.cluster.identity.incarnation).wrapping_sub(names::FIRST_INCARNATION);
         (0..)
             .map(|attempt| names::member(&self.cluster.identity.name, seed, index, attempt))
@@ -87,8 +89,8 @@ impl<'a> Pass<'a> {
         failed.find(|tried| tried.step.without_versions() == step.without_versions()).map(|tried| tried.why.as_str())
     }
 
-    /// Whether the step failed recently and is postponed until its retry. If so, this function adds the step's error to the report, and
-    /// the caller lets later planner rules proceed.
+    /// Whether the step failed recently and is postponed until its retry. If so, this function adds the step's error to
+    /// the report, and the caller lets later planner rules proceed.
     pub fn is_put_off(&mut self, step: &Step) -> bool {
         let Some(why) = self.recent_failure(step).filter(|_| step.may_be_put_off()) else { return false };
         let waiting = Waiting::StepRefused { step: step.name(), why: why.to_owned() };
@@ -130,8 +132,8 @@ impl Pass<'_> {
     }
 }
 
-/// Chooses the next leader among the caught-up voters that will remain. It prefers a voter that is not slow, then one that runs the
-/// current pod template, then one whose pod did not just start, then the voter with the longest log.
+/// Chooses the next leader among the caught-up voters that will remain. It prefers a voter that is not slow, then one
+/// that runs the current pod template, then one whose pod did not just start, then the voter with the longest log.
 pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<MemberId> {
     let staying = |r: &&MemberRecord| {
         let able = r.member_id.is_some_and(|id| id != leader.id() && leader.is_caught_up(id));

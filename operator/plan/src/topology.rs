@@ -14,8 +14,8 @@ pub struct VoterPlace<'a> {
     pub is_caught_up: bool,
 }
 
-/// Returns whether the cluster keeps serving after the loss of any single failure domain. Returns `None` if the domains of too few
-/// voters are known.
+/// Returns whether the cluster keeps serving after the loss of any single failure domain. Returns `None` if the domains
+/// of too few voters are known.
 pub fn survives(places: &[VoterPlace<'_>]) -> Option<bool> {
     let domains: BTreeSet<&str> = places.iter().filter_map(|p| p.domain).collect();
     let needed = quorum(places.len());
@@ -38,7 +38,8 @@ pub fn majority_domain<'a>(places: &[VoterPlace<'a>]) -> Option<(&'a str, usize)
     majorities(places).max_by_key(|(_, count)| *count)
 }
 
-/// Returns the failure domains whose loss breaks the quorum. With an even number of voters, there can be two such domains.
+/// Returns the failure domains whose loss breaks the quorum. With an even number of voters, there can be two such
+/// domains.
 fn majorities<'a>(places: &[VoterPlace<'a>]) -> impl Iterator<Item = (&'a str, usize)> {
     let domains: BTreeSet<&str> = places.iter().filter_map(|p| p.domain).collect();
     let counted = domains.into_iter().map(|domain| (domain, within(places, domain)));
@@ -55,8 +56,8 @@ pub(crate) fn is_no_worse(before: &[VoterPlace<'_>], after: &[VoterPlace<'_>]) -
     majorities(after).count() <= majorities(before).count() && largest(after) <= largest(before)
 }
 
-/// Returns the failure domain that would gain a majority of the voters through a member replacement. A domain whose number of voters
-/// does not grow is ignored.
+/// Returns the failure domain that would gain a majority of the voters through a member replacement. A domain whose
+/// number of voters does not grow is ignored.
 pub fn builds_majority<'a>(before: &[VoterPlace<'a>], after: &[VoterPlace<'a>]) -> Option<(&'a str, usize)> {
     // With one or two voters, the loss of any domain breaks the quorum.
     if after.len() <= 2 {

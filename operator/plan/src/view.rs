@@ -1,7 +1,8 @@
-//! Derives facts from an observation: the leader, the caught-up members, and the state of each member record (StatefulSet).
+//! Derives facts from an observation: the leader, the caught-up members, and the state of each member record
+//! (StatefulSet).
 //!
-//! The planner decides whether a disruption is safe only from the leader's replication progress and from recent member reports, never
-//! from pod readiness. A member whose state is unknown does not count as available.
+//! The planner decides whether a disruption is safe only from the leader's replication progress and from recent member
+//! reports, never from pod readiness. A member whose state is unknown does not count as available.
 //!
 //! A terminating pod never counts toward a quorum, even if it responds, because it will be gone
 //! before the next step finishes.
@@ -17,13 +18,13 @@ use crate::model::member::{
 use crate::model::member_report::{ConfigMember, MemberProgress, MemberReport, Role};
 use crate::model::observation::Observation;
 
-/// Maximum age of a member report on which a step may be based. With WAN timing, this allows a leader to miss two confirmations of its
-/// leadership.
+/// Maximum age of a member report on which a step may be based. With WAN timing, this allows a leader to miss two
+/// confirmations of its leadership.
 pub const EVIDENCE_AGE_MS_MAX: u64 = 3_000;
 /// A leader that no majority has confirmed for longer than this may have been replaced.
 pub const CONFIRMED_AGE_MS_MAX: u64 = 2_000;
-/// The largest lag, in entries, at which a member counts as caught up and a learner is promoted. A follower under full load has a few
-/// hundred entries in flight, and sending a thousand entries takes well under a second.
+/// The largest lag, in entries, at which a member counts as caught up and a learner is promoted. A follower under full
+/// load has a few hundred entries in flight, and sending a thousand entries takes well under a second.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// A pod that is still terminating this long after its grace period is stuck on an unresponsive node.
@@ -103,8 +104,9 @@ impl<'a> ClusterView<'a> {
 
     /// Returns the report with the newest committed configuration. That is the leader's report, if there is a leader.
     pub fn configuration(&self) -> Option<&'a MemberReport> {
-        // A member that restarts without a quorum reports the configuration of its last checkpoint, which may be from before its peers
-        // joined. A report is therefore used only if it lists every member that has been started and is not marked for removal.
+        // A member that restarts without a quorum reports the configuration of its last checkpoint, which may be from
+        // before its peers joined. A report is therefore used only if it lists every member that has been started and
+        // is not marked for removal.
         let joined = || self.records.values().filter(|r| r.start.is_some() && r.retirement.is_none());
         let is_current = |w: &&MemberReport| joined().all(|r| w.members.iter().any(|m| m.name == r.name));
         let with_config =
@@ -114,8 +116,8 @@ impl<'a> ClusterView<'a> {
             .or_else(|| with_config().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
     }
 
-    /// Returns whether the pod's status proves that the member's process is not running, and no other member has heard from this
-    /// member. Being unreachable is not proof by itself.
+    /// Returns whether the pod's status proves that the member's process is not running, and no other member has heard
+    /// from this member. Being unreachable is not proof by itself.
     pub fn is_proven_down(&self, record: &MemberRecord) -> bool {
         let Some(pod) = &record.pod else { return false };
         let is_heard = |leader: &ConfirmedLeader<'_>| record.member_id.is_some_and(|id| leader.is_reachable(id));
@@ -218,7 +220,8 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-/// Returns the confirmed leader with the highest term. If there is no confirmed leader, the current membership is unknown.
+/// Returns the confirmed leader with the highest term. If there is no confirmed leader, the current membership is
+/// unknown.
 fn confirmed_leader(observed: &Observation) -> Option<ConfirmedLeader<'_>> {
     let ours = |id: ClusterId| observed.objects.bootstrapped.is_none_or(|bootstrapped| bootstrapped == id);
     let confirmed = |w: &&MemberReport| {
@@ -281,7 +284,8 @@ impl<'a> ConfirmedLeader<'a> {
         heard.then(|| self.report.commit_index.saturating_sub(progress.matched))
     }
 
-    /// Whether the member is caught up. A member whose pod is terminating does not count, although it may still serve for a while.
+    /// Whether the member is caught up. A member whose pod is terminating does not count, although it may still serve
+    /// for a while.
     pub fn is_caught_up(&self, id: MemberId) -> bool {
         self.lag(id).is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && !self.is_ending(id)
     }
@@ -290,8 +294,8 @@ impl<'a> ConfirmedLeader<'a> {
         self.records.iter().any(|r| r.member_id == Some(id) && ClusterView::is_ending(r))
     }
 
-    /// A lower bound on the time since the member last responded to the leader. The leader's clock measures it, so the operator's
-    /// restarts and clock do not affect it. A new leader counts from the start of its term.
+    /// A lower bound on the time since the member last responded to the leader. The leader's clock measures it, so the
+    /// operator's restarts and clock do not affect it. A new leader counts from the start of its term.
     pub fn silence_ms(&self, id: MemberId) -> u64 {
         let progress = self.progress(id);
         progress.filter(|p| !p.active).map_or(0, |p| p.last_ack_age_ms.min(self.report.led_ms))
@@ -322,11 +326,11 @@ pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Returns the disruption budget's `minAvailable` for this number of voters. The value is the number of voters minus one, but at least
-/// a quorum.
+/// Returns the disruption budget's `minAvailable` for this number of voters. The value is the number of voters minus
+/// one, but at least a quorum.
 ///
-/// The disruption budget uses an absolute `minAvailable`, because `maxUnavailable: 1` allows further evictions while the number of pods
-/// changes.
+/// The disruption budget uses an absolute `minAvailable`, because `maxUnavailable: 1` allows further evictions while
+/// the number of pods changes.
 pub fn budget_floor(voters: usize) -> u32 {
     let floor = quorum(voters).max(voters.saturating_sub(1));
     u32::try_from(floor).expect("a configuration has fewer than 2^32 voters")

@@ -384,15 +384,16 @@ pub enum TransactionsCommand {
         /// The cluster that receives the request: the coordinator, or a participant in doubt [default: the coordinator]
         #[arg(long)]
         cluster: Option<String>,
-        /// The transaction outcome that you determined by comparing the clusters. It is accepted only if the coordinator and the
-        /// participants cannot determine the outcome, for example after a restore
+        /// The transaction outcome that you determined by comparing the clusters. It is accepted only if the
+        /// coordinator and the participants cannot determine the outcome, for example after a restore
         #[arg(long, value_enum)]
         decision: Option<ForcedDecision>,
-        /// Declare the coordinating cluster permanently lost, so that --decision applies. Refused if that cluster responds
+        /// Declare the coordinating cluster permanently lost, so that --decision applies. Refused if that cluster
+        /// responds
         #[arg(long, requires = "decision")]
         coordinator_is_gone: bool,
-        /// A participant that is permanently lost, by its name in spec.transactions.participants. With three-phase commit, --decision
-        /// takes effect only if a majority of the participants is lost
+        /// A participant that is permanently lost, by its name in spec.transactions.participants. With three-phase
+        /// commit, --decision takes effect only if a majority of the participants is lost
         #[arg(long, value_name = "NAME", requires = "decision")]
         gone: Vec<String>,
         /// Print the action without performing it

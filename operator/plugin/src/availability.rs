@@ -1,7 +1,7 @@
 //! Estimates a cluster's availability from its size and the availability of its nodes and zones.
 //!
-//! The model assumes that nodes and zones fail independently, and that a zone fails as a whole. It ignores human error and bugs, so the
-//! figures are useful for comparing layouts but are not guarantees. No I/O.
+//! The model assumes that nodes and zones fail independently, and that a zone fails as a whole. It ignores human error
+//! and bugs, so the figures are useful for comparing layouts but are not guarantees. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -111,8 +111,8 @@ impl Fleet {
         chances
     }
 
-    /// Returns the probability that the predicate `holds` is false. It is summed directly, because subtracting from 1 would lose
-    /// precision.
+    /// Returns the probability that the predicate `holds` is false. It is summed directly, because subtracting from 1
+    /// would lose precision.
     fn lacks(&self, holds: impl Fn(UpCount) -> bool) -> f64 {
         self.chances().into_iter().filter(|(up, _)| !holds(*up)).map(|(_, chance)| chance).sum()
     }
@@ -197,7 +197,8 @@ mod tests {
 
     use super::*;
 
-    /// Computes the same probability as `Fleet::lacks` by enumerating every combination of nodes and domains being up or down.
+    /// Computes the same probability as `Fleet::lacks` by enumerating every combination of nodes and domains being up
+    /// or down.
     fn enumerated(fleet: &Fleet, holds: &dyn Fn(UpCount) -> bool) -> f64 {
         let (members, domains) = (fleet.members(), fleet.domains.len());
         let chance = |is_up: bool, share: f64| if is_up { share } else { 1.0 - share };

@@ -1,7 +1,7 @@
 //! The support bundle: an archive of diagnostic data that never includes Secrets.
 //!
-//! An item that cannot be read is listed in the bundle and does not cause an error, because bundles are usually collected from broken
-//! clusters.
+//! An item that cannot be read is listed in the bundle and does not cause an error, because bundles are usually
+//! collected from broken clusters.
 
 use std::fs::File;
 use std::path::Path;

@@ -112,7 +112,8 @@ pub fn explain(error: &kube::Error, what: &str) -> anyhow::Error {
     }
 }
 
-/// Formats an error and its chain of causes without repetition. The root cause, such as a refused connection, comes last.
+/// Formats an error and its chain of causes without repetition. The root cause, such as a refused connection, comes
+/// last.
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

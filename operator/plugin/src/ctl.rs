@@ -35,7 +35,8 @@ pub async fn run_command(connect: &ConnectArgs, cluster: &str, command: Quoratec
     run_through(connect, cluster, command, MemberPort::privileged).await
 }
 
-/// Like [`run_command`], but uses the admin port by default. This is for commands that may enable authentication while they run.
+/// Like [`run_command`], but uses the admin port by default. This is for commands that may enable authentication while
+/// they run.
 ///
 /// # Errors
 /// Fails in the same cases as [`run`].
@@ -49,8 +50,8 @@ async fn kubernetes_user(connection: &Connection) -> Option<String> {
     api.create(&PostParams::default(), &SelfSubjectReview::default()).await.ok()?.status?.user_info?.username
 }
 
-/// Runs the command through port-forwards. A command with its own credentials uses the client port. For any other command,
-/// `default_port` chooses the port.
+/// Runs the command through port-forwards. A command with its own credentials uses the client port. For any other
+/// command, `default_port` chooses the port.
 async fn run_through(
     connect: &ConnectArgs,
     cluster: &str,

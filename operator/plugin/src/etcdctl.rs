@@ -21,15 +21,16 @@ use crate::forward::{ForwardFailure, forward};
 use crate::logs::chosen;
 use crate::port::MemberPort;
 
-/// The data keys of the certificate Secret, each with the environment variable that passes the corresponding file to etcdctl.
+/// The data keys of the certificate Secret, each with the environment variable that passes the corresponding file to
+/// etcdctl.
 const FILES: [(&str, &str); 3] =
     [("ca.crt", "ETCDCTL_CACERT"), ("tls.crt", "ETCDCTL_CERT"), ("tls.key", "ETCDCTL_KEY")];
 
 /// Grace period for etcdctl to exit after an interrupt.
 const TIME_ALLOWED: Duration = Duration::from_secs(1);
 
-/// Runs etcdctl with `args` and returns its exit code. If `args` is empty, keeps the port-forwards open for other programs until
-/// interrupted.
+/// Runs etcdctl with `args` and returns its exit code. If `args` is empty, keeps the port-forwards open for other
+/// programs until interrupted.
 ///
 /// # Errors
 /// Fails if no member has a pod, the certificate cannot be read, or the program does not exist.
@@ -70,8 +71,8 @@ pub async fn running_members(connection: &Connection, cluster: &str) -> Result<(
     Ok((found, members))
 }
 
-/// Returns whether the arguments or the environment supply credentials. A caller with credentials expects that user's permissions to
-/// apply, but the admin port would ignore them.
+/// Returns whether the arguments or the environment supply credentials. A caller with credentials expects that user's
+/// permissions to apply, but the admin port would ignore them.
 fn has_own_credentials(args: &[String]) -> bool {
     let variables = ["ETCDCTL_USER", "ETCDCTL_CERT", "ETCDCTL_AUTH_JWT_TOKEN"];
     variables.iter().any(|name| std::env::var_os(name).is_some() || is_given(name, args))
@@ -123,8 +124,8 @@ async fn etcdctl(program: &Path, args: &[String], variables: &[(&str, String)]) 
         .with_context(|| format!("cannot start {}; install etcdctl, or name it with --program", program.display()))?;
     let status = tokio::select! {
         status = child.wait() => status?,
-        // Ctrl-C is delivered to both etcdctl and this process. Catch the signal, so that this process can still delete the temporary
-        // certificate.
+        // Ctrl-C is delivered to both etcdctl and this process. Catch the signal, so that this process can still delete
+        // the temporary certificate.
         interrupt = interrupted() => {
             interrupt?;
             if tokio::time::timeout(TIME_ALLOWED, child.wait()).await.is_err() {
@@ -141,8 +142,8 @@ fn wants_one_member(args: &[String]) -> bool {
     args.windows(2).any(|words| words == ["snapshot", "save"])
 }
 
-/// Returns whether `args` contains the flag that corresponds to this environment variable. etcdctl rejects a setting that is given both
-/// as a flag and as a variable.
+/// Returns whether `args` contains the flag that corresponds to this environment variable. etcdctl rejects a setting
+/// that is given both as a flag and as a variable.
 fn is_given(variable: &str, args: &[String]) -> bool {
     let flag = format!("--{}", variable.trim_start_matches("ETCDCTL_").to_ascii_lowercase().replace('_', "-"));
     args.iter().any(|arg| arg.split('=').next() == Some(&flag))

@@ -1,8 +1,9 @@
 //! `kubectl quorate`: inspects clusters and requests operations on them.
 //!
-//! The plugin displays the status that the operator writes, and makes requests by setting annotations. The planner executes those
-//! requests subject to its safety checks. The plugin never modifies a member, pod or volume directly. The modules `screen`, `planned`,
-//! `user_request`, `merge` and `availability` are pure; `main` and the other modules do the I/O.
+//! The plugin displays the status that the operator writes, and makes requests by setting annotations. The planner
+//! executes those requests subject to its safety checks. The plugin never modifies a member, pod or volume directly.
+//! The modules `screen`, `planned`, `user_request`, `merge` and `availability` are pure; `main` and the other modules
+//! do the I/O.
 
 pub mod args;
 pub mod availability;

@@ -143,7 +143,8 @@ struct LogReader {
 }
 
 impl LogReader {
-    /// Reads the whole log. With `--follow`, continues across container and pod restarts for as long as the member exists.
+    /// Reads the whole log. With `--follow`, continues across container and pod restarts for as long as the member
+    /// exists.
     ///
     /// # Errors
     /// Fails if the log cannot be read.
@@ -155,8 +156,8 @@ impl LogReader {
         while wanted.follow && !self.sender.is_closed() && self.member_exists().await {
             tokio::time::sleep(REOPEN_AFTER).await;
             let params = match last {
-                // Request the log from one second before the last line that was read, because the API rounds `since_time` to whole
-                // seconds.
+                // Request the log from one second before the last line that was read, because the API rounds
+                // `since_time` to whole seconds.
                 Some(last) => LogParams {
                     since_time: Some(last - Duration::from_secs(1)),
                     since_seconds: None,
@@ -165,7 +166,8 @@ impl LogReader {
                 },
                 None => wanted.clone(),
             };
-            // Opening the stream fails if the container does not exist yet or its node is unreachable. The loop then tries again.
+            // Opening the stream fails if the container does not exist yet or its node is unreachable. The loop then
+            // tries again.
             if let Ok(next) = self.pods.log_stream(&pod, &params).await {
                 self.some(next, &mut last).await;
             }
@@ -178,7 +180,8 @@ impl LogReader {
         self.sets.get_opt(&self.member).await.map_or(true, |set| set.is_some())
     }
 
-    /// Reads one log stream to its end. Lines up to the timestamp `last` are skipped, and `last` is advanced as lines are read.
+    /// Reads one log stream to its end. Lines up to the timestamp `last` are skipped, and `last` is advanced as lines
+    /// are read.
     async fn some(&self, stream: impl AsyncBufRead, last: &mut Option<Timestamp>) {
         let known = *last;
         let mut lines = pin!(stream.lines());

@@ -5,7 +5,8 @@ use k8s_openapi::jiff::Timestamp;
 /// A log line from the kubelet, split into timestamp and text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// The timestamp, or `None` if the line has none. A line without a timestamp stays after the preceding line of the same member.
+    /// The timestamp, or `None` if the line has none. A line without a timestamp stays after the preceding line of the
+    /// same member.
     pub time: Option<Timestamp>,
     pub member: usize,
     pub text: String,
@@ -20,8 +21,8 @@ pub fn line(member: usize, raw: &str) -> LogLine {
     }
 }
 
-/// Sorts the lines by time. Lines of one member keep their order, and a line without a timestamp gets the timestamp of the preceding
-/// line.
+/// Sorts the lines by time. Lines of one member keep their order, and a line without a timestamp gets the timestamp of
+/// the preceding line.
 pub fn merged(mut lines: Vec<LogLine>) -> Vec<LogLine> {
     let mut last: Vec<Option<Timestamp>> = Vec::new();
     for line in &mut lines {

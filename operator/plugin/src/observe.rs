@@ -1,5 +1,5 @@
-//! Builds the planner's input as the operator does, from Kubernetes objects and from member reports fetched through port-forwards.
-//! Read-only.
+//! Builds the planner's input as the operator does, from Kubernetes objects and from member reports fetched through
+//! port-forwards. Read-only.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use quorate_plan::{ClusterIdentity, Intent};
 use crate::connect::Connection;
 use crate::forward::{ForwardFailure, forward};
 
-/// Returns an observation with the reports of all reachable members. Also returns the reason why the other members were unreachable, if
-/// it is known.
+/// Returns an observation with the reports of all reachable members. Also returns the reason why the other members were
+/// unreachable, if it is known.
 ///
 /// # Errors
 /// Fails if no local port can be bound.
@@ -37,7 +37,8 @@ pub async fn observed(connection: &Connection, intent: &Intent) -> Result<(Obser
     Ok((seen, refusal.or(failed.take())))
 }
 
-/// Loads the operator's client certificate if the members require TLS. Returns an error message if its Secret cannot be read.
+/// Loads the operator's client certificate if the members require TLS. Returns an error message if its Secret cannot be
+/// read.
 async fn show_certificate(
     connection: &Connection,
     identity: &ClusterIdentity,

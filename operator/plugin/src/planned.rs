@@ -87,7 +87,8 @@ pub fn changes(old: &Value, new: &Value) -> Vec<String> {
     FieldChange::between(old, new).iter().map(ToString::to_string).collect()
 }
 
-/// Computes the merge patch that `kubectl apply` would send: the file's fields, plus null for fields removed since the last apply.
+/// Computes the merge patch that `kubectl apply` would send: the file's fields, plus null for fields removed since the
+/// last apply.
 pub fn as_applied(file: &Value, last: Option<&Value>) -> Value {
     let mut patch = file.clone();
     let parts = [&["spec"][..], &["metadata", "labels"], &["metadata", "annotations"]];

@@ -17,11 +17,12 @@ use crate::colors::{Colors, Tone};
 use crate::connect::{Connection, explain};
 use crate::screen::ago;
 
-/// The maximum number of users that the summary line names. It also limits the number of unready users for which a reason is shown.
+/// The maximum number of users that the summary line names. It also limits the number of unready users for which a
+/// reason is shown.
 const USERS_SHOWN_MAX: usize = 5;
 
-/// The backups, users and recoveries that refer to a cluster. If a resource kind cannot be listed, the error message is stored, so that
-/// the status screen does not suggest that no such resources exist.
+/// The backups, users and recoveries that refer to a cluster. If a resource kind cannot be listed, the error message is
+/// stored, so that the status screen does not suggest that no such resources exist.
 #[derive(Serialize, Deserialize, Debug, Clone, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RelatedResources {
@@ -45,8 +46,8 @@ where
     Ok(listed.map_err(|error| explain(&error, &format!("list {}", K::plural(&()))))?.items)
 }
 
-/// Lists the users in the cluster's namespace and in those with a grant. Also returns the granted namespaces that could not
-/// be listed.
+/// Lists the users in the cluster's namespace and in those with a grant. Also returns the granted namespaces that could
+/// not be listed.
 async fn list_users(
     connection: &Connection,
     cluster: &ConsistentCluster,
@@ -134,8 +135,8 @@ impl RelatedResources {
         lines
     }
 
-    /// Returns a summary line for the users, followed by the reasons why users are not ready. Returns no lines if the cluster has no
-    /// users and authentication is disabled.
+    /// Returns a summary line for the users, followed by the reasons why users are not ready. Returns no lines if the
+    /// cluster has no users and authentication is disabled.
     pub(crate) fn user_lines(&self, has_authentication: bool, colors: Colors) -> Vec<String> {
         if let Some(unknown) = unknown(self.users_error.as_deref(), colors) {
             return vec![unknown];

@@ -17,7 +17,8 @@ use crate::colors::{Colors, Tone};
 use crate::details::{DetailsByMember, Figures, MemberDetails};
 use crate::related::RelatedResources;
 
-/// A running operator writes the status about every 30 s. A status older than this limit therefore means that the operator has stopped.
+/// A running operator writes the status about every 30 s. A status older than this limit therefore means that the
+/// operator has stopped.
 const STALE_MS: i64 = 75_000;
 /// The width of the left column.
 const LABEL: usize = 10;
@@ -149,8 +150,8 @@ fn message(condition: Option<&Condition>) -> &str {
     condition.map_or("", |c| c.message.as_str())
 }
 
-/// Returns the condition `Writable` if it is False. Returns `None` if writes are refused by design, which is the case for a replica and
-/// for a cluster that is scaled to zero.
+/// Returns the condition `Writable` if it is False. Returns `None` if writes are refused by design, which is the case
+/// for a replica and for a cluster that is scaled to zero.
 fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
     status
         .condition("Writable")
@@ -161,7 +162,8 @@ fn degraded(status: &ConsistentClusterStatus) -> Option<&Condition> {
     status.condition("Degraded").filter(|c| c.status == ConditionStatus::True)
 }
 
-/// Returns a reason why the status may no longer be accurate: either the status is old, or the state of the pods contradicts it.
+/// Returns a reason why the status may no longer be accurate: either the status is old, or the state of the pods
+/// contradicts it.
 fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, now_ms: i64) -> Option<String> {
     let is_down = |m: &&MemberStatus| m.ready && details.get(&m.name).is_some_and(|d| d.is_running == Some(false));
     let down: Vec<_> = status.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
@@ -175,7 +177,8 @@ fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, 
     (age_ms > STALE_MS).then(|| format!("this status is {} old", ago(age_ms)))
 }
 
-/// Returns the alert that follows the cluster's name in the first line of the screen, or `None` if clients are unaffected.
+/// Returns the alert that follows the cluster's name in the first line of the screen, or `None` if clients are
+/// unaffected.
 fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
     if is_outdated {
         return Some("the status is out of date");
@@ -202,7 +205,8 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
         (ConditionStatus::False, _, _) => labelled(Tone::Bad, "Not serving", message(available)),
         (_, Some(refusal), _) => labelled(Tone::Bad, "Not writable", &refusal.message),
         (ConditionStatus::Unknown, _, _) => labelled(Tone::Bad, "Unknown", message(available)),
-        // Skip ReconcileFailed here, because a failed step is already shown on the line that says what blocks the operator.
+        // Skip ReconcileFailed here, because a failed step is already shown on the line that says what blocks the
+        // operator.
         (_, _, Some(degraded)) if degraded.reason != "ReconcileFailed" => {
             format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), degraded.message)
         }
@@ -451,7 +455,8 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
     format!("{member} {what}{ended}; look at: {kubectl_command}{warning}")
 }
 
-/// Aligns the rows in columns. The first `always` columns are always shown. Any later column is omitted if all its values are unknown.
+/// Aligns the rows in columns. The first `always` columns are always shown. Any later column is omitted if all its
+/// values are unknown.
 pub(crate) fn table<const N: usize>(head: &[&str; N], rows: &[[String; N]], always: usize) -> String {
     let is_shown = |column: &usize| *column < always || rows.iter().any(|row| row[*column] != UNKNOWN);
     let columns: Vec<usize> = (0..N).filter(is_shown).collect();

@@ -1,5 +1,5 @@
-//! `kubectl quorate tx`: lists, shows and resolves cross-cluster transactions. It finds the cluster, and `quoratectl tx` shows or
-//! resolves the transaction.
+//! `kubectl quorate tx`: lists, shows and resolves cross-cluster transactions. It finds the cluster, and
+//! `quoratectl tx` shows or resolves the transaction.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -104,8 +104,8 @@ fn coordinator_among(clusters: &[ConsistentCluster], id: &str) -> Option<String>
     clusters.iter().find(is_it)?.metadata.name.clone()
 }
 
-/// Describes what a request to resolve a transaction would do. The coordinator case is checked first, because the coordinating cluster
-/// can also be a participant that has prepared the transaction.
+/// Describes what a request to resolve a transaction would do. The coordinator case is checked first, because the
+/// coordinating cluster can also be a participant that has prepared the transaction.
 fn intended(
     cluster: &ConsistentCluster,
     id: &str,
@@ -136,8 +136,8 @@ fn intended(
     }
 }
 
-/// Connects through a port-forward to the named member, or to any running member. The member forwards requests to its leader. The caller
-/// must set timeouts on its calls.
+/// Connects through a port-forward to the named member, or to any running member. The member forwards requests to its
+/// leader. The caller must set timeouts on its calls.
 ///
 /// # Errors
 /// Fails if no member's pod is reachable, or the client certificate cannot be read.

@@ -1,7 +1,8 @@
 //! `kubectl quorate history` and `undo`, and the access to a cluster's log archive that they need.
 //!
-//! The archive may be on a volume, behind a Service, or readable only with a pod's workload identity. The plugin therefore reads it by
-//! running `quoratectl` in the archiver's pod, and never sees the repository's credentials or encryption keys.
+//! The archive may be on a volume, behind a Service, or readable only with a pod's workload identity. The plugin
+//! therefore reads it by running `quoratectl` in the archiver's pod, and never sees the repository's credentials or
+//! encryption keys.
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, ValueEnum};
@@ -159,8 +160,8 @@ impl ClusterArchiver {
             }
             anyhow::Ok(())
         };
-        // If the connection is lost, the output stream never ends, but the future for the exit status completes without a value. Await
-        // that future concurrently to detect a lost connection.
+        // If the connection is lost, the output stream never ends, but the future for the exit status completes without
+        // a value. Await that future concurrently to detect a lost connection.
         let ending = async { status.await.with_context(|| format!("the connection to pod {name} was lost")) };
         let ((), status) = tokio::try_join!(forwarding, ending)?;
         let mut errors = String::new();

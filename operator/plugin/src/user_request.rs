@@ -1,7 +1,7 @@
 //! Converts mutating commands into request annotations, and determines when a request is complete. No I/O.
 //!
-//! Requests that the operator could never execute are rejected immediately, with the reason. The planner decides whether and when to
-//! execute all other requests.
+//! Requests that the operator could never execute are rejected immediately, with the reason. The planner decides
+//! whether and when to execute all other requests.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -37,7 +37,8 @@ pub enum Goal {
     Runs {
         member: String,
     },
-    /// A restart is complete when these pods have been replaced. Each entry is a member name and the UID of its old pod.
+    /// A restart is complete when these pods have been replaced. Each entry is a member name and the UID of its old
+    /// pod.
     Renewed {
         pods: Vec<(String, String)>,
     },
@@ -131,8 +132,8 @@ pub fn request(seen: ClusterObjects<'_>, ask: &UserRequest) -> Result<Annotation
     Ok(AnnotationRequest { requests, goal })
 }
 
-/// Drops obsolete requests, so that the next write removes their annotations. Requests to fence a member remain until they are
-/// explicitly removed.
+/// Drops obsolete requests, so that the next write removes their annotations. Requests to fence a member remain until
+/// they are explicitly removed.
 fn still_open(mut requests: Requests, seen: ClusterObjects<'_>, status: &ConsistentClusterStatus) -> Requests {
     requests.restarts.retain(|member, uid| seen.pod_uid(member) == Some(uid));
     requests.replaced.retain(|_, id| status.members.iter().any(|m| m.id.as_ref() == Some(id)));

@@ -11,7 +11,8 @@
 //! | `queue` | limits concurrent reconciliations, and starts them in order |
 //! | [`certificates`], `users`, `backups` | the controllers of certificates, users and backups |
 //!
-//! Watches trigger passes and confirm that a cluster is in a steady state. A step is always based on a direct read from the API server.
+//! Watches trigger passes and confirm that a cluster is in a steady state. A step is always based on a direct read from
+//! the API server.
 
 mod act;
 mod backups;
@@ -49,8 +50,8 @@ use observe::cache;
 use observe::participants::NeighbourDirectory;
 use render::objects;
 
-/// How long an operator that is shutting down continues to remove the finalizers of deleted clusters. This time is shorter than the
-/// pod's termination grace period.
+/// How long an operator that is shutting down continues to remove the finalizers of deleted clusters. This time is
+/// shorter than the pod's termination grace period.
 pub const SHUTDOWN_WAIT_MAX: Duration = Duration::from_secs(20);
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -121,8 +122,8 @@ impl Observer for KubernetesPlatform {
 }
 
 impl KubernetesPlatform {
-    /// Finds the replica's source cluster if it is in the same namespace, and maintains the NetworkPolicies that admit the follower pod
-    /// to both clusters.
+    /// Finds the replica's source cluster if it is in the same namespace, and maintains the NetworkPolicies that admit
+    /// the follower pod to both clusters.
     async fn connect_follower(&self, cluster: &ValidatedCluster, seen: &mut ObservedCluster) {
         let (source, endpoints) = self.neighbours.local_source(&self.cache, cluster).unzip();
         seen.observation.followers.local_source = endpoints;
@@ -186,7 +187,8 @@ impl Executor for KubernetesPlatform {
     }
 }
 
-/// Reconciles until the process is signalled. Losing the Lease is an error, so that the next process starts from a clean state.
+/// Reconciles until the process is signalled. Losing the Lease is an error, so that the next process starts from a
+/// clean state.
 ///
 /// # Errors
 /// Fails if the flags contradict each other, no API server is configured, or the Lease is lost.
@@ -204,7 +206,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
         .with_context(|| format!("--listen-metrics {}: cannot listen", args.listen_metrics))?;
     tokio::spawn(serve::serve(listener, metrics.clone(), health.clone()));
     let lease = Lease::new(&client, &args)?;
-    // Throttle all requests except Lease renewals, because losing the Lease restarts the operator, which then lists everything again.
+    // Throttle all requests except Lease renewals, because losing the Lease restarts the operator, which then lists
+    // everything again.
     let client = throttle::honoring_retry_after(client);
     let mut term = signal(SignalKind::terminate())?;
     let mut int = signal(SignalKind::interrupt())?;
@@ -246,8 +249,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
     outcome
 }
 
-/// Delays the shutdown if the operator's own namespace is being deleted. Waits until the finalizers of all clusters in that namespace
-/// are removed, but at most for `SHUTDOWN_WAIT_MAX`.
+/// Delays the shutdown if the operator's own namespace is being deleted. Waits until the finalizers of all clusters in
+/// that namespace are removed, but at most for `SHUTDOWN_WAIT_MAX`.
 async fn finish_pending_deletions(client: &Client, home: &str) {
     if !observe::namespace_ends(client, home).await {
         return;

@@ -1,7 +1,7 @@
 //! Limits the number of concurrent reconciliations, and starts them in the order in which they became due.
 //!
-//! kube-runtime has its own limit, but it picks the next object from a hash set. If objects become due faster than they are reconciled,
-//! those late in the set's order are never picked.
+//! kube-runtime has its own limit, but it picks the next object from a hash set. If objects become due faster than they
+//! are reconciled, those late in the set's order are never picked.
 
 use std::fmt::Debug;
 use std::sync::Arc;

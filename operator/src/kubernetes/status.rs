@@ -82,15 +82,16 @@ impl Publisher {
                 self.detach_from_service(identity, pod).await;
             }
         }
-        // Labels are restored even while the cluster is paused or being deleted, because an adoption finds volumes by them.
+        // Labels are restored even while the cluster is paused or being deleted, because an adoption finds volumes by
+        // them.
         for lost in &pass.seen.unlabeled {
             match labels::restore(self.client.clone(), &identity.namespace, lost).await {
                 Ok(()) => tracing::info!(object = lost.name, "restored the labels that the object had lost"),
                 Err(error) => tracing::warn!(object = lost.name, "cannot restore the labels: {error}"),
             }
         }
-        // Remove the label that would make GitOps tools prune the volumes. This is done even while the cluster is paused, because it
-        // disrupts nothing and may save a member's data.
+        // Remove the label that would make GitOps tools prune the volumes. This is done even while the cluster is
+        // paused, because it disrupts nothing and may save a member's data.
         for volume in &pass.seen.prunable {
             self.keep_from_pruning(identity, volume).await;
         }
@@ -102,8 +103,8 @@ impl Publisher {
         self.write_recoveries(identity, pass).await
     }
 
-    /// Annotates each PersistentVolumeClaim with its own UID. A copy of the claim has a different UID, so a later adoption can
-    /// distinguish original claims from copies.
+    /// Annotates each PersistentVolumeClaim with its own UID. A copy of the claim has a different UID, so a later
+    /// adoption can distinguish original claims from copies.
     async fn mark_original_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
         let observed = &pass.seen.observation;
         let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
@@ -176,8 +177,8 @@ impl Publisher {
             secondary: None,
         };
         let regarding = cluster.object_ref(&());
-        // Use a new recorder for each Event. A shared recorder would merge the Event into an earlier one with the same reason, and lose
-        // the member's name.
+        // Use a new recorder for each Event. A shared recorder would merge the Event into an earlier one with the same
+        // reason, and lose the member's name.
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         timed(recorder.publish(&event, &regarding)).await
     }
@@ -205,10 +206,10 @@ impl Publisher {
         Ok(())
     }
 
-    /// Removes a terminating pod from its member's Service. The Service includes unready pods so that members can find each other at
-    /// startup, and would therefore keep the pod's address for a while after the pod has stopped. A client that connects to such an
-    /// address waits for up to twenty seconds, whereas a Service without endpoints refuses the connection immediately. Established
-    /// connections are not affected.
+    /// Removes a terminating pod from its member's Service. The Service includes unready pods so that members can find
+    /// each other at startup, and would therefore keep the pod's address for a while after the pod has stopped. A
+    /// client that connects to such an address waits for up to twenty seconds, whereas a Service without endpoints
+    /// refuses the connection immediately. Established connections are not affected.
     async fn detach_from_service(&self, identity: &ClusterIdentity, pod: &TerminatingPod) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let unlabel = json!({"metadata": {"uid": pod.uid, "labels": {names::LABEL_INCARNATION: null}}});
@@ -219,8 +220,8 @@ impl Publisher {
         }
     }
 
-    /// Removes the instance label from a volume. Volumes have no owner, so Argo CD and similar tools would treat a labeled volume as a
-    /// leftover and delete it.
+    /// Removes the instance label from a volume. Volumes have no owner, so Argo CD and similar tools would treat a
+    /// labeled volume as a leftover and delete it.
     async fn keep_from_pruning(&self, identity: &ClusterIdentity, volume: &PrunableVolume) {
         let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
         let unlabel = json!({"metadata": {"uid": volume.uid, "labels": {names::LABEL_INSTANCE: null}}});
@@ -232,8 +233,8 @@ impl Publisher {
         }
     }
 
-    /// Sets the pod's revision label to the StatefulSet's newest revision. Otherwise, a widely used Prometheus alert would report
-    /// indefinitely that the StatefulSet is not rolled out.
+    /// Sets the pod's revision label to the StatefulSet's newest revision. Otherwise, a widely used Prometheus alert
+    /// would report indefinitely that the StatefulSet is not rolled out.
     async fn count_as_rolled_out(&self, identity: &ClusterIdentity, renamed: &RenamedRevision) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let label = json!({"metadata": {"uid": renamed.uid, "labels": {LABEL_REVISION: renamed.revision}}});
@@ -306,7 +307,8 @@ impl Publisher {
     }
 }
 
-/// Removes the status fields that a server-side apply error lists as missing from an older CRD. Returns whether any were removed.
+/// Removes the status fields that a server-side apply error lists as missing from an older CRD. Returns whether any
+/// were removed.
 fn drop_undeclared(status: &mut serde_json::Value, error: &kube::Error) -> bool {
     let (Some(fields), kube::Error::Api(refusal)) = (status.as_object_mut(), error) else { return false };
     let before = fields.len();
@@ -323,8 +325,8 @@ fn leader_serves(status: &ConsistentClusterStatus) -> ConditionStatus {
     status.condition("LeaderServing").map_or(ConditionStatus::False, |c| c.status)
 }
 
-/// Returns the member that the leader Service should point to. If no member answers, the current target is kept, because the operator
-/// may itself be isolated while the leader still serves.
+/// Returns the member that the leader Service should point to. If no member answers, the current target is kept,
+/// because the operator may itself be isolated while the leader still serves.
 fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]) -> Option<String> {
     match leader_serves(status) {
         ConditionStatus::True => status.leader.as_ref().map(|leader| leader.name.clone()),
@@ -337,8 +339,9 @@ fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]
     }
 }
 
-/// Returns the desired EndpointSlices of the leader Service, given the current slices in `now`. If it is unknown whether a leader is
-/// serving, the current address is kept only if the last known leader's pod still has that address. Otherwise the slices are emptied.
+/// Returns the desired EndpointSlices of the leader Service, given the current slices in `now`. If it is unknown
+/// whether a leader is serving, the current address is kept only if the last known leader's pod still has that address.
+/// Otherwise the slices are emptied.
 fn slices(
     identity: &ClusterIdentity,
     status: &ConsistentClusterStatus,
@@ -353,8 +356,8 @@ fn slices(
     objects::leader_slices(identity, None)
 }
 
-/// Returns whether a pass on the watch cache has nothing to publish. That is the case if the status and the leader Service are up to
-/// date, and no Service selects a terminating pod.
+/// Returns whether a pass on the watch cache has nothing to publish. That is the case if the status and the leader
+/// Service are up to date, and no Service selects a terminating pod.
 pub(super) fn is_up_to_date(cache: &Cache, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult) -> bool {
     let identity = intent.identity();
     let now = cache.leader_slices(identity);

@@ -1,4 +1,5 @@
-//! Serves the web console in local mode. It shows the status of the latest pass, and reaches members through their admin ports.
+//! Serves the web console in local mode. It shows the status of the latest pass, and reaches members through their
+//! admin ports.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;

@@ -1,4 +1,5 @@
-//! Reads the manifest file in local mode and parses it again when it changes. Rejects the same manifests as an API server.
+//! Reads the manifest file in local mode and parses it again when it changes. Rejects the same manifests as an API
+//! server.
 
 use std::path::{Path, PathBuf};
 
@@ -39,7 +40,8 @@ impl Manifest {
         bail!("{} is refused: {}", self.file.display(), problems.join("; "))
     }
 
-    /// Returns the intent for the file's current content. A missing or malformed file yields `Intent::Refused`, not an error.
+    /// Returns the intent for the file's current content. A missing or malformed file yields `Intent::Refused`, not an
+    /// error.
     ///
     /// # Errors
     /// Fails if the manifest's generation number cannot be saved.

@@ -1,7 +1,8 @@
-//! Local mode uses the same manifest, planner and status as Kubernetes, but runs members as child processes and stores member records and
-//! volumes in directories.
+//! Local mode uses the same manifest, planner and status as Kubernetes, but runs members as child processes and stores
+//! member records and volumes in directories.
 //!
-//! This loop acts as the controller, and `supervisor` as the kubelet. All decisions about members are left to the planner.
+//! This loop acts as the controller, and `supervisor` as the kubelet. All decisions about members are left to the
+//! planner.
 
 mod console;
 mod manifest;
@@ -155,7 +156,8 @@ impl LocalRun {
         })
     }
 
-    /// Updates the status and endpoint files, the console and the screen. A write failure is logged and does not stop the cluster.
+    /// Updates the status and endpoint files, the console and the screen. A write failure is logged and does not stop
+    /// the cluster.
     fn publish(&mut self, intent: &Intent, pass: &PassResult) {
         let drafts = self.emitted.events_of(self.status.as_ref(), &pass.for_events());
         self.emitted.is_in_status();

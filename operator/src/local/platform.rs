@@ -1,6 +1,7 @@
 //! The local platform, which implements member records as files, pods as processes, and volumes as directories.
 //!
-//! Preconditions are checked as on an API server: the UID and version of a member record or a volume, and the UID of a process.
+//! Preconditions are checked as on an API server: the UID and version of a member record or a volume, and the UID of a
+//! process.
 
 use std::fs;
 use std::path::PathBuf;
@@ -60,8 +61,8 @@ impl LocalPlatform {
         supervisor.reconcile_processes(store);
     }
 
-    /// Returns the cluster's identity. The generation increases when the manifest changes. The name is taken from the first manifest
-    /// and never changes.
+    /// Returns the cluster's identity. The generation increases when the manifest changes. The name is taken from the
+    /// first manifest and never changes.
     pub fn identity(&self, namespace: &str, name: Option<&str>, manifest: &str) -> Result<ClusterIdentity> {
         let store = &mut self.lock().store;
         let fresh = || -> Result<ClusterFile> {
@@ -168,8 +169,8 @@ fn shared_objects(cluster: Option<&ClusterFile>) -> SharedObjects {
     }
 }
 
-/// Converts a volume file to the planner's type. A directory has no storage class, so the volume is reported with the class from the
-/// spec.
+/// Converts a volume file to the planner's type. A directory has no storage class, so the volume is reported with the
+/// class from the spec.
 fn volume(file: VolumeFile, class: Option<String>) -> Volume {
     Volume {
         name: file.record.clone(),

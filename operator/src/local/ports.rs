@@ -4,8 +4,8 @@ use std::net::TcpListener;
 
 use serde::{Deserialize, Serialize};
 
-/// The first port to allocate. The range is below the ephemeral ports, so that outgoing connections do not take the ports of a stopped
-/// member.
+/// The first port to allocate. The range is below the ephemeral ports, so that outgoing connections do not take the
+/// ports of a stopped member.
 const FIRST: u16 = 20_000;
 const SPAN: u16 = 10_000;
 const PORTS: u16 = 3;

@@ -142,7 +142,8 @@ impl Screen {
             let ready = format!("Ready: {} {members}", pass.status.replicas);
             let etcdctl = self.etcdctl.as_deref();
             if self.is_terminal {
-                // Use separate lines, because a line that is wider than the terminal is truncated and could not be copied.
+                // Use separate lines, because a line that is wider than the terminal is truncated and could not be
+                // copied.
                 let file = self.endpoints.display();
                 let (read, put) = (if etcdctl.is_some() { "cat" } else { "cut -d, -f1" }, put_command(etcdctl, "$E"));
                 return format!("{ready}. Try, in another terminal:\n  E=$({read} {file})\n  {put}");

@@ -1,4 +1,5 @@
-//! The on-disk state of local mode: one file for the cluster, one for each member record, and one directory for each volume.
+//! The on-disk state of local mode: one file for the cluster, one for each member record, and one directory for each
+//! volume.
 //!
 //! ```text
 //! DIR/lock                    held while a command runs the cluster
@@ -153,8 +154,8 @@ pub(super) fn take(dir: &Path) -> Result<Taken> {
 }
 
 impl Taken {
-    /// Loads the local cluster's directory. If `fresh` is set, the directory is cleared first, and the caller must ensure that no
-    /// member is still running in it.
+    /// Loads the local cluster's directory. If `fresh` is set, the directory is cleared first, and the caller must
+    /// ensure that no member is still running in it.
     ///
     /// # Errors
     /// Fails if a file cannot be read or removed.

@@ -1,8 +1,8 @@
-//! Supervises member processes as a kubelet supervises containers: starts them from the template in the member record, restarts them
-//! when they exit, and stops them gracefully.
+//! Supervises member processes as a kubelet supervises containers: starts them from the template in the member record,
+//! restarts them when they exit, and stops them gracefully.
 //!
-//! The member records determine which members run. A process keeps the template that it was created with until the process is
-//! recreated.
+//! The member records determine which members run. A process keeps the template that it was created with until the
+//! process is recreated.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -91,8 +91,8 @@ impl Supervisor {
     }
 
     fn run(&mut self, store: &LocalStore, record: &RecordFile, start: StartMode) -> Result<()> {
-        // Do not start the member without its original volume. A member that lost its disk must not rejoin under its old ID with an
-        // empty disk.
+        // Do not start the member without its original volume. A member that lost its disk must not rejoin under its
+        // old ID with an empty disk.
         if store.volume(&record.name)?.is_none_or(|v| v.record_uid != record.uid) {
             return Ok(());
         }
@@ -180,7 +180,8 @@ impl MemberProcess {
         command.envs(self.max_cluster_version.iter().map(|version| (crate::flags::MAX_CLUSTER_VERSION, version)));
         command.args(restore_from.map(|source| format!("--restore-from={}", source.path)));
         command.args(restore_from.filter(|source| source.accept_data_loss).map(|_| "--accept-data-loss"));
-        // Use a separate process group, so that Ctrl-C reaches only the operator, which then stops the members in order.
+        // Use a separate process group, so that Ctrl-C reaches only the operator, which then stops the members in
+        // order.
         command.process_group(0).kill_on_drop(true);
         let spawned = command.spawn().with_context(|| format!("cannot start {}", node_bin.display()));
         self.restart_at = Instant::now() + RESTART_PAUSE_MAX;
@@ -236,7 +237,8 @@ pub(super) fn admin_url(record: &RecordFile) -> String {
     format!("http://127.0.0.1:{}", record.ports.admin)
 }
 
-/// Builds the flags of `quorate-node`. The first member bootstraps a one-member cluster; other members join the existing cluster.
+/// Builds the flags of `quorate-node`. The first member bootstraps a one-member cluster; other members join the
+/// existing cluster.
 fn arguments(store: &LocalStore, record: &RecordFile, start: StartMode) -> Vec<String> {
     let own = format!("{}={}", record.name, peer_url(record));
     let token = store

@@ -3,7 +3,8 @@
 /// Punctuation that can surround a word.
 const MARKS: [char; 8] = [',', ';', ':', '.', '(', ')', '"', '\n'];
 
-/// Replaces the words "pod" and "pods" with "process" and "processes". Names that contain these words are left unchanged.
+/// Replaces the words "pod" and "pods" with "process" and "processes". Names that contain these words are left
+/// unchanged.
 pub(super) fn of_processes(text: &str) -> String {
     let said = |word: &str| match word.trim_matches(MARKS) {
         "pod" => word.replace("pod", "process"),

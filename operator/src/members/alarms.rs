@@ -17,15 +17,16 @@ pub(super) async fn read(channel: Channel) -> Result<AlarmReport, Status> {
         report.largest_prefixes = super::largest_prefixes::read(channel.clone()).await;
     }
     if !report.corrupt.is_empty() {
-        // The API does not report whether an administrator or the consistency auditor raised a CORRUPT alarm, so it does not show
-        // whether the alarm blocks writes. Find out by attempting a write that changes nothing.
+        // The API does not report whether an administrator or the consistency auditor raised a CORRUPT alarm, so it
+        // does not show whether the alarm blocks writes. Find out by attempting a write that changes nothing.
         let outcome = LeaseClient::new(channel).lease_revoke(pb::LeaseRevokeRequest { id: NO_LEASE }).await;
         report.is_write_protected = outcome.is_err_and(|refusal| refusal.code() == Code::DataLoss);
     }
     Ok(report)
 }
 
-/// Parses the alarms in a status response. As in etcd, the field `errors` lists each alarm as `memberID:DECIMAL alarm:KIND`.
+/// Parses the alarms in a status response. As in etcd, the field `errors` lists each alarm as
+/// `memberID:DECIMAL alarm:KIND`.
 fn parse(status: &pb::StatusResponse) -> AlarmReport {
     let members = |kind: &str| {
         let member = |error: &String| {

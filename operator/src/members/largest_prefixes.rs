@@ -14,7 +14,8 @@ const NAMED_MAX: usize = 3;
 /// Maximum length of a displayed prefix, which keeps the message within the 1 KiB that Kubernetes allows for an Event.
 const NAME_CHARS_MAX: usize = 100;
 
-/// Reads the largest key prefixes from a member. Returns an empty list if the member does not respond, or runs a release before 0.4.
+/// Reads the largest key prefixes from a member. Returns an empty list if the member does not respond, or runs a
+/// release before 0.4.
 pub(super) async fn read(channel: Channel) -> Vec<PrefixSize> {
     let (mut client, request) =
         (UsageClient::new(channel), SizesRequest { limit: 5, depth: 3, ..SizesRequest::default() });
@@ -28,8 +29,8 @@ fn bytes_of(entry: &SizesEntry) -> u64 {
     entry.sizes.map_or(0, |sizes| sizes.live_bytes + sizes.history_bytes)
 }
 
-/// Chooses the largest prefixes to report. If a prefix's largest subprefixes hold most of its data, they are reported instead, because
-/// `/registry/events/` is more informative than `/registry/`.
+/// Chooses the largest prefixes to report. If a prefix's largest subprefixes hold most of its data, they are reported
+/// instead, because `/registry/events/` is more informative than `/registry/`.
 fn select(entries: &[SizesEntry]) -> Vec<PrefixSize> {
     let (mut chosen, mut rest) = (Vec::new(), entries);
     while let Some((entry, after)) = rest.split_first() {

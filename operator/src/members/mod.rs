@@ -1,7 +1,7 @@
 //! The client of the members' admin ports: status, alarms, a linearizable read, and membership changes.
 //!
-//! Every call has a deadline. Every membership change includes the Raft configuration on which the planner based it, as a precondition.
-//! This module never retries a call.
+//! Every call has a deadline. Every membership change includes the Raft configuration on which the planner based it, as
+//! a precondition. This module never retries a call.
 
 mod alarms;
 pub(crate) mod connection;
@@ -37,8 +37,8 @@ const STATUS_LIMIT: Duration = Duration::from_millis(1_500);
 const PROBE_LIMIT: Duration = Duration::from_millis(2_500);
 /// The timeout of a membership change, which must be flushed to the disks of a majority.
 const CHANGE_LIMIT: Duration = Duration::from_secs(5);
-/// The maximum number of cached connections. Each connection takes 54 KiB of memory, as measured with TLS. Members whose connections do
-/// not fit need a new handshake in every pass.
+/// The maximum number of cached connections. Each connection takes 54 KiB of memory, as measured with TLS. Members
+/// whose connections do not fit need a new handshake in every pass.
 const CHANNELS_MAX: usize = 96;
 /// A connection that is unused for this long is closed. Every managed cluster is polled more often than this.
 const UNUSED: Duration = Duration::from_secs(60);
@@ -224,8 +224,8 @@ async fn authentication(answers: &[MemberAnswer]) -> Option<AuthenticationReport
 }
 
 impl MemberClients {
-    /// Queries the members, and adds the results to the observation: each member's report and alarms, the outcome of a linearizable
-    /// read, and the authentication status.
+    /// Queries the members, and adds the results to the observation: each member's report and alarms, the outcome of a
+    /// linearizable read, and the authentication status.
     pub async fn ask(&self, seen: &mut ObservedCluster) {
         let asked = seen.observation.records.iter().filter_map(|record| {
             let pod_uid = record.pod.as_ref()?.uid.clone();
@@ -308,15 +308,16 @@ impl MemberClients {
     /// Carries out one member call.
     ///
     /// # Errors
-    /// Fails with `Conflict` if the member rejected the call because the configuration, the term or a member's lag had changed. Fails
-    /// with `Failed` if the outcome is unknown.
+    /// Fails with `Conflict` if the member rejected the call because the configuration, the term or a member's lag had
+    /// changed. Fails with `Failed` if the outcome is unknown.
     pub async fn call(&self, call: MemberCall, seen: &ObservedCluster) -> Result<(), ActError> {
         let Some(url) = seen.admin_url_of(call.to) else {
             return Err(ActError::Conflict(format!("member {} has no address now", call.to)));
         };
         let channel = self.channel(url, seen.admin_tls.get(url))?;
-        // Treat a rejected role change as a failure rather than a conflict, so that the status shows it. Such a rejection usually has a
-        // lasting cause. For example, the cluster may contain quorum registers, which are not copied to a replica.
+        // Treat a rejected role change as a failure rather than a conflict, so that the status shows it. Such a
+        // rejection usually has a lasting cause. For example, the cluster may contain quorum registers, which are not
+        // copied to a replica.
         let is_role_change = matches!(call.request, MemberRequest::ChangeRole(_));
         match tokio::time::timeout(CHANGE_LIMIT, send(channel, call.request)).await {
             Ok(Ok(())) => Ok(()),
@@ -363,7 +364,8 @@ async fn send(channel: Channel, request: MemberRequest) -> Result<(), Status> {
     }
 }
 
-/// Returns the root cause of a failed request. Returns `None` for a refused connection, which is normal while a member starts.
+/// Returns the root cause of a failed request. Returns `None` for a refused connection, which is normal while a member
+/// starts.
 fn why_unreachable(status: &Status) -> Option<String> {
     let causes = || std::iter::successors(status.source(), |error| (**error).source());
     let io = causes().find_map(|error| error.downcast_ref::<std::io::Error>());
@@ -456,8 +458,8 @@ fn last_restore(restore: wire::LastRestore) -> RestoreReport {
     }
 }
 
-/// Returns whether the cluster version supports cluster settings, which require version 0.1. Members that report an earlier version, or
-/// no version, would reject settings.
+/// Returns whether the cluster version supports cluster settings, which require version 0.1. Members that report an
+/// earlier version, or no version, would reject settings.
 fn knows_settings(cluster_version: &str) -> bool {
     let parts =
         cluster_version.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));

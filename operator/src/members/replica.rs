@@ -51,7 +51,8 @@ pub(super) fn report(status: wire::ReplicaStatus) -> ReplicaReport {
         Halt::SourceChanged => Some(HaltCause::SourceChanged),
         Halt::SourceNewer => Some(HaltCause::SourceNewer),
     };
-    // Every replica sees the demotion of its source, but only the replica that the demotion names as the successor may be promoted.
+    // Every replica sees the demotion of its source, but only the replica that the demotion names as the successor may
+    // be promoted.
     let is_own_token =
         role == ObservedRole::Demoted || (status.successor != 0 && status.successor == status.replica_id);
     ReplicaReport {

@@ -9,12 +9,12 @@ use quorate_proto::admin::v1::StatusResponse;
 /// The timers of a pod are dropped once it has not reported for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
 
-/// A log index paired with a second counter, which is the number of snapshot chunks or the term. A change in either value counts as
-/// progress.
+/// A log index paired with a second counter, which is the number of snapshot chunks or the term. A change in either
+/// value counts as progress.
 type LogPosition = (u64, u64);
 
-/// The position that each stage of a member's log (appending, flushing and committing) has reached. A stage's position is `None` while
-/// that stage has no work to do.
+/// The position that each stage of a member's log (appending, flushing and committing) has reached. A stage's position
+/// is `None` while that stage has no work to do.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogPositions {
     appended: Option<LogPosition>,
@@ -88,7 +88,8 @@ mod tests {
     #[test]
     fn log_is_stalled_only_if_pending_entries_do_not_advance() {
         let (mut timers, start) = (StallTimers::default(), Instant::now());
-        // Each row has the time in seconds, the last, durable and commit indexes, and the expected flush and commit stalls in seconds.
+        // Each row has the time in seconds, the last, durable and commit indexes, and the expected flush and commit
+        // stalls in seconds.
         for (seconds, [last_index, durable_index, commit_index], expected) in [
             (0, [5, 5, 5], (0, 0)),
             (60, [5, 5, 5], (0, 0)),

@@ -1,5 +1,5 @@
-//! The metrics `quorate_operator_backup_*`. Each scrape derives them from the status of the backup schedules, so they survive a restart
-//! of the operator.
+//! The metrics `quorate_operator_backup_*`. Each scrape derives them from the status of the backup schedules, so they
+//! survive a restart of the operator.
 
 use std::sync::OnceLock;
 

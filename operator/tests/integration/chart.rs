@@ -102,8 +102,8 @@ fn every_chart_value_has_a_schema() {
     assert_eq!(schema["additionalProperties"], false);
 }
 
-/// If the operator's own namespace is deleted, the operator must remove the finalizers of the clusters in that namespace before it
-/// exits. Otherwise those finalizers block the deletion of the namespace forever.
+/// If the operator's own namespace is deleted, the operator must remove the finalizers of the clusters in that
+/// namespace before it exits. Otherwise those finalizers block the deletion of the namespace forever.
 #[test]
 fn the_termination_grace_period_is_long_enough_to_remove_the_cluster_finalizers() {
     let text = read("templates/deployment.yaml");

@@ -1,5 +1,5 @@
-//! Checks the follower pod for each kind of replication source: the pod's command line, the files that the command refers to, and the
-//! pod's labels.
+//! Checks the follower pod for each kind of replication source: the pod's command line, the files that the command
+//! refers to, and the pod's labels.
 
 use quorate_api::{ConsistentCluster, names};
 use quorate_operator::kubernetes::render::follower;

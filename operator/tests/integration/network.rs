@@ -1,5 +1,5 @@
-//! Evaluates the rendered NetworkPolicy against a table of connections, with Kubernetes semantics: a policy denies all traffic to the
-//! selected pods unless a rule allows it.
+//! Evaluates the rendered NetworkPolicy against a table of connections, with Kubernetes semantics: a policy denies all
+//! traffic to the selected pods unless a rule allows it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,7 +1,7 @@
 //! `cargo xtask bench all`: measures every section of the performance and cost pages, and writes the results into them.
 //!
-//! The list of benchmarks is read from the performance page itself, where each measured section begins with its command. The figures on
-//! the page therefore always come from the command that the page shows.
+//! The list of benchmarks is read from the performance page itself, where each measured section begins with its
+//! command. The figures on the page therefore always come from the command that the page shows.
 
 use std::ops::Range;
 use std::process::{Command, Stdio};

@@ -139,7 +139,8 @@ fn rust_tests(suite: &ClientSuite, released: &Path) -> Result<()> {
         fs::copy(released.join("scenarios.json"), suite.app("scenarios.json"))?;
     }
     let cargo = || suite.cargo_package("released", &tables);
-    // The tests embed the path of their package's temporary directory, and Cargo does not rebuild them when only that path changes.
+    // The tests embed the path of their package's temporary directory, and Cargo does not rebuild them when only that
+    // path changes.
     cmd::run(cargo()?.args(["clean", "-q", "-p", "released"]))?;
     cmd::run(cargo()?.args(["test", "-q"]).env("QUORATE_PROGRAMS", &suite.programs))
 }

@@ -1,5 +1,5 @@
-//! The conformance test cases that pass on etcd and are expected to fail on Quorate. `docs/reference/etcd-compatibility.md` describes
-//! these differences.
+//! The conformance test cases that pass on etcd and are expected to fail on Quorate.
+//! `docs/reference/etcd-compatibility.md` describes these differences.
 
 use super::ConformanceSuite;
 

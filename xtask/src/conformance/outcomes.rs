@@ -39,9 +39,9 @@ fn is_below(case: &str, parent: &str) -> bool {
     case.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Parses the outcomes of `test` and its subtests. A parent test is listed only if it failed although all its subtests passed or were
-/// skipped. A log without a final PASS or FAIL line means that the run crashed or timed out. The whole test then counts as failed, so
-/// that a retry includes the subtests that never began.
+/// Parses the outcomes of `test` and its subtests. A parent test is listed only if it failed although all its subtests
+/// passed or were skipped. A log without a final PASS or FAIL line means that the run crashed or timed out. The whole
+/// test then counts as failed, so that a retry includes the subtests that never began.
 pub(super) fn parse(test: &str, log: &str) -> CaseOutcomes {
     if !log.lines().any(|line| matches!(line, "PASS" | "FAIL")) {
         return CaseOutcomes::from([(test.to_owned(), CaseOutcome::Fail { output: log.to_owned() })]);

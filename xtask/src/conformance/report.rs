@@ -16,8 +16,8 @@ pub(super) struct SuiteComparison {
 
 type TargetColumn = (ConformanceTarget, CaseOutcomes);
 
-/// Compares the outcomes of the servers. `is_complete` is true if the whole suite ran, in which case every known difference must have
-/// occurred.
+/// Compares the outcomes of the servers. `is_complete` is true if the whole suite ran, in which case every known
+/// difference must have occurred.
 pub(super) fn compare(columns: &[TargetColumn], known: &[KnownDifference], is_complete: bool) -> SuiteComparison {
     let mut report = SuiteComparison::default();
     for (target, outcomes) in columns {

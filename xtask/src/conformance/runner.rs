@@ -13,7 +13,8 @@ use crate::cmd;
 use crate::tools::{self, run::Run};
 
 const TEST_LIMIT_SECONDS: u64 = 20 * 60;
-/// The number of retries for the cases of tests/common. They have deadlines of a few seconds, which a busy machine can miss.
+/// The number of retries for the cases of tests/common. They have deadlines of a few seconds, which a busy machine can
+/// miss.
 const COMMON_RETRIES: usize = 2;
 
 struct SuiteRun {
@@ -49,7 +50,8 @@ fn isolated(program: &Path) -> Run {
 }
 
 impl SuiteRun {
-    /// Installs the suite's programs. If any program differs from the one used in the previous run, the saved outcomes are discarded.
+    /// Installs the suite's programs. If any program differs from the one used in the previous run, the saved outcomes
+    /// are discarded.
     fn prepare(&self) -> Result<()> {
         let programs = programs::build(self.suite, self.target)?;
         let is_installed = |(name, path): &programs::NamedProgram| {

@@ -1,7 +1,7 @@
 //! Finds a running Docker engine for kind, or starts a private one.
 //!
-//! The private engine keeps its data in the cache and its socket under `/run`, so it does not interfere with a system installation. This
-//! module is independent of Kubernetes.
+//! The private engine keeps its data in the cache and its socket under `/run`, so it does not interfere with a system
+//! installation. This module is independent of Kubernetes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,19 +18,21 @@ use crate::tools::host::require_consent;
 use crate::tools::run::{Run, last_lines, step, wait_for};
 use crate::tools::{apt, as_root, is_root};
 
-/// Directory of the private engine's socket and PID file. It is outside the cache because socket paths are limited to 107 bytes.
+/// Directory of the private engine's socket and PID file. It is outside the cache because socket paths are limited to
+/// 107 bytes.
 const RUNTIME_DIR: &str = "/run/quorate";
 /// The bit number of CAP_SYS_RESOURCE in a capability set; see capabilities(7).
 const CAP_SYS_RESOURCE: u32 = 24;
 /// The timeout for the Docker daemon's response, which is immediate unless the machine is busy.
 const ANSWER_LIMIT_SECONDS: u64 = 5;
-/// The time limit for starting the engine. Startup takes about two seconds, or longer if an interrupted run left containers behind.
+/// The time limit for starting the engine. Startup takes about two seconds, or longer if an interrupted run left
+/// containers behind.
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// The time limit for stopping the engine, which gives each container ten seconds to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(40);
 
-/// The CPU shares of all containers together under cgroup v1. By default, they have the weight of a single process, so busy processes
-/// beside them would starve the members and cause elections.
+/// The CPU shares of all containers together under cgroup v1. By default, they have the weight of a single process, so
+/// busy processes beside them would starve the members and cause elections.
 pub(super) const CONTAINER_SHARES: &str = "/sys/fs/cgroup/cpu/docker/cpu.shares";
 const RAISED_SHARES: &str = "16384";
 
@@ -41,7 +43,8 @@ pub const START_ENGINE: &str =
 /// A running Docker engine.
 #[derive(Debug, Clone)]
 pub struct Engine {
-    /// The engine's address, or `None` for the environment's engine (`DOCKER_HOST`, the current context or the default socket).
+    /// The engine's address, or `None` for the environment's engine (`DOCKER_HOST`, the current context or the default
+    /// socket).
     host: Option<String>,
 }
 
@@ -53,8 +56,8 @@ impl Engine {
         [socket().exists().then_some(own), Some(system)].into_iter().flatten().find(Engine::answers)
     }
 
-    /// Like `answering`, but first restarts a private engine that stopped without `down`, for example in a reboot. The nodes are still
-    /// in its data directory, and only the engine can remove them.
+    /// Like `answering`, but first restarts a private engine that stopped without `down`, for example in a reboot. The
+    /// nodes are still in its data directory, and only the engine can remove them.
     pub fn answering_or_restarted() -> Option<Engine> {
         if log_file().exists()
             && own_pid().is_none()
@@ -130,7 +133,8 @@ impl Engine {
 
     /// Creates an image from a directory tree.
     pub fn import(&self, image: &str, tree: &Path, changes: &[String]) -> Result<()> {
-        // If the tree belongs to root, tar runs as root to read its protected files. `docker import` runs as the current user.
+        // If the tree belongs to root, tar runs as root to read its protected files. `docker import` runs as the
+        // current user.
         let is_protected = !is_root() && fs::metadata(tree)?.uid() == 0;
         let sudo = if is_protected { "sudo -n " } else { "" };
         let flags: Vec<String> = changes.iter().map(|change| quoted(&format!("--change={change}"))).collect();
@@ -164,7 +168,8 @@ fn log_file() -> PathBuf {
     cache_dir().join("dockerd.log")
 }
 
-/// Whether a Docker daemon other than the private one runs in this network namespace, or in one that this user cannot inspect.
+/// Whether a Docker daemon other than the private one runs in this network namespace, or in one that this user cannot
+/// inspect.
 fn has_other_engine() -> bool {
     let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     let pids =
@@ -247,7 +252,8 @@ pub fn stop_own() -> Result<()> {
         return Ok(());
     }
     if let Some(engine) = Engine::answering().filter(Engine::is_own) {
-        // kind does not delete its network. Ignore a failure, because the network does not exist if no cluster was created.
+        // kind does not delete its network. Ignore a failure, because the network does not exist if no cluster was
+        // created.
         engine.docker("removing kind's network").args(["network", "rm", "kind"]).end()?;
     }
     own_pid().map_or(Ok(()), |pid| terminate(&pid))?;

@@ -1,4 +1,5 @@
-//! Builds an image of etcd under the name that kubeadm uses by default, so that a cluster can start on etcd without a registry.
+//! Builds an image of etcd under the name that kubeadm uses by default, so that a cluster can start on etcd without a
+//! registry.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Undoes the changes that the private Docker engine makes to the firewall and to IP forwarding.
 //!
-//! The rules are saved before and after the engine's start. When it has stopped, the rules and chains that it added are deleted one by
-//! one. No other rule is rewritten, so a change that an administrator has made in the meantime is kept.
+//! The rules are saved before and after the engine's start. When it has stopped, the rules and chains that it added are
+//! deleted one by one. No other rule is rewritten, so a change that an administrator has made in the meantime is kept.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -69,7 +69,8 @@ pub fn restore(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Pairs each chain and rule in the output of `iptables-save` with its table. The packet counters of chains are omitted.
+/// Pairs each chain and rule in the output of `iptables-save` with its table. The packet counters of chains are
+/// omitted.
 fn entries(saved: &str) -> Vec<(&str, &str)> {
     let mut table = "";
     let entries = saved.lines().filter_map(|line| {
@@ -103,8 +104,8 @@ fn undo_script(before: &str, started: &str, now: &str) -> String {
     script
 }
 
-/// Whether a rule is in one of Docker's chains or jumps to one. The chain `DOCKER-USER` is for administrators. Docker only ends it with
-/// a return, possibly as late as when it creates its first network.
+/// Whether a rule is in one of Docker's chains or jumps to one. The chain `DOCKER-USER` is for administrators. Docker
+/// only ends it with a return, possibly as late as when it creates its first network.
 fn is_of_docker(rule: &str, is_from_start: bool) -> bool {
     let is_of_user = !is_from_start && rule.strip_prefix("DOCKER-USER ").is_some_and(|rest| rest != "-j RETURN");
     (rule.starts_with("DOCKER") || rule.contains(" -j DOCKER")) && !is_of_user

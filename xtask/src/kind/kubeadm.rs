@@ -1,7 +1,8 @@
 //! Tests Quorate as the store of kubeadm, with the procedures of docs/operate/control-plane.md and moving-kubeadm.md.
 //!
-//! The kind cluster starts with one stacked member of etcd. Its workers join as control-plane nodes, and the cluster moves to Quorate.
-//! It moves back after the procedures for Quorate. A ConfigMap is written after each step, and all of them must exist at the end.
+//! The kind cluster starts with one stacked member of etcd. Its workers join as control-plane nodes, and the cluster
+//! moves to Quorate. It moves back after the procedures for Quorate. A ConfigMap is written after each step, and all of
+//! them must exist at the end.
 
 use anyhow::Result;
 

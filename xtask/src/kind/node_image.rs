@@ -1,8 +1,9 @@
-//! Provides the image from which kind creates its nodes. The published image is used if it is available, and otherwise an image is
-//! built locally.
+//! Provides the image from which kind creates its nodes. The published image is used if it is available, and otherwise
+//! an image is built locally.
 //!
-//! The local image contains Debian with systemd and containerd, and the Kubernetes programs. It also has the files that kind expects on
-//! a node: `/kind/version`, the network and storage manifests, and an entrypoint. This module must not start or change a cluster.
+//! The local image contains Debian with systemd and containerd, and the Kubernetes programs. It also has the files that
+//! kind expects on a node: `/kind/version`, the network and storage manifests, and an entrypoint. This module must not
+//! start or change a cluster.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -26,14 +27,16 @@ const DEBOOTSTRAP_LIMIT_SECONDS: u64 = 15 * 60;
 /// The environment variable that selects the node image. Its value is `local`, `published` or an image name.
 const CHOICE_VARIABLE: &str = "QUORATE_NODE_IMAGE";
 
-/// The repository name of locally built node images. The tag consists of the Kubernetes version and a hash of the build inputs.
+/// The repository name of locally built node images. The tag consists of the Kubernetes version and a hash of the build
+/// inputs.
 const REPOSITORY: &str = "quorate.dev/node";
 pub const DEBOOTSTRAP_PACKAGES: [(&str, &str); 1] = [("debootstrap", "debootstrap debian-archive-keyring")];
 const DEBIAN_RELEASE: &str = "bookworm";
 /// The Debian packages that a node needs in addition to the base system.
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,\
 conntrack,kmod,procps,curl,jq,socat,ethtool,openssl,ca-certificates,hostname,mount";
-/// The systemd units that are masked, because they wait for hardware or perform maintenance that a container does not need.
+/// The systemd units that are masked, because they wait for hardware or perform maintenance that a container does not
+/// need.
 const MASKED_UNITS: [&str; 14] = [
     "apt-daily.timer",
     "apt-daily-upgrade.timer",
@@ -51,7 +54,8 @@ const MASKED_UNITS: [&str; 14] = [
     "systemd-update-utmp.service",
 ];
 
-/// The name of an image that contains Debian's static busybox. It provides a shell and basic tools for volume helpers and probes.
+/// The name of an image that contains Debian's static busybox. It provides a shell and basic tools for volume helpers
+/// and probes.
 pub const BUSYBOX: &str = "quorate.dev/busybox:1.35";
 const LOCAL_PATH: &str = "quorate.dev/local-path-provisioner:0.0.30";
 const ON_PATH: &str = "ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -63,8 +67,8 @@ pub const BUILD_IMAGE: &str = "build a node image for kind, because the publishe
 #[derive(Debug)]
 pub struct NodeImage {
     pub name: String,
-    /// Whether the image was built locally. Such an image uses this project's own pod network, and has no upstream name server to
-    /// forward DNS queries to.
+    /// Whether the image was built locally. Such an image uses this project's own pod network, and has no upstream name
+    /// server to forward DNS queries to.
     pub local: bool,
 }
 
@@ -79,8 +83,8 @@ pub fn ensure(engine: &Engine) -> Result<NodeImage> {
     }
 }
 
-/// Returns whether the locally built node image is used. That is the case if the user selected it, if it already exists, or if the
-/// published image cannot be pulled.
+/// Returns whether the locally built node image is used. That is the case if the user selected it, if it already
+/// exists, or if the published image cannot be pulled.
 fn is_built_here(engine: &Engine) -> Result<bool> {
     let choice = std::env::var(CHOICE_VARIABLE).unwrap_or_default();
     if !choice.is_empty() {
@@ -116,11 +120,12 @@ fn local(engine: &Engine) -> Result<NodeImage> {
     Ok(NodeImage { name, local: true })
 }
 
-/// Returns the name of the locally built image. The name includes a hash of all build inputs, so a change to any input causes a new
-/// image to be built.
+/// Returns the name of the locally built image. The name includes a hash of all build inputs, so a change to any input
+/// causes a new image to be built.
 fn local_name() -> Result<String> {
     let version = tools::kubernetes_version()?;
-    // This source file is itself a build input, because it defines the packages, the masked units, the image names and the file layout.
+    // This source file is itself a build input, because it defines the packages, the masked units, the image names and
+    // the file layout.
     let mut inputs: Vec<Vec<u8>> = vec![include_str!("node_image.rs").into()];
     for folder in ["node", "go/kubernetes", "go/addons"] {
         for path in files_below(&rig().join(folder))? {
@@ -177,8 +182,8 @@ fn build(engine: &Engine, name: &str) -> Result<()> {
     step("kind", "building the control plane images", || pod_images(engine, &bin, &rootfs, &overlay))?;
     step("kind", &format!("building the node image {name}"), || {
         lay_overlay(&bin, &overlay)?;
-        // Combine the root file system and the overlay in a new directory. The root file system is hard-linked rather than copied, to
-        // save time and space.
+        // Combine the root file system and the overlay in a new directory. The root file system is hard-linked rather
+        // than copied, to save time and space.
         let merged = build_dir().join("node");
         let run = |program: &str, args: &[&str], paths: &[&Path]| {
             as_root(program, "laying the node's files together").args(args).args(paths).limit(120).run()
@@ -211,8 +216,8 @@ pub fn remove_others(engine: &Engine, kept: &NodeImage) -> Result<()> {
     Ok(())
 }
 
-/// Installs Debian's base system and these comma-separated packages into a directory in the cache, unless that directory already
-/// exists. Returns the directory.
+/// Installs Debian's base system and these comma-separated packages into a directory in the cache, unless that
+/// directory already exists. Returns the directory.
 pub fn debian_root(release: &str, packages: &str) -> Result<PathBuf> {
     let _lock = tools::lock("rootfs")?;
     let hash = content_hash([release.as_bytes(), packages.as_bytes()]);
@@ -238,8 +243,8 @@ pub fn debian_root(release: &str, packages: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Returns the path of Debian's static busybox. The program is extracted from its package, because installing the package would replace
-/// any busybox that is already installed.
+/// Returns the path of Debian's static busybox. The program is extracted from its package, because installing the
+/// package would replace any busybox that is already installed.
 fn busybox_program() -> Result<PathBuf> {
     let path = cache_dir().join("bin").join("busybox");
     if path.exists() {
@@ -278,7 +283,8 @@ pub fn busybox(engine: &Engine) -> Result<()> {
     })
 }
 
-/// Builds the images that kubeadm's manifests refer to from the programs in `bin`, and saves them as archives in the overlay directory.
+/// Builds the images that kubeadm's manifests refer to from the programs in `bin`, and saves them as archives in the
+/// overlay directory.
 fn pod_images(engine: &Engine, bin: &Path, rootfs: &Path, overlay: &Path) -> Result<()> {
     let wanted = kubeadm_images(bin)?;
     let named = |part: &str| -> Result<&str> {
@@ -316,8 +322,8 @@ fn kubeadm_images(bin: &Path) -> Result<Vec<String>> {
     Ok(list.output()?.lines().map(str::to_owned).collect())
 }
 
-/// Builds an image that contains one program and its libraries. If `nft_from` names a root file system, `nft` and its libraries are
-/// also copied from there, because kube-proxy runs `nft`.
+/// Builds an image that contains one program and its libraries. If `nft_from` names a root file system, `nft` and its
+/// libraries are also copied from there, because kube-proxy runs `nft`.
 fn program_image(
     engine: &Engine,
     image: &str,
@@ -353,8 +359,8 @@ fn copy_dynamic(rootfs: &Path, program: &str, tree: &Path) -> Result<()> {
 pub fn copy_libraries(program: &Path, tree: &Path) -> Result<()> {
     // Ignore the exit status. For a static program, ldd fails and lists no paths.
     let listing = Run::new("ldd", format!("asking for the libraries of {}", program.display())).arg(program).end()?;
-    // Find the dynamic loader with readelf. A position-independent Go program needs the loader but no library, and ldd lists nothing
-    // for such a program.
+    // Find the dynamic loader with readelf. A position-independent Go program needs the loader but no library, and ldd
+    // lists nothing for such a program.
     let headers = Run::new("readelf", "asking for the loader").arg("--program-headers").arg(program).env("LC_ALL", "C");
     let headers = headers.output()?;
     let loader = headers.lines().find_map(|line| line.split_once("interpreter: ")?.1.strip_suffix(']'));
@@ -391,8 +397,8 @@ fn lay_overlay(bin: &Path, overlay: &Path) -> Result<()> {
     }
     fs::create_dir_all(overlay.join("opt/cni")).context("cannot make the overlay's CNI directory")?;
     link("/usr/lib/cni", &overlay.join("opt/cni/bin"))?;
-    // Create the static pod directory. Nothing else creates it on worker nodes, and the kubelet logs an error every second while it is
-    // missing.
+    // Create the static pod directory. Nothing else creates it on worker nodes, and the kubelet logs an error every
+    // second while it is missing.
     fs::create_dir_all(overlay.join("etc/kubernetes/manifests"))
         .context("cannot make the overlay's manifest directory")?;
     let pause = kubeadm_images(bin)?

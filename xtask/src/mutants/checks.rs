@@ -61,8 +61,8 @@ impl fmt::Display for MutantCheck {
 }
 
 impl MutantCheck {
-    /// Returns a list that starts with this check. For a simulator check, the list continues with the same check for every other seed
-    /// up to `seeds_max`.
+    /// Returns a list that starts with this check. For a simulator check, the list continues with the same check for
+    /// every other seed up to `seeds_max`.
     pub fn with_other_seeds(&self, seeds_max: u64) -> Vec<MutantCheck> {
         let mut checks = vec![self.clone()];
         if let MutantCheck::Sim { seed: listed, flags } = self {

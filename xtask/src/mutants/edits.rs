@@ -75,8 +75,8 @@ impl SqueezedCode {
     }
 }
 
-/// Applies all edits of one file. Two edits may replace the same byte range, or one may be nested in the other, but they must not
-/// overlap partially.
+/// Applies all edits of one file. Two edits may replace the same byte range, or one may be nested in the other, but
+/// they must not overlap partially.
 pub fn apply(source: &str, edits: &[&SourceEdit]) -> Result<String> {
     let code = SqueezedCode::new(source);
     let (mut sites, mut problems) = (Vec::new(), Vec::new());
@@ -91,8 +91,8 @@ pub fn apply(source: &str, edits: &[&SourceEdit]) -> Result<String> {
     render(source, 0..source.len(), &sites)
 }
 
-/// Renders one span of the source with its edits applied. `sites` pairs each edit with the byte range that it replaces. All ranges
-/// start within the span, and each range comes before the ranges that it contains.
+/// Renders one span of the source with its edits applied. `sites` pairs each edit with the byte range that it replaces.
+/// All ranges start within the span, and each range comes before the ranges that it contains.
 fn render(source: &str, span: Range<usize>, mut sites: &[(Range<usize>, &SourceEdit)]) -> Result<String> {
     let (mut text, mut done) = (String::new(), span.start);
     while let [(site, edit), rest @ ..] = sites {
@@ -105,8 +105,8 @@ fn render(source: &str, span: Range<usize>, mut sites: &[(Range<usize>, &SourceE
     Ok(text + &source[done..span.end])
 }
 
-/// Adds the run-time switch function, which the edits call, to the root module of a crate. Also silences the warnings that the edits
-/// cause.
+/// Adds the run-time switch function, which the edits call, to the root module of a crate. Also silences the warnings
+/// that the edits cause.
 pub fn add_switch(crate_root: &str) -> String {
     format!(
         "#![allow(unused)] {crate_root}

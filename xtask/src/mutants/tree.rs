@@ -14,7 +14,8 @@ use crate::build::CargoExecutable;
 use crate::cmd;
 
 pub struct MutatedTree {
-    /// The directory that contains `source` and `target`. Its path is stable, so that later runs rebuild only what changed.
+    /// The directory that contains `source` and `target`. Its path is stable, so that later runs rebuild only what
+    /// changed.
     dir: PathBuf,
 }
 
@@ -71,8 +72,9 @@ impl MutatedTree {
             MutantCheck::Sim { .. } => None,
         });
         command.args(targets.collect::<BTreeSet<_>>().into_iter().flatten());
-        // Share the build directory with ordinary builds, to reuse the compiled third-party crates. Cargo caches workspace crates
-        // separately for each compiler wrapper, so set a wrapper that does nothing to keep mutated and ordinary artifacts apart.
+        // Share the build directory with ordinary builds, to reuse the compiled third-party crates. Cargo caches
+        // workspace crates separately for each compiler wrapper, so set a wrapper that does nothing to keep mutated and
+        // ordinary artifacts apart.
         command.env("CARGO_BUILD_BUILD_DIR", cmd::target_dir()).env("RUSTC_WORKSPACE_WRAPPER", "env");
         command.env("CARGO_TARGET_DIR", self.dir.join("target"));
         let messages = cmd::output(&mut command)?;
@@ -81,7 +83,8 @@ impl MutatedTree {
     }
 }
 
-/// Writes a file only if its contents differ, so that an unchanged file keeps its modification time and Cargo does not rebuild it.
+/// Writes a file only if its contents differ, so that an unchanged file keeps its modification time and Cargo does not
+/// rebuild it.
 fn write_if_changed(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     if fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(());

@@ -18,7 +18,8 @@ use crate::suite::{DRIVER_IMAGE, NAMESPACE, TEST_NAMESPACE};
 use crate::tools::run::Run;
 use crate::{kind, tools};
 
-/// An image repository that differs from the chart's default, so that the test fails if a file ignores `--image-repository`.
+/// An image repository that differs from the chart's default, so that the test fails if a file ignores
+/// `--image-repository`.
 const REPOSITORY: &str = "quorate-release";
 
 /// Checks the workflows and the chart, and that a release can be packaged. This needs no Kubernetes.
@@ -28,7 +29,8 @@ pub fn files(programs: &Programs) -> Result<()> {
     package(programs, tempfile::tempdir()?.path())
 }
 
-/// Runs the manual's `cargo install` command on the current commit, and returns the installed programs with the test driver.
+/// Runs the manual's `cargo install` command on the current commit, and returns the installed programs with the test
+/// driver.
 pub fn cargo_install(root: &Path) -> Result<Programs> {
     let manual = std::fs::read_to_string(cmd::root().join("docs/operate/install.md"))?;
     let line = manual.lines().find_map(|line| line.strip_prefix("cargo install "));
@@ -36,7 +38,8 @@ pub fn cargo_install(root: &Path) -> Result<Programs> {
     let words = line.context("install.md has no `cargo install` command")?.split(' ');
     let mut install = cmd::cargo();
     install.arg("install").args(words.map(|word| if word == "URL" { &url } else { word })).arg("--root").arg(root);
-    // Use an empty target directory. In a used one, Cargo would install the programs of the commit that it last built from this URL.
+    // Use an empty target directory. In a used one, Cargo would install the programs of the commit that it last built
+    // from this URL.
     cmd::run(install.current_dir(root).env("CARGO_TARGET_DIR", root.join("target")))?;
     let programs = Programs { dir: root.join("bin"), is_static: false };
     for name in [CTL].into_iter().chain(CTL_LINKS) {
@@ -47,8 +50,8 @@ pub fn cargo_install(root: &Path) -> Result<Programs> {
     Ok(programs)
 }
 
-/// Checks that the chart renders with numeric image tags. Also checks that it renders with the values of earlier chart versions, which
-/// `helm upgrade --reuse-values` would supply.
+/// Checks that the chart renders with numeric image tags. Also checks that it renders with the values of earlier chart
+/// versions, which `helm upgrade --reuse-values` would supply.
 fn chart() -> Result<()> {
     let render = |chart: &Path| anyhow::Ok(helm("template")?.arg("quorate").arg(chart));
     let chart = cmd::root().join("charts/quorate");
@@ -102,8 +105,8 @@ fn package(programs: &Programs, dir: &Path) -> Result<()> {
     Run::new("tar", "extracting the plugin").args(["-xf", &ReleasePlatform::host()?.plugin_archive()]).dir(dir).run()
 }
 
-/// Packages a release outside the checkout, and tests it on kind. The test installs the release, upgrades to it from the earlier
-/// release `from`, and rolls back.
+/// Packages a release outside the checkout, and tests it on kind. The test installs the release, upgrades to it from
+/// the earlier release `from`, and rolls back.
 pub fn on_kind(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
     let (work, host) = (tempfile::tempdir()?, ReleasePlatform::host()?);
     let dir = work.path();

@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 
 use super::platform::{DARWIN_AMD64, DARWIN_ARM64, LINUX_AMD64, LINUX_ARM64, ReleasePlatform};
 
-/// The number of bytes to read from the start of a program. This is enough because linkers put the ELF program headers directly after
-/// the file header.
+/// The number of bytes to read from the start of a program. This is enough because linkers put the ELF program headers
+/// directly after the file header.
 const HEADER_BYTES_MAX: u64 = 64 << 10;
 /// The magic numbers of 64-bit little-endian files.
 const ELF: &[u8] = b"\x7fELF\x02\x01";

@@ -85,8 +85,8 @@ pub fn kubeadm_repository(repository: &str) -> String {
     format!("{}/etcd", namespace.map_or(repository, |(namespace, _)| namespace))
 }
 
-/// Returns the fully qualified name of an image. The archive must use this name, because the kubelet finds images by their qualified
-/// names and containerd does not qualify a name on import.
+/// Returns the fully qualified name of an image. The archive must use this name, because the kubelet finds images by
+/// their qualified names and containerd does not qualify a name on import.
 fn qualified(repository: &str) -> String {
     match split_registry(repository) {
         (Some(_), _) => repository.to_owned(),
@@ -94,8 +94,8 @@ fn qualified(repository: &str) -> String {
     }
 }
 
-/// Builds the image archive. For dynamically linked programs, which are packaged only in tests, the image also includes the host's
-/// shared libraries.
+/// Builds the image archive. For dynamically linked programs, which are packaged only in tests, the image also includes
+/// the host's shared libraries.
 pub fn build(
     platform: ReleasePlatform,
     bin: &Path,

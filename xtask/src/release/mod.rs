@@ -81,7 +81,8 @@ pub struct ReleaseArgs {
     /// Repository that the image will be pushed to, without a tag
     #[arg(long, value_name = "REPOSITORY", default_value = "quorate", value_parser = image::parse_repository)]
     image_repository: String,
-    /// Repository of the image for kubeadm, which must end in /etcd [default: REPOSITORY/etcd, or NAMESPACE/etcd on Docker Hub]
+    /// Repository of the image for kubeadm, which must end in /etcd [default: REPOSITORY/etcd, or NAMESPACE/etcd on
+    /// Docker Hub]
     #[arg(long, value_name = "REPOSITORY", value_parser = image::parse_kubeadm_repository)]
     kubeadm_image_repository: Option<String>,
     /// Print the repositories of the two images instead of building a release

@@ -43,8 +43,8 @@ pub fn python_tools() -> Result<PathBuf> {
     Ok(venv.join("bin"))
 }
 
-/// Writes the source distribution and the wheel into `out`, and returns the path of the wheel. The wheel is built from the source
-/// distribution, which proves that the source distribution is complete.
+/// Writes the source distribution and the wheel into `out`, and returns the path of the wheel. The wheel is built from
+/// the source distribution, which proves that the source distribution is complete.
 pub fn python(out: &Path) -> Result<PathBuf> {
     let project = fs::read_to_string(source("python/pyproject.toml"))?;
     let expected = format!("version = \"{VERSION}\"");
@@ -60,8 +60,8 @@ pub fn python(out: &Path) -> Result<PathBuf> {
     build("wheel", work.path())
 }
 
-/// Writes the Go client into `out` as an archive, and returns the archive's path. The unpacked archive can serve as a `GOPROXY`
-/// directory.
+/// Writes the Go client into `out` as an archive, and returns the archive's path. The unpacked archive can serve as a
+/// `GOPROXY` directory.
 pub fn go(out: &Path) -> Result<PathBuf> {
     let (work, path) = (tempfile::tempdir()?, out.join(format!("quorate-client-go-{VERSION}.tar.gz")));
     let package = Run::new("python3", "packaging the Go module").arg(source("package_go.py"));

@@ -27,7 +27,8 @@ impl ReleasePlatform {
         ReleasePlatform { os, arch, triple }
     }
 
-    /// Returns the host's platform. The host must run Linux, because packaging needs GNU tar and the system's CA bundle.
+    /// Returns the host's platform. The host must run Linux, because packaging needs GNU tar and the system's CA
+    /// bundle.
     pub fn host() -> Result<ReleasePlatform> {
         match (OS, ARCH) {
             ("linux", "x86_64") => Ok(LINUX_AMD64),

@@ -23,7 +23,8 @@ pub const ARM64_TARGET_MISSING: &str =
 /// The packages that read and write a member's files.
 const STORAGE_PACKAGES: [&str; 4] = ["quorate-log", "quorate-datadir", "quorate-backup", "quorate-register"];
 
-/// Runs `e2e/rig/name-services.sh` with the released programs, in a Debian 13 root that has systemd's name service modules.
+/// Runs `e2e/rig/name-services.sh` with the released programs, in a Debian 13 root that has systemd's name service
+/// modules.
 pub fn on_debian_13() -> Result<()> {
     let host = ReleasePlatform::host()?;
     let built = cmd::release_programs(&host.programs())?;
@@ -57,7 +58,8 @@ fn cross_cargo(subcommand: &str, packages: &[&str]) -> Command {
     command
 }
 
-/// Builds the released programs for arm64. Then runs the local suite with its operator and members, and the storage tests.
+/// Builds the released programs for arm64. Then runs the local suite with its operator and members, and the storage
+/// tests.
 pub fn on_arm64(native: &Programs) -> Result<()> {
     cmd::run(cross_cargo("build", &LINUX_ARM64.packages()).env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS).arg("--bins"))?;
     let built = cmd::target_dir().join(LINUX_ARM64.triple).join("debug");

@@ -12,11 +12,13 @@ use crate::cmd::Programs;
 use crate::kind::copy;
 use crate::tools::run::Run;
 
-/// The largest page size of arm64 kernels. jemalloc aborts on a kernel whose pages are larger than those it was compiled for.
+/// The largest page size of arm64 kernels. jemalloc aborts on a kernel whose pages are larger than those it was
+/// compiled for.
 const ARM64_PAGE_BYTES: u64 = 64 << 10;
 const PAGE_SIZE_SETTING: &str = "AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE";
 
-/// Copies the host's programs without their debug sections. For a release, the symbols are kept so that backtraces are readable.
+/// Copies the host's programs without their debug sections. For a release, the symbols are kept so that backtraces are
+/// readable.
 pub fn strip(programs: &Programs, names: &[&str], into: &Path, packaging: Packaging) -> Result<()> {
     fs::create_dir_all(into).with_context(|| format!("cannot create {}", into.display()))?;
     let level = if packaging == Packaging::Release { "--strip-debug" } else { "--strip-all" };
@@ -26,7 +28,8 @@ pub fn strip(programs: &Programs, names: &[&str], into: &Path, packaging: Packag
     })
 }
 
-/// Returns the platforms that have a subdirectory in `dir`. Any other entry is an error, so that no platform is silently omitted.
+/// Returns the platforms that have a subdirectory in `dir`. Any other entry is an error, so that no platform is
+/// silently omitted.
 pub fn platforms_in(dir: &Path) -> Result<Vec<ReleasePlatform>> {
     let (names, known) = (file_names(dir)?, PLATFORMS.map(|platform| platform.to_string()));
     let expected = format!("expected subdirectories named {}", known.join(", "));
@@ -37,8 +40,8 @@ pub fn platforms_in(dir: &Path) -> Result<Vec<ReleasePlatform>> {
     Ok(PLATFORMS.into_iter().filter(|platform| names.contains(&platform.to_string())).collect())
 }
 
-/// Copies the programs of a platform and makes them executable, because CI workflow artifacts lose their file modes. The contents are
-/// not modified, because on macOS they include a code signature.
+/// Copies the programs of a platform and makes them executable, because CI workflow artifacts lose their file modes.
+/// The contents are not modified, because on macOS they include a code signature.
 pub fn import(platform: ReleasePlatform, from: &Path, into: &Path) -> Result<()> {
     check_headers(platform, from, Packaging::Release)?;
     for name in platform.programs() {

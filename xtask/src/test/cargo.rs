@@ -1,7 +1,8 @@
-//! Runs Cargo's test programs concurrently. Cargo runs one at a time, which leaves the processors idle while a test waits.
+//! Runs Cargo's test programs concurrently. Cargo runs one at a time, which leaves the processors idle while a test
+//! waits.
 //!
-//! A test that needs more than the toolchain, or a long time, is marked `#[ignore]`. Its reason names the part that runs it, as in
-//! ``#[ignore = "needs etcdctl: `cargo xtask test tools`"]``.
+//! A test that needs more than the toolchain, or a long time, is marked `#[ignore]`. Its reason names the part that
+//! runs it, as in ``#[ignore = "needs etcdctl: `cargo xtask test tools`"]``.
 
 use std::cmp::Reverse;
 use std::io::{Read, Seek};
@@ -37,7 +38,8 @@ const MEMBER_PACKAGE: &str = "quorate-node";
 /// The only pure package whose tests read files outside its directory: the CRDs, the chart and the manual.
 const API_PACKAGE: &str = "quorate-api";
 const CONCURRENT_PROGRAMS: usize = 3;
-/// The time limit of one test program, which is reached only if a test hangs. The output then names the tests that were still running.
+/// The time limit of one test program, which is reached only if a test hangs. The output then names the tests that were
+/// still running.
 const PROGRAM_LIMIT: &str = "40m";
 /// The same for ignored tests, some of which take half an hour.
 const IGNORED_LIMIT: &str = "3h";

@@ -1,7 +1,8 @@
 //! Records under which inputs each test part has passed, so that `test --full` resumes where it stopped.
 //!
-//! The inputs of a part are the contents of the source files that can affect it, the versions of the toolchains, and the environment
-//! variables that change what it tests. Modification times do not count, so a record survives a change of branch and back.
+//! The inputs of a part are the contents of the source files that can affect it, the versions of the toolchains, and
+//! the environment variables that change what it tests. Modification times do not count, so a record survives a change
+//! of branch and back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -43,7 +44,8 @@ pub struct InputSnapshot {
 }
 
 impl InputSnapshot {
-    /// Returns `None` if results must not be recorded or reused: in CI, and with programs that were not built from the checkout.
+    /// Returns `None` if results must not be recorded or reused: in CI, and with programs that were not built from the
+    /// checkout.
     pub fn take() -> Result<Option<InputSnapshot>> {
         let variables: BTreeMap<String, String> = std::env::vars_os()
             .map(|(name, value)| (name.display().to_string(), value.display().to_string()))

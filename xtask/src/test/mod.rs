@@ -29,7 +29,8 @@ use parts::{Lane, PARTS, TestPart, TestRun, Tier};
 use prerequisites::Needs;
 use report::TestReport;
 
-/// Gives the background lane a third of the CPU time of other processes. At the lowest priority, it would stall on a busy machine.
+/// Gives the background lane a third of the CPU time of other processes. At the lowest priority, it would stall on a
+/// busy machine.
 const BACKGROUND_NICENESS: i32 = 5;
 
 #[derive(Args, Default, Debug)]
@@ -39,7 +40,8 @@ pub struct TestArgs {
     /// Skip most simulation seeds
     #[arg(long, conflicts_with_all = ["system", "full"])]
     fast: bool,
-    /// Run the second tier instead: kind, the upgrade, the Go and Python clients, the browser, and tests with third-party servers
+    /// Run the second tier instead: kind, the upgrade, the Go and Python clients, the browser, and tests with
+    /// third-party servers
     #[arg(long, conflicts_with = "full")]
     system: bool,
     /// Run both tiers and the long suites, which take hours. Parts that have passed with the same inputs are skipped
@@ -88,8 +90,8 @@ impl TestArgs {
         [other, (Tier::Full, " --full")].map(line).into()
     }
 
-    /// Whether the user asked for specific parts or for a complete result. A missing prerequisite then fails the run, and unchanged
-    /// tests run again.
+    /// Whether the user asked for specific parts or for a complete result. A missing prerequisite then fails the run,
+    /// and unchanged tests run again.
     fn is_strict(&self) -> bool {
         self.full || !self.parts.is_empty() || host::has_consent() || std::env::var_os("CI").is_some()
     }
@@ -105,7 +107,8 @@ pub fn test(args: &TestArgs) -> Result<()> {
         let run = |part| TestRun { part, is_fast: args.fast, skips_unchanged: args.skip_unchanged };
         return parts.iter().try_for_each(|part| (part.run)(&run(part.name)));
     }
-    // A run with `--fast` checks less, so it must not count as a pass. The first tier alone must not call the other toolchains.
+    // A run with `--fast` checks less, so it must not count as a pass. The first tier alone must not call the other
+    // toolchains.
     let is_recorded = !args.fast && parts.iter().any(|part| part.tier != Tier::Default);
     let inputs = if is_recorded { InputSnapshot::take()? } else { None };
     let skips_unchanged = args.fast || !args.is_strict();
@@ -196,8 +199,8 @@ impl TestSession {
         };
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // Lower the scheduling priority, which on Linux affects only the calling thread and its children. Ignore a failure,
-                // because it only increases CPU contention.
+                // Lower the scheduling priority, which on Linux affects only the calling thread and its children.
+                // Ignore a failure, because it only increases CPU contention.
                 let _ = rustix::process::nice(BACKGROUND_NICENESS);
                 run(Lane::Background);
             });
@@ -222,7 +225,8 @@ impl TestSession {
         });
     }
 
-    /// Runs a part in a child process. Its output is shown as it appears if the part runs alone, and otherwise at its end.
+    /// Runs a part in a child process. Its output is shown as it appears if the part runs alone, and otherwise at its
+    /// end.
     fn run_with_log(&self, part: &TestPart, is_alone: bool, output: &mut String) -> Result<()> {
         let path = cmd::report_path(&format!("{}.log", part.name))?;
         eprintln!("output: {}", path.display());

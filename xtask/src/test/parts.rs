@@ -29,10 +29,11 @@ pub enum Tier {
 /// A group of test parts that run one after another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
-    /// Parts that run real processes. Running two such parts at once would be no faster, because each part generates load and polls
-    /// throughout its run.
+    /// Parts that run real processes. Running two such parts at once would be no faster, because each part generates
+    /// load and polls throughout its run.
     Foreground,
-    /// Parts that only compute. They run at a lower CPU priority, so that they delay the real processes of the other lanes little.
+    /// Parts that only compute. They run at a lower CPU priority, so that they delay the real processes of the other
+    /// lanes little.
     Background,
     /// The scenarios on kind, which mostly wait for Kubernetes.
     Kind,
@@ -197,8 +198,8 @@ fn optimized() -> Result<Programs> {
     cmd::release_programs(&PROGRAMS)
 }
 
-/// Runs the required scenarios, or a share of all scenarios, on a new kind cluster. All of them together exceed the time limit of one
-/// release job.
+/// Runs the required scenarios, or a share of all scenarios, on a new kind cluster. All of them together exceed the
+/// time limit of one release job.
 fn on_kind(programs: &Programs, shard: Option<&str>) -> Result<()> {
     suite::kubernetes_suite(programs, &E2eArgs::on_kind(shard)).and(kind::down(KindSlot::Test))
 }
@@ -218,7 +219,8 @@ fn simulation(run: &TestRun) -> Result<()> {
         return Ok(());
     }
     let mut command = Command::new(&program.path);
-    // Write the report of simulated seeds only if git can read the checkout, because the report records the current commit.
+    // Write the report of simulated seeds only if git can read the checkout, because the report records the current
+    // commit.
     if cmd::root().join(".git").exists() && cmd::output(Command::new("git").arg("log").arg("-1")).is_ok() {
         command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
     }

@@ -1,4 +1,5 @@
-//! Remembers which test programs have passed, so that `cargo xtask test` does not repeat a deterministic test whose inputs are unchanged.
+//! Remembers which test programs have passed, so that `cargo xtask test` does not repeat a deterministic test whose
+//! inputs are unchanged.
 
 use std::fs::{self, File};
 use std::io;

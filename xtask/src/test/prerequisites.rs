@@ -147,8 +147,8 @@ impl Needs {
     }
 }
 
-/// Returns the prerequisites that are missing and will not be installed, each with its remedy. At a terminal, asks before it relies on
-/// a change to the machine.
+/// Returns the prerequisites that are missing and will not be installed, each with its remedy. At a terminal, asks
+/// before it relies on a change to the machine.
 pub fn missing(needs: &[Needs]) -> BTreeMap<Needs, String> {
     decide(needs.iter().map(|need| (*need, need.availability())).collect(), host::ask_consent)
 }

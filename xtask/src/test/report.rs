@@ -111,8 +111,8 @@ impl TestReport {
         });
     }
 
-    /// Prints the summary. `unselected` describes the parts that the command did not select. If `is_strict` is set, a part that lacked
-    /// a prerequisite fails the run.
+    /// Prints the summary. `unselected` describes the parts that the command did not select. If `is_strict` is set, a
+    /// part that lacked a prerequisite fails the run.
     pub fn finish(self, unselected: &[String], is_strict: bool) -> Result<()> {
         let results = self.results();
         eprint!("{}", summary(&results, unselected));

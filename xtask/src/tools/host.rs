@@ -1,7 +1,7 @@
 //! Changes to the machine outside `target/` and the cache: Debian packages and commands that run as root.
 //!
-//! Such a change needs the user's consent, which is the flag `--install` or an answer at the terminal. Removing what xtask has created
-//! needs none.
+//! Such a change needs the user's consent, which is the flag `--install` or an answer at the terminal. Removing what
+//! xtask has created needs none.
 
 use std::io::{IsTerminal, Write};
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +11,8 @@ use anyhow::{Result, bail, ensure};
 use super::run::{Run, step};
 use super::{found, lock};
 
-/// The time limit of apt-get. It allows for installing Debian packages from a nearby mirror. A longer installation is assumed to hang.
+/// The time limit of apt-get. It allows for installing Debian packages from a nearby mirror. A longer installation is
+/// assumed to hang.
 const APT_LIMIT_SECONDS: u64 = 10 * 60;
 
 /// The user's decision for this run, or `None` if the user has not been asked.
@@ -76,7 +77,8 @@ pub fn apt(wanted: &[(&str, &str)]) -> Result<()> {
     }
     require_consent(&format!("install the packages {list}"))?;
     step("tools", &format!("apt-get install {list}"), || {
-        // Always update the package index. Even a day-old index can name files that no longer exist, and an update takes only seconds.
+        // Always update the package index. Even a day-old index can name files that no longer exist, and an update
+        // takes only seconds.
         as_root("apt-get", "apt-get update").args(["update", "-q"]).limit(APT_LIMIT_SECONDS).run()?;
         as_root("env", format!("apt-get install {list}"))
             .args(["DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "-q", "--no-install-recommends"])

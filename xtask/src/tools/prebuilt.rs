@@ -35,8 +35,8 @@ const PACKAGES: [CondaPackage; 5] = [
     CondaPackage { name: "minio-server", version: "2025.01.20.14.49.07", programs: &["minio"] },
 ];
 
-/// Returns the path of a conda client, or `None` if source builds are requested. Conda is used only on x86-64 Linux, the one platform
-/// for which the pinned versions are known to be published.
+/// Returns the path of a conda client, or `None` if source builds are requested. Conda is used only on x86-64 Linux,
+/// the one platform for which the pinned versions are known to be published.
 fn client() -> Option<PathBuf> {
     let is_wanted = cfg!(all(target_os = "linux", target_arch = "x86_64"))
         && std::env::var_os(FROM_SOURCE_VARIABLE).is_none_or(|value| value.is_empty());

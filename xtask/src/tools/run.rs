@@ -1,7 +1,8 @@
 //! Runs external programs with a time limit, and captures their output for error messages.
 //!
-//! When an external program fails, it typically hangs or reports the cause only in a long log. Every run therefore has a stated purpose
-//! and a timeout, and an error includes the last lines of output. This module does not interpret the output.
+//! When an external program fails, it typically hangs or reports the cause only in a long log. Every run therefore has
+//! a stated purpose and a timeout, and an error includes the last lines of output. This module does not interpret the
+//! output.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -12,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// Interval for checking whether the child has exited. The delay that this adds is negligible compared with the child's run time.
+/// Interval for checking whether the child has exited. The delay that this adds is negligible compared with the child's
+/// run time.
 const POLL: Duration = Duration::from_millis(20);
 /// How long to keep reading after the child exits, since a surviving grandchild can hold the pipes open indefinitely.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
@@ -81,7 +83,8 @@ impl Run {
         self
     }
 
-    /// Runs the program to completion, and returns its result regardless of the exit status. Fails if the program could not be started.
+    /// Runs the program to completion, and returns its result regardless of the exit status. Fails if the program could
+    /// not be started.
     pub fn end(mut self) -> Result<Ended> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         self.command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -184,7 +187,8 @@ pub fn step<T>(area: &str, what: &str, body: impl FnOnce() -> Result<T>) -> Resu
     result
 }
 
-/// Calls `ask` repeatedly until it succeeds. After `limit`, returns an error that names `what` and includes the last failure.
+/// Calls `ask` repeatedly until it succeeds. After `limit`, returns an error that names `what` and includes the last
+/// failure.
 pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {

@@ -6,8 +6,8 @@ use quorate_testbed::{PausedConnection, free_port, wait_for};
 
 use crate::shop::{Shop, assert_contains, sale};
 
-/// The protocol steps at which a process is killed. Each is paired with the transaction's outcome (true for commit), or with `None` if
-/// the outcome is not decided yet.
+/// The protocol steps at which a process is killed. Each is paired with the transaction's outcome (true for commit), or
+/// with `None` if the outcome is not decided yet.
 const STEPS: [(Breakpoint, Option<bool>); 8] = [
     (Before("BEGIN ISOLATION"), None),
     (Before("PREPARE TRANSACTION"), None),
@@ -83,8 +83,8 @@ fn recovery_fetches_a_decision_that_the_coordinator_could_not_deliver() {
     assert_contains(&shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err(), "could not be asked");
     shop.config["clusters"][0]["secretDir"].take();
 
-    // Move the adapter to an address that the coordinator does not know, and make one of its statements invalid. Recovery must still
-    // succeed.
+    // Move the adapter to an address that the coordinator does not know, and make one of its statements invalid.
+    // Recovery must still succeed.
     shop.address = format!("127.0.0.1:{}", free_port());
     shop.config["listen"] = shop.address.clone().into();
     shop.config["statements"]["record"]["sql"] = "SELECT * FROM missing".into();

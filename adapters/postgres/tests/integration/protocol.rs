@@ -92,7 +92,8 @@ fn an_abort_releases_the_row_locks_of_a_prepare_in_progress() {
     wait_for("the statement to start", || (shop.postgres.sql(sleepers) == "1").then_some(()));
     assert_released(&shop, 1);
 
-    // Case 2: the abort arrives after the adapter has died, while its `PREPARE TRANSACTION` is still on the way to the server.
+    // Case 2: the abort arrives after the adapter has died, while its `PREPARE TRANSACTION` is still on the way to the
+    // server.
     let (mut participant, delayed) = (shop.participant(), request(&shop, 2));
     let pause = shop.pause_at(quorate_testbed::Breakpoint::Before("PREPARE TRANSACTION"), || {
         shop.runtime.spawn(async move { participant.prepare(delayed).await });

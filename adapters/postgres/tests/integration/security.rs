@@ -10,7 +10,8 @@ use serde_json::json;
 
 use crate::shop::{Shop, assert_contains, sale};
 
-/// Checks each `sslmode` against a server that accepts only TLS. The host name `elsewhere` is not in the server's certificate.
+/// Checks each `sslmode` against a server that accepts only TLS. The host name `elsewhere` is not in the server's
+/// certificate.
 fn check_modes(shop: &mut Shop, test_ca: &TempCa, untrusted_ca: &TempCa) {
     let (original, client) = (shop.config["database"].clone(), test_ca.issue("client"));
     shop.config["database"]["tls"].take();

@@ -162,8 +162,8 @@ impl Shop {
         wait_for("the list of transactions", list).coordinated
     }
 
-    /// Waits until the coordinator has finished all transactions, and returns the IDs of the sales. Checks that the cluster and the
-    /// database list the same sales, and that no transaction is still prepared.
+    /// Waits until the coordinator has finished all transactions, and returns the IDs of the sales. Checks that the
+    /// cluster and the database list the same sales, and that no transaction is still prepared.
     pub fn settled_sales(&self) -> Vec<String> {
         wait_for("all transactions to finish", || self.open_transactions().is_empty().then_some(()));
         assert_eq!(self.postgres.prepared(), 0);

@@ -61,8 +61,8 @@ func (c apiClient) call(ctx context.Context, method, path string, target *apiObj
 	return json.Unmarshal(text, &struct{ Metadata *apiMetadata }{&target.Metadata})
 }
 
-// controller returns the operation of one client. Of eight requests, four renew its Lease object, and the others create, update,
-// read and delete a ConfigMap.
+// controller returns the operation of one client. Of eight requests, four renew its Lease object, and the others
+// create, update, read and delete a ConfigMap.
 func (c apiClient) controller(lease *apiObject) operation {
 	var configMap *apiObject
 	step := -1

@@ -21,8 +21,8 @@ func puts(stores []clientv3.KV, workers int, value string) (load workload) {
 	return load
 }
 
-// putsAndGets lets each worker alternate between a put and a linearizable read. A request that fails or misses its deadline is
-// counted, and the worker continues.
+// putsAndGets lets each worker alternate between a put and a linearizable read. A request that fails or misses its
+// deadline is counted, and the worker continues.
 func putsAndGets(store clientv3.KV, workers int, value string, deadline time.Duration) (load workload) {
 	load.failures = new(atomic.Int64)
 	for n := range workers {

@@ -82,8 +82,8 @@ func (c *controlPlane) compact(ctx context.Context) error {
 	return err
 }
 
-// node returns the operation of one simulated node. Of ten operations, five renew its Lease object, and the others create,
-// update, read, update and delete a pod.
+// node returns the operation of one simulated node. Of ten operations, five renew its Lease object, and the others
+// create, update, read, update and delete a pod.
 func (c *controlPlane) node(name string) operation {
 	lease, pod := &object{key: leasePrefix + "kube-node-lease/" + name}, &object{}
 	leaseValue, podValue, step := strings.Repeat("l", leaseBytes), strings.Repeat("p", podBytes), -1
@@ -129,8 +129,8 @@ func (c *controlPlane) reset(ctx context.Context) error {
 	return nil
 }
 
-// kubernetesMix combines lease renewals, pod churn, paged lists and compaction, while watchers receive every change with its
-// previous value.
+// kubernetesMix combines lease renewals, pod churn, paged lists and compaction, while watchers receive every change
+// with its previous value.
 func kubernetesMix(ctx context.Context, client *clientv3.Client, nodes int) (workload, error) {
 	store := &controlPlane{client: client, events: newEventCounter()}
 	if err := store.reset(ctx); err != nil {

@@ -1,5 +1,5 @@
-// Benchload generates the load of the benchmarks that use etcd's Go client or this one. It runs one workload and prints the
-// results as a line of JSON.
+// Benchload generates the load of the benchmarks that use etcd's Go client or this one. It runs one workload and prints
+// the results as a line of JSON.
 package main
 
 import (
@@ -73,8 +73,8 @@ func poll(ctx context.Context, attempt func() error) error {
 	}
 }
 
-// findLeader waits until every endpoint knows a leader, and returns the leader's URL. Without -leader, the endpoints need not
-// include the leader, and the URL is then empty.
+// findLeader waits until every endpoint knows a leader, and returns the leader's URL. Without -leader, the endpoints
+// need not include the leader, and the URL is then empty.
 func findLeader(ctx context.Context, config clientv3.Config) (leader string, err error) {
 	client, err := clientv3.New(config)
 	if err != nil {

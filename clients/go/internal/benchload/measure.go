@@ -19,7 +19,8 @@ type operation func(context.Context) error
 // A workload is closed-loop: each worker repeats its operation without a pause.
 type workload struct {
 	workers []operation
-	// drain, if set, waits for work that the operations caused, such as the delivery of events. It is part of the measured time.
+	// drain, if set, waits for work that the operations caused, such as the delivery of events. It is part of the measured
+	// time.
 	drain operation
 	// failures, if set, counts the operations that failed without ending the run.
 	failures *atomic.Int64

@@ -75,7 +75,8 @@ func (c *eventCounter) watch(ctx context.Context, client *clientv3.Client, key s
 	return nil
 }
 
-// fanOut has one operation: it puts one key 100 times in sequence, and waits until every watcher has received every event.
+// fanOut has one operation: it puts one key 100 times in sequence, and waits until every watcher has received every
+// event.
 func fanOut(ctx context.Context, client *clientv3.Client, watchers int, value string) (workload, error) {
 	const key = "fan-out"
 	events := newEventCounter()

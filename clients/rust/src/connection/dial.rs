@@ -23,8 +23,8 @@ use crate::{ClientConfig, Error, Outcome, Reason, Result};
 
 /// How long to wait for an endpoint or address to respond before the next is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
-/// The HTTP/2 flow-control window per stream. Each unread watch can fill its stream window, so the connection window is much larger,
-/// which lets other calls proceed.
+/// The HTTP/2 flow-control window per stream. Each unread watch can fill its stream window, so the connection window is
+/// much larger, which lets other calls proceed.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 
@@ -56,8 +56,8 @@ pub(super) struct MemberLink {
     pub config: Arc<LoadedConfig>,
     /// The index of this member's endpoint in the round-robin order. It is not reduced modulo the number of endpoints.
     pub turn: usize,
-    /// Set to true when the client abandons this member because the member cannot reach its peers. Each open call subscribes to this
-    /// flag.
+    /// Set to true when the client abandons this member because the member cannot reach its peers. Each open call
+    /// subscribes to this flag.
     pub is_isolated: watch::Sender<bool>,
 }
 
@@ -88,8 +88,8 @@ async fn send(sender: &http2::SendRequest<Body>, endpoint: &Uri, mut request: Re
     }
 }
 
-/// Connects to the first endpoint that responds and passes `probe`, starting at index `next`. Sets `next` to the index after that
-/// endpoint.
+/// Connects to the first endpoint that responds and passes `probe`, starting at index `next`. Sets `next` to the index
+/// after that endpoint.
 pub(super) async fn any(options: &DialOptions, next: &mut usize, probe: Option<&QuorumProbe>) -> Result<MemberLink> {
     let config = Arc::new(options.load()?);
     let uses_tls = config.endpoints.iter().any(is_https);
@@ -97,8 +97,8 @@ pub(super) async fn any(options: &DialOptions, next: &mut usize, probe: Option<&
         .then(|| super::tls::connector(&config, options.insecure_skip_verify, options.is_for_diagnosis))
         .transpose()?;
     let mut untried = *next..*next + config.endpoints.len();
-    // Advance the index before connecting, so that if this call is cancelled, the next call does not start at the same unresponsive
-    // endpoint.
+    // Advance the index before connecting, so that if this call is cancelled, the next call does not start at the same
+    // unresponsive endpoint.
     *next += 1;
     let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
     loop {
@@ -154,7 +154,8 @@ async fn one(
     any_address(options, endpoint, tls, addresses, probe).await
 }
 
-/// Tries all addresses of an endpoint, because a headless Service resolves to all members, including frozen and unreachable members.
+/// Tries all addresses of an endpoint, because a headless Service resolves to all members, including frozen and
+/// unreachable members.
 async fn any_address(
     options: &DialOptions,
     endpoint: &Uri,
@@ -210,8 +211,8 @@ async fn one_address(
             "no gRPC response ({cause}); check the port, and use https:// if it requires TLS"
         )));
     }
-    // With TLS 1.3, the server rejects a client certificate only after the handshake, and a failed write can hide its TLS alert. To
-    // receive the alert, connect again and read without writing.
+    // With TLS 1.3, the server rejects a client certificate only after the handshake, and a failed write can hide its
+    // TLS alert. To receive the alert, connect again and read without writing.
     let mut socket = BufReader::new(open_socket(options, endpoint, tls, address).await?);
     match timeout(Duration::from_secs(1), socket.fill_buf()).await {
         Ok(Err(error)) => Err(tls_failure(&error)),
@@ -271,8 +272,8 @@ async fn handshake(
         .handshake(TokioIo::new(socket))
         .await?;
     tokio::spawn(driver);
-    // Send a request and wait for its response, because the kernel accepts connections even for a frozen process. Any gRPC status
-    // counts as a response.
+    // Send a request and wait for its response, because the kernel accepts connections even for a frozen process. Any
+    // gRPC status counts as a response.
     let mut uri = endpoint.clone().into_parts();
     uri.path_and_query = Some("/grpc.health.v1.Health/Check".parse()?);
     let probe = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");

@@ -28,8 +28,8 @@ pub(super) struct MemberSelector {
     this: Weak<MemberSelector>,
     config: DialOptions,
     link: watch::Sender<Option<Arc<MemberLink>>>,
-    /// The auth token, or `None` if the client must log in. The token is kept when the connection changes, because logging in needs a
-    /// leader.
+    /// The auth token, or `None` if the client must log in. The token is kept when the connection changes, because
+    /// logging in needs a leader.
     token: Mutex<Option<AuthToken>>,
     /// The index of the next endpoint to try. This mutex is held while connecting or logging in.
     next: tokio::sync::Mutex<usize>,
@@ -50,8 +50,8 @@ impl MemberSelector {
             primary_wait: Mutex::new(Duration::MAX),
         });
         members.adopt(link);
-        // Log in now, so that a wrong password is reported immediately. If the cluster has no leader, the login is left to the first
-        // call.
+        // Log in now, so that a wrong password is reported immediately. If the cluster has no leader, the login is left
+        // to the first call.
         let login = tokio::time::timeout(members.config.dial_timeout, members.prepare()).await;
         match login {
             Ok(Err(error)) if !error.is_transient() => Err(error),
@@ -69,8 +69,8 @@ impl MemberSelector {
         link
     }
 
-    /// Probes the member of `link` for as long as the link has open calls, even after new calls have moved to another link. The future
-    /// is boxed because it is recursive: it starts the same task for the replacement link.
+    /// Probes the member of `link` for as long as the link has open calls, even after new calls have moved to another
+    /// link. The future is boxed because it is recursive: it starts the same task for the replacement link.
     fn watch_quorum(members: Weak<MemberSelector>, link: Weak<MemberLink>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
@@ -147,8 +147,8 @@ impl MemberSelector {
         let link = match self.open_link() {
             Some(link) => link,
             None => {
-                // Report every connection error as transient. This configuration has worked before, so a certificate error may only
-                // mean that a rotation is in progress.
+                // Report every connection error as transient. This configuration has worked before, so a certificate
+                // error may only mean that a rotation is in progress.
                 let dialed = dial::any(&self.config, &mut next, None).await;
                 self.adopt(dialed.map_err(|error| Error::new(Reason::Unavailable, error.message()))?)
             }
@@ -218,8 +218,8 @@ impl MemberSelector {
         })
     }
 
-    /// Sends the request. If access is denied and new credentials may help, renews them and retries once with the request that `again`
-    /// builds.
+    /// Sends the request. If access is denied and new credentials may help, renews them and retries once with the
+    /// request that `again` builds.
     async fn send(
         &self,
         mut request: Request<Body>,
@@ -241,7 +241,8 @@ impl MemberSelector {
         }
     }
 
-    /// Handles a call that fails after its response headers were received, by the same rules as [`MemberSelector::send`].
+    /// Handles a call that fails after its response headers were received, by the same rules as
+    /// [`MemberSelector::send`].
     fn note_late_failure(&self, link: &Arc<MemberLink>, error: &Error) {
         self.note_failure(link, error);
         if error.reason() == Reason::Unauthenticated {
@@ -263,8 +264,8 @@ impl MemberSelector {
 
     /// Returns whether the next attempt will present different credentials.
     fn renew_credentials(&self, link: &Arc<MemberLink>, sent: &AuthToken, error: &Error) -> bool {
-        // A request without a token also calls for a login, whatever the error. This happens if authentication was enabled after the
-        // client connected; the member then takes the user name from the client certificate.
+        // A request without a token also calls for a login, whatever the error. This happens if authentication was
+        // enabled after the client connected; the member then takes the user name from the client certificate.
         let needs_login = link.config.login.is_some() && (sent.is_none() || error.reason() == Reason::Unauthenticated);
         if self.is_outdated(link) {
             self.abandon(link);
@@ -280,8 +281,8 @@ fn isolation_of(link: &MemberLink) -> Isolation {
     Isolation(Some(link.is_isolated.subscribe()))
 }
 
-/// Returns the body's data if all of it is available without waiting, as in a unary call. Otherwise returns `Err` with an equivalent
-/// body.
+/// Returns the body's data if all of it is available without waiting, as in a unary call. Otherwise returns `Err` with
+/// an equivalent body.
 fn buffer(mut body: Body) -> Result<Bytes, Body> {
     let Some(first) = body.frame().now_or_never() else { return Err(body) };
     let Some(first) = first else { return Ok(Bytes::new()) };

@@ -29,8 +29,8 @@ use crate::{ClientConfig, Result, locked};
 
 /// An authenticated channel to a cluster, for use with any generated stub. Clones share one socket.
 ///
-/// The connection logs in again when its token expires. After a member fails, freezes or loses its leader, the next call goes to
-/// another member. Unlike [`Client`](crate::Client), a connection does not retry the call that failed.
+/// The connection logs in again when its token expires. After a member fails, freezes or loses its leader, the next
+/// call goes to another member. Unlike [`Client`](crate::Client), a connection does not retry the call that failed.
 #[derive(Clone)]
 pub struct Connection(Route);
 
@@ -51,14 +51,16 @@ impl Connection {
         Ok(Connection(Route::Members(MemberSelector::open(DialOptions { config, is_for_diagnosis: false }).await?)))
     }
 
-    /// Like [`Connection::open`], for `Maintenance.Status` and the `Diagnostics` service. Members of release 0.6 or later
-    /// accept the connection and its login without waiting for a leader, also directly after their start and as learners.
+    /// Like [`Connection::open`], for `Maintenance.Status` and the `Diagnostics` service. Members of release 0.6 or
+    /// later accept the connection and its login without waiting for a leader, also directly after their start and as
+    /// learners.
     pub async fn open_for_diagnosis(config: ClientConfig) -> Result<Connection> {
         Ok(Connection(Route::Members(MemberSelector::open(DialOptions { config, is_for_diagnosis: true }).await?)))
     }
 
-    /// Wraps the connection in a tower layer, which sees each attempt of each call. It does not see logins or the probes that detect
-    /// an isolated member. Use the result with [`Client::with_connection`](crate::Client::with_connection).
+    /// Wraps the connection in a tower layer, which sees each attempt of each call. It does not see logins or the
+    /// probes that detect an isolated member. Use the result with
+    /// [`Client::with_connection`](crate::Client::with_connection).
     #[must_use]
     pub fn layer<S, B>(&self, layer: impl Layer<Connection, Service = S>) -> Connection
     where
@@ -89,7 +91,8 @@ impl Connection {
     }
 
     /// Limits how long a call is retried while it reaches only replica clusters. After `limit`, the call fails with
-    /// [`Reason::Replica`](crate::Reason::Replica). By default, a call waits until its own timeout for a switchover to complete.
+    /// [`Reason::Replica`](crate::Reason::Replica). By default, a call waits until its own timeout for a switchover to
+    /// complete.
     pub fn limit_primary_wait(&self, limit: Duration) {
         if let Some(members) = self.members() {
             *locked(&members.primary_wait) = limit;
@@ -100,16 +103,16 @@ impl Connection {
         self.members().map_or(Duration::MAX, |members| *locked(&members.primary_wait))
     }
 
-    /// Makes the connection reread its credentials and log in before the next call. Call this if a stream message reports an invalid
-    /// token.
+    /// Makes the connection reread its credentials and log in before the next call. Call this if a stream message
+    /// reports an invalid token.
     pub fn reauthenticate(&self) {
         if let Some(members) = self.members() {
             members.reauthenticate();
         }
     }
 
-    /// Returns a handle that reports when the current member is abandoned because it cannot reach its peers. Use it with the streams of
-    /// generated stubs. Connects and logs in if necessary.
+    /// Returns a handle that reports when the current member is abandoned because it cannot reach its peers. Use it
+    /// with the streams of generated stubs. Connects and logs in if necessary.
     pub async fn isolation(&self) -> Result<Isolation> {
         match self.members() {
             Some(members) => members.isolation().await,

@@ -9,8 +9,8 @@ use crate::{Error, Result};
 
 /// A linearizable read that needs no permission. A member can answer it only after an exchange with a quorum.
 pub(super) struct QuorumProbe {
-    /// The auth token, if any. A probe without a token is denied. The denial still shows that a quorum is reachable, because a member
-    /// confirms with a quorum before it denies a request.
+    /// The auth token, if any. A probe without a token is denied. The denial still shows that a quorum is reachable,
+    /// because a member confirms with a quorum before it denies a request.
     pub token: Option<HeaderValue>,
 }
 

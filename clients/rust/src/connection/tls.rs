@@ -49,8 +49,8 @@ fn identity(cert: &LoadedPem, key: &LoadedPem, provider: &CryptoProvider) -> Res
         .load_private_key(der)
         .map_err(|_| invalid(&format!("the key type is not supported: use {}", quorate_trust::KEY_TYPES)))?;
     let identity = CertifiedKey::new(certificates(cert)?, signer);
-    // Report only a key mismatch. Other errors are ignored, because the member accepts X.509 v1 certificates, which rustls cannot
-    // parse.
+    // Report only a key mismatch. Other errors are ignored, because the member accepts X.509 v1 certificates, which
+    // rustls cannot parse.
     if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
         return Err(invalid(&format!("does not match {}", cert.label)));
     }

@@ -1,7 +1,7 @@
 //! The framing of calls with one request and one response.
 //!
-//! Unary calls bypass tonic, because its streaming codec and metadata copies would cost more CPU time than request IDs and retries
-//! combined.
+//! Unary calls bypass tonic, because its streaming codec and metadata copies would cost more CPU time than request IDs
+//! and retries combined.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, TE};
@@ -94,8 +94,8 @@ fn first_message(mut frames: Bytes) -> Result<Bytes, Status> {
     }
 }
 
-/// Builds the error for a response that has no gRPC status. Such a response comes from a proxy instead of the member, or was truncated
-/// by a proxy.
+/// Builds the error for a response that has no gRPC status. Such a response comes from a proxy instead of the member,
+/// or was truncated by a proxy.
 fn without_status(http: StatusCode) -> Status {
     let code = match http.as_u16() {
         401 => Code::Unauthenticated,

@@ -10,8 +10,8 @@ use crate::{connect, until, version};
 /// The time limit for a failover. It is shorter than the time that the first member needs to detect its own isolation.
 const LIMIT: Duration = Duration::from_secs(25);
 
-/// Starts a cluster in which the first member receives its peer traffic through a proxy. After the proxy stops, that member
-/// receives nothing from its peers, but the peers still execute the writes that it forwards.
+/// Starts a cluster in which the first member receives its peer traffic through a proxy. After the proxy stops, that
+/// member receives nothing from its peers, but the peers still execute the writes that it forwards.
 async fn cluster_with_proxy() -> (Testbed, TcpProxy) {
     let mut cluster = Testbed::configure(3, "http", &[]);
     let proxy = TcpProxy::start(cluster.members[0].ports.peer).await.unwrap();

@@ -78,7 +78,8 @@ async fn a_leader_that_cannot_renew_its_lease_stops_before_its_successor_is_elec
     let leader = cluster.leader();
     let [own, other] = [1, 2].map(|offset| &cluster.members[(leader + offset) % 3]);
     let (isolated, client) = (connect([&own.client_url]).await, connect([&other.client_url]).await);
-    // The TTL is long enough for the lease to survive a stall of the test. A stall can last almost two thirds of the TTL.
+    // The TTL is long enough for the lease to survive a stall of the test. A stall can last almost two thirds of the
+    // TTL.
     let ttl = Duration::from_secs(12);
     let first = isolated.campaign("e", "first", ttl).await.unwrap();
     let mut observer = client.observe("e");
@@ -206,8 +207,8 @@ async fn an_interceptor_can_add_a_fence() {
         request.metadata_mut().insert("quorate-fence", fence.clone());
         Ok(request)
     });
-    // Send the first write without the interceptor. That write also grants the lease for request IDs, and the grant would fail with a
-    // fence.
+    // Send the first write without the interceptor. That write also grants the lease for request IDs, and the grant
+    // would fail with a fence.
     client.put("k", "").await.unwrap();
     intercepted.put("k", "").await.unwrap();
     lock.release().await.unwrap();

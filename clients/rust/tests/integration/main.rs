@@ -65,7 +65,8 @@ fn assert_fails<T: std::fmt::Debug>(result: quorate_client::Result<T>, reason: R
     assert_eq!((error.reason(), error.outcome()), (reason, outcome), "{error}");
 }
 
-/// Starts a proxy for the first member. Also returns a client that connects through it and already has a lease for request IDs.
+/// Starts a proxy for the first member. Also returns a client that connects through it and already has a lease for
+/// request IDs.
 async fn connect_through_proxy(cluster: &Testbed) -> (TcpProxy, Client) {
     let proxy = TcpProxy::start(cluster.members[0].ports.client).await.unwrap();
     let config = ClientConfig { keepalive_timeout: LONG, ..ClientConfig::new([proxy.address.to_string()]) };

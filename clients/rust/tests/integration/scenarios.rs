@@ -220,7 +220,8 @@ struct Workers<A> {
 }
 
 impl<A: Send + Sync + 'static> Workers<A> {
-    /// Runs each worker in its own task. Spawning the tasks also makes the compiler check that update futures are `Send`.
+    /// Runs each worker in its own task. Spawning the tasks also makes the compiler check that update futures are
+    /// `Send`.
     async fn run<F>(step: UpdateStep<A>, intruder: &Client, work: impl Fn(Arc<Self>) -> F) -> Result<Value>
     where
         F: Future<Output = Result<(), UpdateError>> + Send + 'static,
@@ -270,8 +271,8 @@ async fn add_across(client: Client, workers: Arc<Workers<BTreeMap<String, Amount
     update.await
 }
 
-/// Repeatedly writes one value to all `keys` in a single transaction while reading the cache. Returns the number of snapshots in which
-/// the keys had different values.
+/// Repeatedly writes one value to all `keys` in a single transaction while reading the cache. Returns the number of
+/// snapshots in which the keys had different values.
 async fn churn(client: &Client, mut cache: PrefixCache, keys: &[String], rounds: u32) -> Result<Value> {
     let write = async {
         for round in 1..=rounds {
@@ -332,8 +333,8 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Returns the client that the step's arguments `on`, `via` and `idempotency_key` select, and removes those arguments from
-    /// `fields`.
+    /// Returns the client that the step's arguments `on`, `via` and `idempotency_key` select, and removes those
+    /// arguments from `fields`.
     fn select_client(&self, fields: &mut Map<String, Value>) -> Client {
         let mut take = |name: &str| fields.remove(name).map(|value| value.as_str().unwrap().to_owned());
         let client = match (take("on").as_deref(), take("via")) {

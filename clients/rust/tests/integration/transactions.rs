@@ -40,7 +40,8 @@ async fn a_client_can_check_or_wait_until_all_participants_have_applied_a_commit
     assert!(!all_applied(&committing));
     assert_fails(client.with_timeout(SHORT / 10).wait_applied(&committing).await, Reason::Committing, Outcome::Applied);
 
-    // A caller that does not send `allow-committing` gets an error instead of a response while the commit is not fully applied.
+    // A caller that does not send `allow-committing` gets an error instead of a response while the commit is not fully
+    // applied.
     until(async || {
         let mut request = tonic::Request::new(pb::ExecuteRequest::from(retry.clone()));
         request.set_timeout(SHORT);

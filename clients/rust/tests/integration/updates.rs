@@ -1,4 +1,5 @@
-//! Tests updates and idempotency keys under failures. Conflicts and repeated calls are tested in `clients/scenarios.json`.
+//! Tests updates and idempotency keys under failures. Conflicts and repeated calls are tested in
+//! `clients/scenarios.json`.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -15,7 +16,8 @@ async fn an_update_runs_again_only_if_it_certainly_did_not_commit() {
     let (cluster, direct) = single().await;
     let (proxy, client) = connect_through_proxy(&cluster).await;
 
-    // The response to 100 puts is too large to store with the request ID, so the retry learns only that the commit succeeded.
+    // The response to 100 puts is too large to store with the request ID, so the retry learns only that the commit
+    // succeeded.
     let runs = AtomicU32::new(0);
     let large = client.update(async |tx| {
         (0..100).for_each(|number| tx.put(format!("large/{number}"), ""));
@@ -44,7 +46,8 @@ async fn an_update_runs_again_only_if_it_certainly_did_not_commit() {
     });
     assert_eq!(read.await.unwrap(), None);
 
-    // Reading the empty key fails because the key is invalid. The write must not be committed even if the function ignores that error.
+    // Reading the empty key fails because the key is invalid. The write must not be committed even if the function
+    // ignores that error.
     let careless = direct.update(async |tx| {
         assert!(tx.get("").await.is_err());
         tx.put("k", "");

@@ -11,8 +11,8 @@ use crate::error::ArchiveError;
 
 pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledCluster>, ArchiveError> {
     let open: BTreeSet<_> = sources.iter().flat_map(CutSource::open_transactions).collect();
-    // Before finishing any transaction, collect what each cluster records about all of them. Finishing one transaction can evict the
-    // recorded outcome of another.
+    // Before finishing any transaction, collect what each cluster records about all of them. Finishing one transaction
+    // can evict the recorded outcome of another.
     let cases: Vec<_> = open.into_iter().map(|id| OpenAtCut::new(&sources, id)).collect();
     for case in cases {
         if let Some(commits) = case.decision()? {
@@ -27,7 +27,8 @@ pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledClust
     Ok(sources.iter().map(settled).collect())
 }
 
-/// Returns the index of the cluster that has the identity `history`, or that was restored from a cluster with that identity.
+/// Returns the index of the cluster that has the identity `history`, or that was restored from a cluster with that
+/// identity.
 fn position(group: &[TransactionEvidence], history: ClusterHistory) -> Option<usize> {
     let current = group.iter().position(|one| one.history == history);
     current.or_else(|| group.iter().position(|one| one.predecessors.contains(&history)))
@@ -53,14 +54,14 @@ impl OpenAtCut {
         OpenAtCut { id, evidence, coordinator, record, fate }
     }
 
-    /// Returns the index in the source clusters of each participant. Returns `None` if the coordinator's record is missing or a
-    /// participant is not among the source clusters.
+    /// Returns the index in the source clusters of each participant. Returns `None` if the coordinator's record is
+    /// missing or a participant is not among the source clusters.
     fn participants(&self) -> Option<Vec<usize>> {
         self.record.as_ref()?.participants.iter().map(|one| position(&self.evidence, one.history)).collect()
     }
 
-    /// Decides whether to commit the transaction. Returns `None` if it may have been decided by a cluster outside the consistent cut,
-    /// or by a cluster incarnation whose data is lost.
+    /// Decides whether to commit the transaction. Returns `None` if it may have been decided by a cluster outside the
+    /// consistent cut, or by a cluster incarnation whose data is lost.
     fn decision(&self) -> Result<Option<bool>, ArchiveError> {
         let refuse = |why| ArchiveError::NoCut(format!("transaction {} {why}: resolve it and try again", self.id));
         if self.evidence.iter().any(|one| one.decision.is_some()) {
@@ -69,8 +70,8 @@ impl OpenAtCut {
         match (self.fate, self.participants()) {
             (Some(Fate::Abort), _) => Ok(Some(false)),
             (Some(Fate::Undecided), Some(participants)) => {
-                // With three-phase commit, a participant can commit without the coordinator and later discard its record of that
-                // commit.
+                // With three-phase commit, a participant can commit without the coordinator and later discard its
+                // record of that commit.
                 let may_have_committed = self.record.as_ref().is_some_and(|record| !record.is_voting())
                     && participants.iter().any(|at| self.evidence[*at].share == ShareStatus::Ended);
                 if may_have_committed { Err(refuse("has ended with an unknown outcome")) } else { Ok(Some(false)) }
@@ -88,7 +89,8 @@ impl OpenAtCut {
             }
         }
         let Some(coordinator) = self.coordinator.filter(|_| self.record.is_some()) else { return Ok(()) };
-        // The coordinator's transaction record ignores a step that it has already taken, so all of the following steps can be applied.
+        // The coordinator's transaction record ignores a step that it has already taken, so all of the following steps
+        // can be applied.
         let why = "the transaction was in progress when the clusters were backed up".to_owned();
         let mut steps = vec![CoordinatorStep::Impose { commits, why }, CoordinatorStep::Commit];
         let has_applied = |at: &usize| !commits || self.evidence[*at].share != ShareStatus::Absent;
@@ -120,7 +122,8 @@ impl CutSource {
         outcome.map(drop).map_err(|why| ArchiveError::NoCut(format!("an open transaction cannot be finished: {why}")))
     }
 
-    /// Returns a warning for each participant in this cluster's recent transactions that is not among the clusters being backed up.
+    /// Returns a warning for each participant in this cluster's recent transactions that is not among the clusters
+    /// being backed up.
     fn missing_participants(&self, group: &[TransactionEvidence]) -> Vec<String> {
         let records = [true, false].into_iter().flat_map(|is_over| self.machine.catalog().transactions(is_over, 0));
         let participants = records.flat_map(|(_, record)| record.participants);

@@ -7,8 +7,8 @@ use quorate_state::{BeginTransaction, Caller, Command, TransactionCommand, Txn, 
 
 use crate::recorder::{LogRecorder, put};
 
-/// The commands of one transaction, grouped into consecutive rounds. Each command is paired with the index of its cluster. The commands
-/// of one round run in any order.
+/// The commands of one transaction, grouped into consecutive rounds. Each command is paired with the index of its
+/// cluster. The commands of one round run in any order.
 type CommandRounds = Vec<Vec<(usize, TransactionCommand)>>;
 
 fn history(cluster: usize) -> ClusterHistory {
@@ -92,8 +92,8 @@ impl CutWorld {
     }
 }
 
-/// Computes a consistent cut of the first `count` clusters. Also returns the clusters' states at the lowest log indexes that the cut
-/// may use.
+/// Computes a consistent cut of the first `count` clusters. Also returns the clusters' states at the lowest log indexes
+/// that the cut may use.
 fn cut(seed: u64, count: usize) -> (CutWorld, Vec<SettledCluster>, [View; 3]) {
     let (clusters, rng) = ([(); 3].map(|()| LogRecorder::new()), fastrand::Rng::with_seed(seed));
     let mut world = CutWorld { clusters, running: Vec::new(), keys: Vec::new(), rng };

@@ -98,8 +98,8 @@ fn interrupted_pruning_keeps_every_restore_point_in_the_retention_period() {
     assert_eq!(whole.expired(0).len(), 13);
 }
 
-/// Builds a random archive as two concurrent archivers would write it, with gaps, bases, parts, register copies and failure records.
-/// Entry `n` is written in hour `n`.
+/// Builds a random archive as two concurrent archivers would write it, with gaps, bases, parts, register copies and
+/// failure records. Entry `n` is written in hour `n`.
 fn random_archive(random: &mut fastrand::Rng) -> ArchiveListing {
     let mut names = Vec::new();
     for timeline in 1..=random.u64(1..=2) {

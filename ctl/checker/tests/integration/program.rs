@@ -43,7 +43,8 @@ fn the_exit_code_reports_the_result_of_a_history_check() {
     assert_eq!(exit_code(&[]), Some(2));
 }
 
-/// The example history in the documentation passes. It must fail if its first write gets a higher fencing token than its second write.
+/// The example history in the documentation passes. It must fail if its first write gets a higher fencing token than
+/// its second write.
 #[test]
 fn the_documented_history_passes_unless_a_token_is_stale() {
     let page = include_str!("../../../../docs/develop/checking-histories.md");

@@ -1,5 +1,6 @@
-//! Cross-checks the strict checker and the exhaustive search on random histories. A valid history must pass both. A corrupted history
-//! that passes the strict checker must also pass the search. Both checkers must reject a large fraction of the corrupted histories.
+//! Cross-checks the strict checker and the exhaustive search on random histories. A valid history must pass both. A
+//! corrupted history that passes the strict checker must also pass the search. Both checkers must reject a large
+//! fraction of the corrupted histories.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use quorate_checker::history::{KeyCompare, Relation, Start, Target};
@@ -40,7 +41,8 @@ fn call(rng: &mut Rng, id: u64) -> Call {
     }
 }
 
-/// Generates a valid history. Calls take effect one at a time, each between its invocation and its return. Some calls have no response.
+/// Generates a valid history. Calls take effect one at a time, each between its invocation and its return. Some calls
+/// have no response.
 fn right_history(seed: u64, len: u64) -> History {
     let mut rng = Rng(seed);
     let mut model = Model::new(&Start::default());

@@ -1,4 +1,5 @@
-// Keys and values are arbitrary bytes. The page keeps them in strings with one character per byte, which compare as the store sorts them.
+// Keys and values are arbitrary bytes. The page keeps them in strings with one character per byte, which compare as the
+// store sorts them.
 
 /** @typedef {string} Bytes */
 

@@ -1,5 +1,5 @@
-// The gRPC methods that the page calls, with the fields that it uses. A test compares them with the .proto files, and the server relays
-// only the methods in its own list.
+// The gRPC methods that the page calls, with the fields that it uses. A test compares them with the .proto files, and
+// the server relays only the methods in its own list.
 
 /** Keeps the exact types of a schema's fields. @template {import("./protobuf.js").Schema} const S @param {S} fields */
 const schema = (fields) => fields;

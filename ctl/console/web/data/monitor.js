@@ -1,4 +1,5 @@
-// Keeps reading one cluster: its members' metrics, their diagnosis and the operator's status. It also routes the pages' calls to a member.
+// Keeps reading one cluster: its members' metrics, their diagnosis and the operator's status. It also routes the pages'
+// calls to a member.
 
 import { Code, RequestError, callMember, hasCode, limiter, readDocument, readMetrics } from "./api.js";
 import { ChangeLog } from "./changes.js";

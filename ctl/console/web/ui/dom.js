@@ -1,6 +1,8 @@
-// Builds the page from descriptions of elements, and updates only what has changed, so that focus, selection and scrolling survive.
+// Builds the page from descriptions of elements, and updates only what has changed, so that focus, selection and
+// scrolling survive.
 //
-// This is the only module that writes to the document. Strings become text nodes and attribute values; nothing is parsed as HTML.
+// This is the only module that writes to the document. Strings become text nodes and attribute values; nothing is
+// parsed as HTML.
 
 /**
  * @typedef {{ [name: string]: string | number | boolean | undefined | ((event: never) => void) }} Props Attributes, and event handlers

@@ -1,4 +1,5 @@
-// The page's location, which is kept in the URL's fragment as `#/PAGE?cluster=ID&NAME=VALUE`. Values are bytes, so that any key has a link.
+// The page's location, which is kept in the URL's fragment as `#/PAGE?cluster=ID&NAME=VALUE`. Values are bytes, so that
+// any key has a link.
 
 /** @typedef {{ page: string, params: Record<string, string | undefined> }} Route */
 

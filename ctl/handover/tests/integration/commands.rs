@@ -91,7 +91,8 @@ impl ModelProcess {
         self.reaches_etcd && self.password.is_none_or(|password| password == servers.etcd_password)
     }
 
-    /// Sends the next call, if it is a single request. Returns a process that executes only that request, at some later time.
+    /// Sends the next call, if it is a single request. Returns a process that executes only that request, at some later
+    /// time.
     pub fn send_late(&mut self) -> Option<ModelProcess> {
         use MoveAction::{Compare, Copy, CopyLogins, Drain, DrainBack, PrepareEtcd, Replay, Switch};
         match self.calls.front()? {

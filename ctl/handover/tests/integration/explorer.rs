@@ -132,7 +132,8 @@ impl HandoverExplorer {
         match primary {
             Some(at) if servers.routes_to_quorate => servers.sites[at].data.push(write),
             _ if servers.routes_to_quorate || servers.etcd.has(MarkKind::Fence) || servers.etcd.is_full => return,
-            // The switch has not run yet, and the manual requires that clients have left before etcd is opened for the replay.
+            // The switch has not run yet, and the manual requires that clients have left before etcd is opened for the
+            // replay.
             Some(_) if servers.etcd.has(MarkKind::Claim) => return,
             None if servers.sites.iter().any(|site| site.state.role == SiteRole::Demoted) => return,
             _ => servers.etcd_data.push(write),
@@ -174,8 +175,8 @@ impl HandoverExplorer {
         })
     }
 
-    /// Whether a user could reasonably run the command. Nothing protects a cluster that a failover has replaced, and a cluster that is
-    /// empty has no relation to the clients' data.
+    /// Whether a user could reasonably run the command. Nothing protects a cluster that a failover has replaced, and a
+    /// cluster that is empty has no relation to the clients' data.
     fn is_reasonable(&self, at: usize, command: ModelCommand) -> bool {
         match command {
             ModelCommand::Move(_) => !self.is_superseded(at),
@@ -368,8 +369,8 @@ impl HandoverExplorer {
         self.check()
     }
 
-    /// If no side accepts writes, any migration command against the cluster that is responsible must end that state or advise a command
-    /// that does.
+    /// If no side accepts writes, any migration command against the cluster that is responsible must end that state or
+    /// advise a command that does.
     fn follow_advice_until_writable(&mut self) -> Verdict {
         let mut asked: Vec<usize> = (0..3).filter(|at| !self.is_superseded(*at)).collect();
         self.rng.shuffle(&mut asked);

@@ -1,7 +1,8 @@
 //! Explores migrations, switchovers and failovers on a model of etcd and three Quorate clusters.
 //!
-//! The shipped decision functions drive every command. The model supplies only the servers and the loop that executes a step, one call
-//! at a time, so that any other event can occur between two calls. `QUORATE_SEED` replays one seed and prints its events.
+//! The shipped decision functions drive every command. The model supplies only the servers and the loop that executes a
+//! step, one call at a time, so that any other event can occur between two calls. `QUORATE_SEED` replays one seed and
+//! prints its events.
 
 mod commands;
 mod explorer;

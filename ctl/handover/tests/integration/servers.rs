@@ -206,7 +206,8 @@ impl ModelServers {
         Ok(())
     }
 
-    /// Executes an action of a migration with the cluster `at`. `seen` is the process's last observation of that cluster.
+    /// Executes an action of a migration with the cluster `at`. `seen` is the process's last observation of that
+    /// cluster.
     pub fn execute(
         &mut self,
         at: usize,

@@ -1,7 +1,7 @@
 //! Writes one revision of Quorate to etcd in one request, so that etcd assigns the same revision number.
 //!
-//! The events of a revision can be far larger than the request that caused them, and etcd does not report its limits. The following
-//! forms are therefore tried in order, until etcd accepts one:
+//! The events of a revision can be far larger than the request that caused them, and etcd does not report its limits.
+//! The following forms are therefore tried in order, until etcd accepts one:
 //!
 //! 1. One operation for each event, with conditions that make the request safe to retry.
 //! 2. The revocation of a lease, if the revision deletes exactly the keys of that lease.
@@ -29,17 +29,21 @@ use crate::feed::Revision;
 use crate::limits::is_over_limit;
 use crate::store::{ClusterConnection, Result, ZERO, call};
 
-/// How long a request without conditions may still take effect after it has failed. It exceeds etcd's default request timeout.
+/// How long a request without conditions may still take effect after it has failed. It exceeds etcd's default request
+/// timeout.
 const DOUBT_PERIOD: Duration = Duration::from_secs(10);
 const DOUBT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// An upper bound on what etcd adds to a request before it checks `--max-request-bytes`: a request ID and the name of the user.
+/// An upper bound on what etcd adds to a request before it checks `--max-request-bytes`: a request ID and the name of
+/// the user.
 const HEADER_BYTES_MAX: usize = 1_024;
 
-/// etcd's answer to the write. `succeeded` is false if etcd was not in the state before the revision, and nothing was written.
+/// etcd's answer to the write. `succeeded` is false if etcd was not in the state before the revision, and nothing was
+/// written.
 type Written = quorate_client::Result<TxnResponse>;
 
-/// Writes a revision to etcd, which must be at the revision before it. The caller must verify the revision in the response and the
-/// events that etcd reports, because a client may write to etcd at any time. The outer error means that the write was not executed.
+/// Writes a revision to etcd, which must be at the revision before it. The caller must verify the revision in the
+/// response and the events that etcd reports, because a client may write to etcd at any time. The outer error means
+/// that the write was not executed.
 pub(crate) async fn write(etcd: &ClusterConnection, revision: &Revision) -> Result<Written> {
     let (number, mut unmet) = (revision.number, None);
     if let Some(literal) = plan::literal(revision) {
@@ -120,8 +124,8 @@ async fn send_unwrapped(connection: Connection, request: TxnRequest) -> Result<R
     }
 }
 
-/// Sends a request that has no conditions, provided that etcd is at the revision before `number`. A second execution would use up a
-/// revision number, so the request is not repeated while its outcome is unknown.
+/// Sends a request that has no conditions, provided that etcd is at the revision before `number`. A second execution
+/// would use up a revision number, so the request is not repeated while its outcome is unknown.
 async fn write_once<F>(etcd: &ClusterConnection, number: i64, send: impl Fn(Connection) -> F) -> Result<Written>
 where
     F: Future<Output = Result<Response<TxnResponse>, Status>>,

@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, Reque
 use crate::feed::Revision;
 use crate::store::ZERO;
 
-/// etcd's default for `--max-txn-ops`. The operations of the enclosing transactions count toward this limit for a nested transaction,
-/// so four levels of [`NESTED_WIDTH`] operations fit.
+/// etcd's default for `--max-txn-ops`. The operations of the enclosing transactions count toward this limit for a
+/// nested transaction, so four levels of [`NESTED_WIDTH`] operations fit.
 pub(super) const OPERATIONS_MAX: usize = 128;
 const NESTED_WIDTH: usize = 32;
 /// A larger revision is not sent event by event, because it may exceed etcd's limit.
@@ -20,8 +20,8 @@ fn kv(event: &Event) -> KeyValue {
     event.kv.clone().unwrap_or_default()
 }
 
-/// Returns the keys that a revision changed, in key order. A deleted key has version 0. Only the last event of each key counts, because
-/// etcd reports a replaced key as a deletion and a put, while Quorate reports only the put.
+/// Returns the keys that a revision changed, in key order. A deleted key has version 0. Only the last event of each key
+/// counts, because etcd reports a replaced key as a deletion and a put, while Quorate reports only the put.
 pub(crate) fn changed_keys(revision: &Revision) -> Vec<KeyValue> {
     let mut keys: Vec<KeyValue> = revision.events.iter().rev().map(kv).collect();
     keys.sort_by(|a, b| a.key.cmp(&b.key));
@@ -56,7 +56,8 @@ impl Change {
         self.kv.version == 0
     }
 
-    /// Whether the revision deleted the key and created it again. Only a deletion without an upper bound may overlap a put.
+    /// Whether the revision deleted the key and created it again. Only a deletion without an upper bound may overlap a
+    /// put.
     pub fn is_replacement(&self) -> bool {
         self.kv.version == 1 && self.previous != Previous::Absent
     }
@@ -104,8 +105,8 @@ pub(super) fn conditions(changes: &[Change], number: i64) -> Vec<Compare> {
     shortest.map(|change| change.conditions(number)).unwrap_or_default()
 }
 
-/// Builds a transaction with one operation for each event, which needs no knowledge of the previous revision. Its conditions are false
-/// if a key was replaced. Returns `None` if the revision is too large for this form.
+/// Builds a transaction with one operation for each event, which needs no knowledge of the previous revision. Its
+/// conditions are false if a key was replaced. Returns `None` if the revision is too large for this form.
 pub(super) fn literal(revision: &Revision) -> Option<TxnRequest> {
     if revision.size_bytes() > LITERAL_BYTES_MAX {
         return None;
@@ -165,7 +166,8 @@ pub(super) fn runs(changes: &[Change]) -> Vec<Run> {
     spans.into_iter().map(run).collect()
 }
 
-/// Returns one operation for each run and each put, in the order of the events. A run precedes the puts that it overlaps.
+/// Returns one operation for each run and each put, in the order of the events. A run precedes the puts that it
+/// overlaps.
 pub(super) fn operations(changes: &[Change], runs: &[Run]) -> Vec<Request> {
     let deletions = runs.iter().map(|run| {
         let position = changes[run.first..=run.last].iter().map(|change| change.position).min();
@@ -234,7 +236,8 @@ mod tests {
         operations(changes, &runs(changes)).into_iter().map(describe).collect()
     }
 
-    /// Asserts that the transaction respects etcd's operation limit, and returns its operations in the order of execution.
+    /// Asserts that the transaction respects etcd's operation limit, and returns its operations in the order of
+    /// execution.
     fn flatten(transaction: &TxnRequest, limit: usize) -> Vec<Request> {
         let used = transaction.compare.len().max(transaction.success.len());
         assert!(used <= limit, "{used} operations exceed the remaining limit of {limit}");

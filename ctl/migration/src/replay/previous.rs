@@ -79,7 +79,8 @@ impl PreviousRevision<'_> {
         }
     }
 
-    /// Lists the keys from the first change to the last. After an unchanged key, the listing continues at the next change.
+    /// Lists the keys from the first change to the last. After an unchanged key, the listing continues at the next
+    /// change.
     async fn find_gaps(self, changes: &mut [Change]) -> Result<()> {
         let (mut from, last) = (changes[0].kv.key.clone(), changes[changes.len() - 1].kv.key.clone());
         let end = if last.len() <= BOUND_BYTES_MAX { key_after(&last) } else { ZERO };
@@ -100,7 +101,8 @@ impl PreviousRevision<'_> {
         }
     }
 
-    /// Gives each run the shortest bounds that enclose no other key. They are no longer than the bounds that the client sent.
+    /// Gives each run the shortest bounds that enclose no other key. They are no longer than the bounds that the client
+    /// sent.
     pub async fn shorten(self, changes: &[Change], runs: Vec<Run>) -> Result<Vec<Run>> {
         stream::iter(runs).map(|run| self.shortened(changes, run)).buffered(CONCURRENT_CALLS).try_collect().await
     }

@@ -33,8 +33,8 @@ async fn warn(pages: &Sender<ChangePage>, warning: String) -> Result<()> {
 }
 
 impl Repository {
-    /// Sends the changes that `query` selects to `pages`, oldest first. A part of the archive that is missing or unreadable is
-    /// skipped with a warning. The replay holds the whole state in memory.
+    /// Sends the changes that `query` selects to `pages`, oldest first. A part of the archive that is missing or
+    /// unreadable is skipped with a warning. The replay holds the whole state in memory.
     pub async fn archived_changes(&self, query: &ChangeQuery, pages: Sender<ChangePage>) -> Result<()> {
         let history: HistoryId = query.history.parse().map_err(|why: String| InvalidConfiguration.error(why))?;
         let folder = ArchiveFolder { repository: self.clone(), history };
@@ -89,8 +89,8 @@ impl ArchiveFolder {
         })
     }
 
-    /// Replays the log from the nearest readable base snapshot at or before `start` up to the first gap, and sends the changes. Returns
-    /// the first revision that was not sent.
+    /// Replays the log from the nearest readable base snapshot at or before `start` up to the first gap, and sends the
+    /// changes. Returns the first revision that was not sent.
     async fn send_changes(
         &self,
         listing: &ArchiveListing,
@@ -128,7 +128,8 @@ impl ArchiveFolder {
             .await
     }
 
-    /// Replays one plan and sends its changes in pages. After each page, sets `next` to the first revision that has not been sent.
+    /// Replays one plan and sends its changes in pages. After each page, sets `next` to the first revision that has not
+    /// been sent.
     async fn replay_changes(
         &self,
         mut replay: ChangeReplay,
@@ -140,8 +141,8 @@ impl ArchiveFolder {
             *next = page.last_revision + 1;
             send(pages, page).await?;
         }
-        // Run each download in its own task, so that its request does not time out while this function waits for the receiver to accept
-        // a page.
+        // Run each download in its own task, so that its request does not time out while this function waits for the
+        // receiver to accept a page.
         let download = |name| {
             let folder = self.clone();
             tokio::spawn(async move { folder.segment(name).await })

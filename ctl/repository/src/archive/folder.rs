@@ -75,8 +75,8 @@ impl ArchiveFolder {
             .ok_or_else(|| Corrupt.error(format!("the contents of {name} do not match its name")))
     }
 
-    /// Checks that a new restore window may begin. Fails if the existing archive probably cannot be continued only because of a wrong
-    /// key file or missing permissions. `obstacle` is the error from reading the end of the archive.
+    /// Checks that a new restore window may begin. Fails if the existing archive probably cannot be continued only
+    /// because of a wrong key file or missing permissions. `obstacle` is the error from reading the end of the archive.
     pub async fn ensure_can_begin_window(
         &self,
         listing: &ArchiveListing,
@@ -92,8 +92,8 @@ impl ArchiveFolder {
         self.repository.check_key_of_newest_data(&inventory).await
     }
 
-    /// Returns the last object and log mark of the newest restore window. Returns `None` if there is no window, or if a gap follows the
-    /// window.
+    /// Returns the last object and log mark of the newest restore window. Returns `None` if there is no window, or if a
+    /// gap follows the window.
     pub async fn last_position(&self, listing: &ArchiveListing) -> Result<Option<(ArchiveName, LogMark)>> {
         let Some(plan) = listing.plans(RestoreTarget::Latest).ok().and_then(|mut plans| plans.next()) else {
             return Ok(None);

@@ -1,5 +1,5 @@
-//! Reads, scans and prunes the log archive in a repository. The crate [`quorate_archive`] defines the archive format, and decides
-//! which objects to restore and which to delete.
+//! Reads, scans and prunes the log archive in a repository. The crate [`quorate_archive`] defines the archive format,
+//! and decides which objects to restore and which to delete.
 
 mod changes;
 mod folder;

@@ -1,8 +1,8 @@
-//! Finds the parts of an archive that are intact but cannot be read, because an encryption key is lost, the objects are in cold
-//! storage, or access is denied.
+//! Finds the parts of an archive that are intact but cannot be read, because an encryption key is lost, the objects are
+//! in cold storage, or access is denied.
 //!
-//! These conditions can be temporary, so they are never recorded in the repository. They usually affect all objects from one period of
-//! time, so it is enough to read a few objects for each base snapshot.
+//! These conditions can be temporary, so they are never recorded in the repository. They usually affect all objects
+//! from one period of time, so it is enough to read a few objects for each base snapshot.
 
 use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, timestamp};
 
@@ -14,13 +14,14 @@ use crate::keys::KeyEvidence;
 use crate::restore_points::RestorePoints;
 use crate::store::Repository;
 
-/// The maximum number of segments to try that contain the same log entry. Concurrent archivers store overlapping segments.
+/// The maximum number of segments to try that contain the same log entry. Concurrent archivers store overlapping
+/// segments.
 const OVERLAPPING_SEGMENTS_MAX: usize = 3;
 
 #[derive(Default, Debug)]
 pub struct UnreadableRanges {
-    /// The unreadable ranges, expressed as the names of failed-replay records. Adding these names to a listing excludes the ranges from
-    /// its restore windows.
+    /// The unreadable ranges, expressed as the names of failed-replay records. Adding these names to a listing excludes
+    /// the ranges from its restore windows.
     pub records: Vec<ArchiveName>,
     /// The read error for the last range in `records`.
     pub cause: Option<RepositoryError>,
@@ -40,8 +41,8 @@ fn has_entries(name: &ArchiveName) -> bool {
 }
 
 impl ArchiveFolder {
-    /// Finds unreadable ranges by sampling. For each base snapshot, this reads the manifest, one byte of the data, and the segment that
-    /// follows the base. It also reads the last segment of the archive.
+    /// Finds unreadable ranges by sampling. For each base snapshot, this reads the manifest, one byte of the data, and
+    /// the segment that follows the base. It also reads the last segment of the archive.
     pub async fn unreadable_ranges(&self, listing: &ArchiveListing) -> Result<UnreadableRanges> {
         let mut found = UnreadableRanges::default();
         let mut exclude = |record: ArchiveName, error: RepositoryError| {
@@ -73,8 +74,8 @@ impl ArchiveFolder {
         Ok(found)
     }
 
-    /// Returns the reason why an object is unreadable. Damaged objects are ignored, because the scanner handles them. A storage outage
-    /// is returned as an error.
+    /// Returns the reason why an object is unreadable. Damaged objects are ignored, because the scanner handles them. A
+    /// storage outage is returned as an error.
     async fn obstacle(&self, read: Result<()>) -> Result<Option<RepositoryError>> {
         match read {
             Err(error) if error.reason != Corrupt => self.repository.isolate(error).await.map(Some),
@@ -96,8 +97,8 @@ impl ArchiveFolder {
 }
 
 impl Repository {
-    /// Removes the unreadable ranges from the restore windows in `points`. If `only` is set, only that backup history is checked.
-    /// Returns a warning for each history whose window became shorter.
+    /// Removes the unreadable ranges from the restore windows in `points`. If `only` is set, only that backup history
+    /// is checked. Returns a warning for each history whose window became shorter.
     pub async fn exclude_unreadable(&self, points: &mut RestorePoints, only: Option<HistoryId>) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         for (history, listing) in &mut points.listings {
@@ -111,9 +112,9 @@ impl Repository {
         Ok(warnings)
     }
 
-    /// Returns the older encryption keys that no backup or log archive needs, as 1-based positions in the key file. Call this after
-    /// [`Repository::exclude_unreadable`] has read all backup histories. The result is empty if any read failed before it showed which
-    /// key the object needs.
+    /// Returns the older encryption keys that no backup or log archive needs, as 1-based positions in the key file.
+    /// Call this after [`Repository::exclude_unreadable`] has read all backup histories. The result is empty if any
+    /// read failed before it showed which key the object needs.
     pub async fn unused_keys(&self, points: &RestorePoints) -> Vec<usize> {
         if self.keys().unused().is_empty() {
             return Vec::new();

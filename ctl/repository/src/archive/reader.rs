@@ -1,4 +1,5 @@
-//! Reads a base snapshot and the log that follows it, to feed a replica cluster. The archive may grow while it is being read.
+//! Reads a base snapshot and the log that follows it, to feed a replica cluster. The archive may grow while it is being
+//! read.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -14,8 +15,8 @@ use crate::error::Result;
 use crate::history::HistoryId;
 use crate::store::Repository;
 
-/// If no new object appears for this long, the reader lists all timelines. A running archiver writes more often than this, even if the
-/// cluster is idle.
+/// If no new object appears for this long, the reader lists all timelines. A running archiver writes more often than
+/// this, even if the cluster is idle.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
 /// A base snapshot whose parts have not been downloaded yet.
@@ -28,8 +29,8 @@ pub struct ArchivedBase {
     parts: Range<u64>,
 }
 
-/// Returns the archived segments of one backup history in order. Between two calls, the caller may obtain log entries from another
-/// source.
+/// Returns the archived segments of one backup history in order. Between two calls, the caller may obtain log entries
+/// from another source.
 #[derive(Debug)]
 pub struct ArchiveReader {
     repository: Repository,
@@ -41,8 +42,8 @@ pub struct ArchiveReader {
 }
 
 impl Repository {
-    /// Returns the newest base snapshot of the newest restore window that is no later than `time_us`. If there is none, returns the
-    /// oldest base of that window. `history` defaults to the newest backup history in the repository.
+    /// Returns the newest base snapshot of the newest restore window that is no later than `time_us`. If there is none,
+    /// returns the oldest base of that window. `history` defaults to the newest backup history in the repository.
     pub async fn archived_base(&self, history: Option<HistoryId>, time_us: u64) -> Result<ArchivedBase> {
         let missing = || {
             InvalidConfiguration.error(
@@ -80,9 +81,9 @@ impl ArchiveReader {
         self.revision
     }
 
-    /// Returns a segment that continues the log after `index`. The segment can be empty, which shows that the log still ended at
-    /// `index` at a later time. Returns `None` if the archive has nothing new. Fails with `LogGap` if the archive continues only at a
-    /// later index.
+    /// Returns a segment that continues the log after `index`. The segment can be empty, which shows that the log still
+    /// ended at `index` at a later time. Returns `None` if the archive has nothing new. Fails with `LogGap` if the
+    /// archive continues only at a later index.
     pub async fn segment_after(&mut self, index: u64) -> Result<Option<LogSegment>> {
         self.upcoming.drain(..self.upcoming.partition_point(|name| name.index < index));
         if self.upcoming.front().is_none_or(|name| !contains(name, index)) {
@@ -95,8 +96,8 @@ impl ArchiveReader {
                 self.last = Some((name, Instant::now()));
                 Ok(Some(segment))
             }
-            // An empty segment may have been deleted since the listing. It only records idle time, and the archiver deletes it after
-            // writing the next segment.
+            // An empty segment may have been deleted since the listing. It only records idle time, and the archiver
+            // deletes it after writing the next segment.
             Err(error) if name.is_idle_stamp() && error.is_unreadable_object() => Ok(None),
             Err(error) => {
                 (self.upcoming, self.last) = (VecDeque::new(), None);
@@ -112,8 +113,8 @@ impl ArchiveReader {
         let (mut pages, mut names) = (self.repository.pages(&folder, start.as_deref())?, BTreeSet::new());
         while let Some(page) = pages.next_page().await? {
             let parsed = page.iter().filter_map(|object| ArchiveName::parse(&object.path));
-            // Of the names before `index`, keep only the last. If the archive ends before `index`, the next listing starts from that
-            // name.
+            // Of the names before `index`, keep only the last. If the archive ends before `index`, the next listing
+            // starts from that name.
             for name in parsed.filter(|name| first_index(name).is_some()) {
                 if names.last().is_some_and(|last: &ArchiveName| last.index < index) {
                     names.pop_last();
@@ -147,8 +148,8 @@ fn contains(name: &ArchiveName, index: u64) -> bool {
     first_index(name).is_some_and(|first| (first..=name.index).contains(&index))
 }
 
-/// Chooses the segments that follow `index` without a gap. If several timelines contain `index`, the timeline that was written last is
-/// used. An earlier timeline can hold entries that the cluster lost when its volumes were rolled back.
+/// Chooses the segments that follow `index` without a gap. If several timelines contain `index`, the timeline that was
+/// written last is used. An earlier timeline can hold entries that the cluster lost when its volumes were rolled back.
 fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) -> Result<VecDeque<ArchiveName>> {
     let timelines: BTreeSet<u64> =
         names.iter().filter(|name| contains(name, index)).map(|name| name.timeline).collect();
@@ -161,8 +162,8 @@ fn continuation(names: &BTreeSet<ArchiveName>, index: u64, confirmed_us: u64) ->
             chosen.push_back(*name);
         }
     }
-    // Only a later segment proves a gap. A later base snapshot does not, because a base can be stored before the segment that precedes
-    // it.
+    // Only a later segment proves a gap. A later base snapshot does not, because a base can be stored before the
+    // segment that precedes it.
     match ArchiveName::newest(segments) {
         Some(last) if chosen.is_empty() && first_index(last) > Some(index) => {
             Err(LogGap.error(format!("the archive does not have log entry {}", index + 1)))

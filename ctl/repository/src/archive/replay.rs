@@ -17,8 +17,8 @@ use crate::history::HistoryId;
 use crate::manifest::BackupManifest;
 use crate::store::{CONCURRENCY, Repository};
 
-/// The default of `--registers-every`. The archiver checks the registers this often and stores a copy if they have changed. Even an old
-/// copy is therefore normally out of date by at most this much.
+/// The default of `--registers-every`. The archiver checks the registers this often and stores a copy if they have
+/// changed. Even an old copy is therefore normally out of date by at most this much.
 const REGISTER_LAG_US: u64 = 60_000_000;
 
 #[derive(Debug)]
@@ -29,8 +29,8 @@ pub struct ReplayedBackup {
 }
 
 impl Repository {
-    /// Replays the archive to `target` and writes an ordinary backup file. The whole state is held in memory. The registers are taken
-    /// from `last_backup` if its values are more recent than the archived copy.
+    /// Replays the archive to `target` and writes an ordinary backup file. The whole state is held in memory. The
+    /// registers are taken from `last_backup` if its values are more recent than the archived copy.
     pub async fn replay(
         &self,
         history: HistoryId,
@@ -84,8 +84,8 @@ impl Repository {
         Err(reason.unwrap_or(Corrupt).error(warnings.join("; ")))
     }
 
-    /// Verifies the archive by replaying it to its end. If the archive is damaged, this stores a failure record in the repository,
-    /// which makes the archiver begin a new restore window.
+    /// Verifies the archive by replaying it to its end. If the archive is damaged, this stores a failure record in the
+    /// repository, which makes the archiver begin a new restore window.
     pub(crate) async fn check_replay(&self, history: HistoryId, path: &Path) -> Result<()> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let listing = folder.list().await?;
@@ -116,8 +116,8 @@ impl Repository {
     }
 }
 
-/// Whether the backup has more recent register values than the archived `copy`. A backup with warnings is not used, because it may have
-/// read its registers without a quorum.
+/// Whether the backup has more recent register values than the archived `copy`. A backup with warnings is not used,
+/// because it may have read its registers without a quorum.
 fn has_later_registers(backup: &BackupManifest, copy: &ReadRegistersResponse, time_us: u64) -> bool {
     let copied_us = copy.time_us.max(time_us.saturating_sub(REGISTER_LAG_US));
     backup.registers + copy.registers.len() > 0
@@ -167,8 +167,8 @@ impl ArchiveFolder {
             async move { (name, task.await.unwrap_or_else(|error| Err(Failed.error(error.to_string())))) }
         };
         let mut segments = stream::iter(plan.segments).map(download).buffered(CONCURRENCY);
-        // Collect the unreadable segments instead of failing. Such a segment matters only if the target needs its entries and no other
-        // segment has them.
+        // Collect the unreadable segments instead of failing. Such a segment matters only if the target needs its
+        // entries and no other segment has them.
         let mut unreadable = Vec::new();
         while !replay.is_done()
             && let Some((name, segment)) = segments.next().await
@@ -199,8 +199,8 @@ impl ArchiveFolder {
         Ok(state)
     }
 
-    /// Returns the newest readable copy of the registers that was made at or before `time_us`. The oldest copy is accepted even if its
-    /// time is later, because the members' clocks can differ.
+    /// Returns the newest readable copy of the registers that was made at or before `time_us`. The oldest copy is
+    /// accepted even if its time is later, because the members' clocks can differ.
     async fn registers(
         &self,
         mut listing: ArchiveListing,

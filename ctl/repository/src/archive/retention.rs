@@ -7,12 +7,12 @@ use crate::error::{RepositoryError, Result};
 use crate::store::RefusedDeletions;
 
 impl ArchiveFolder {
-    /// Deletes the objects that `expired` represents, and returns the objects that could not be deleted because they are locked.
-    /// `expired` comes from a summarized listing, so one name can represent many objects.
+    /// Deletes the objects that `expired` represents, and returns the objects that could not be deleted because they
+    /// are locked. `expired` comes from a summarized listing, so one name can represent many objects.
     pub async fn delete_expired(&self, expired: &ArchiveListing) -> Result<Vec<(ArchiveName, RepositoryError)>> {
         let mut refused = RefusedDeletions::default();
-        // Delete the manifests of the base snapshots first, so that an interruption never leaves a base whose parts or segments are
-        // missing.
+        // Delete the manifests of the base snapshots first, so that an interruption never leaves a base whose parts or
+        // segments are missing.
         let bases = expired.bases().into_iter().map(|base| self.path(base)).collect();
         self.repository.delete_each(bases, &mut refused).await?;
         let locked_bases: Vec<_> = refused.0.iter().filter_map(|(path, _)| ArchiveName::parse(path)).collect();

@@ -1,10 +1,11 @@
 //! Finds damaged objects of the log archive from a listing.
 //!
-//! Object names reveal a missing segment or base snapshot. They do not reveal a missing part of a base, or an object that was truncated
-//! or overwritten. Objects are meant to be immutable, so the scanner reads only the objects whose size or modification time suggests a
-//! change.
+//! Object names reveal a missing segment or base snapshot. They do not reveal a missing part of a base, or an object
+//! that was truncated or overwritten. Objects are meant to be immutable, so the scanner reads only the objects whose
+//! size or modification time suggests a change.
 //!
-//! The listing is processed page by page and summarized, so the scanner's memory does not depend on the size of the archive.
+//! The listing is processed page by page and summarized, so the scanner's memory does not depend on the size of the
+//! archive.
 
 #[cfg(test)]
 mod tests;
@@ -21,9 +22,9 @@ use crate::error::Result;
 use crate::history::{HistoryId, HistoryWindow};
 use crate::store::{Repository, StoredObject};
 
-/// The maximum number of objects that one scan reads among those whose size was not recorded earlier. The scanner picks the objects
-/// whose modification time is furthest after their expected upload time. The limit matters in a copied repository, where every object
-/// has a late modification time.
+/// The maximum number of objects that one scan reads among those whose size was not recorded earlier. The scanner picks
+/// the objects whose modification time is furthest after their expected upload time. The limit matters in a copied
+/// repository, where every object has a late modification time.
 const UNKNOWN_OBJECTS_READ_MAX: usize = 16;
 
 /// Maps each object to its size and modification time. The objects are ordered by the time in their names.
@@ -44,8 +45,8 @@ pub struct LogScanner {
 
 #[derive(Debug, Default)]
 pub struct LogScan {
-    /// A summarized listing of the log archive. Each damaged base snapshot or segment is marked by a failure record, and damaged copies
-    /// of the registers are omitted.
+    /// A summarized listing of the log archive. Each damaged base snapshot or segment is marked by a failure record,
+    /// and damaged copies of the registers are omitted.
     pub listing: ArchiveListing,
     /// The listed objects that belong to backups rather than to the log archive.
     pub backups: Vec<StoredObject>,
@@ -66,13 +67,14 @@ struct ListingPass {
     still_damaged: BTreeSet<ArchiveName>,
     /// Objects whose size or modification time differs from the value that the scanner recorded earlier.
     changed: Vec<ArchiveName>,
-    /// Objects whose size was not recorded earlier, ordered by how long after their expected upload time they were modified.
+    /// Objects whose size was not recorded earlier, ordered by how long after their expected upload time they were
+    /// modified.
     late: BTreeSet<(SignedDuration, ArchiveName)>,
 }
 
 impl LogScanner {
-    /// Lists the whole backup history, or only the part of the log archive that starts at the base `from`. `uploads` contains the sizes
-    /// of the objects that this process has stored since the previous scan.
+    /// Lists the whole backup history, or only the part of the log archive that starts at the base `from`. `uploads`
+    /// contains the sizes of the objects that this process has stored since the previous scan.
     pub async fn scan(
         &mut self,
         folder: &ArchiveFolder,
@@ -89,19 +91,19 @@ impl LogScanner {
         self.recorded.append(&mut pass.recorded);
         let known_damage = self.damaged.len();
         self.find_damage(folder, &pass).await?;
-        // Advance `checked_until` only after a complete listing that found no new damage. After new damage, the next scan must read
-        // more of the objects that have a late modification time.
+        // Advance `checked_until` only after a complete listing that found no new damage. After new damage, the next
+        // scan must read more of the objects that have a late modification time.
         if from.is_none() && self.damaged.len() == known_damage {
-            // Subtract a margin, because an object can be modified after the listing has passed it, and because modification times are
-            // rounded to seconds.
+            // Subtract a margin, because an object can be modified after the listing has passed it, and because
+            // modification times are rounded to seconds.
             let margin = started.elapsed() + std::time::Duration::from_secs(1);
             self.checked_until = pass.newest.and_then(|newest| newest.checked_sub(margin).ok());
         }
         self.recent = pass.recent;
         let (mut scan, failures) = (pass.scan, self.failures());
         if scan.objects > DETAILED_NAMES && !failures.is_subset(&known_failures) {
-            // List the archive again. The first pass did not know about the new damage, so its summary may have merged damaged segments
-            // with intact segments.
+            // List the archive again. The first pass did not know about the new damage, so its summary may have merged
+            // damaged segments with intact segments.
             scan = self.list(folder, from, uploads).await?.scan;
         }
         scan.listing.names.retain(|name| match name.kind {
@@ -113,8 +115,8 @@ impl LogScanner {
         Ok(scan)
     }
 
-    /// Stores a failure record for each damaged object that has none yet, so that other commands and later archivers know about the
-    /// damage.
+    /// Stores a failure record for each damaged object that has none yet, so that other commands and later archivers
+    /// know about the damage.
     pub async fn record_failures(&self, folder: &ArchiveFolder) -> Result<()> {
         for name in &self.damaged {
             if let Some(failure) = failure_of(*name).filter(|failure| !self.recorded.contains(failure)) {
@@ -166,8 +168,8 @@ impl LogScanner {
             ArchiveObjectKind::Base => drop(pass.bases.insert(name, modified)),
             ArchiveObjectKind::Part(_) => {
                 *pass.listed_parts.entry(name.owner()).or_default() += 1;
-                // A part is expected to be no newer than the manifest of its base snapshot, which is written last. The manifest is
-                // listed before the parts, so its time is already known.
+                // A part is expected to be no newer than the manifest of its base snapshot, which is written last. The
+                // manifest is listed before the parts, so its time is already known.
                 due = pass.bases.get(&name.owner()).copied();
             }
             ArchiveObjectKind::Failure { .. } => {
@@ -180,8 +182,8 @@ impl LogScanner {
             pass.still_damaged.extend((name == name.owner()).then_some(name));
             return;
         }
-        // Skip the objects that a restore never reads: empty segments that only record idle time, failure records, and parts whose base
-        // snapshot has no manifest.
+        // Skip the objects that a restore never reads: empty segments that only record idle time, failure records, and
+        // parts whose base snapshot has no manifest.
         let Some(due) = due.filter(|_| !name.is_idle_stamp()) else { return };
         match (self.recent.get(&(name.time_us, name)), uploaded_size) {
             (Some(seen), _) => pass.changed.extend((*seen != (size, modified)).then_some(name)),
@@ -219,7 +221,8 @@ impl LogScanner {
             None => match folder.base(base).await {
                 Ok(manifest) => manifest.parts,
                 Err(error) if error.reason == Corrupt => return Ok(false),
-                // An unreadable base does not count as damaged. Recording zero parts avoids reading it again in every scan.
+                // An unreadable base does not count as damaged. Recording zero parts avoids reading it again in every
+                // scan.
                 Err(error) => folder.repository.isolate(error).await.map(|_| 0)?,
             },
         };
@@ -227,8 +230,8 @@ impl LogScanner {
         if listed >= count {
             return Ok(true);
         }
-        // Check each part directly before reporting the base snapshot as damaged. A listing is not atomic, so it can miss a part that
-        // was uploaded while the listing was in progress.
+        // Check each part directly before reporting the base snapshot as damaged. A listing is not atomic, so it can
+        // miss a part that was uploaded while the listing was in progress.
         for number in 0..count {
             if !folder.contains(base.part(number)).await? {
                 return Ok(false);
@@ -248,8 +251,8 @@ fn failure_of(name: ArchiveName) -> Option<ArchiveName> {
 }
 
 impl Repository {
-    /// Returns the newest range of the log archive that is readable and has no gap or damage. This function does not write to the
-    /// repository.
+    /// Returns the newest range of the log archive that is readable and has no gap or damage. This function does not
+    /// write to the repository.
     pub async fn scan_log(&self, history: HistoryId) -> Result<Option<HistoryWindow>> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let mut listing = LogScanner::default().scan(&folder, None, &BTreeMap::new()).await?.listing;

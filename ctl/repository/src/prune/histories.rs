@@ -13,14 +13,14 @@ use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::MANIFEST;
 use crate::store::{RefusedDeletions, Repository, StoredObject};
 
-/// The name of the empty object that marks a backup history as replaced by a restore. The retention period of that history starts at
-/// the object's modification time.
+/// The name of the empty object that marks a backup history as replaced by a restore. The retention period of that
+/// history starts at the object's modification time.
 const SUPERSEDED: &str = "superseded";
-/// The epoch of incarnation numbers, 2026-01-01, in Unix microseconds. The incarnation of a restored backup history is the time of the
-/// restore, in microseconds since this epoch.
+/// The epoch of incarnation numbers, 2026-01-01, in Unix microseconds. The incarnation of a restored backup history is
+/// the time of the restore, in microseconds since this epoch.
 const INCARNATION_EPOCH_US: u64 = 1_767_225_600_000_000;
-/// The last upload to a replaced backup history may occur up to this long after the restore that replaced it. The value allows for
-/// small clock errors.
+/// The last upload to a replaced backup history may occur up to this long after the restore that replaced it. The value
+/// allows for small clock errors.
 const LAST_UPLOAD_GRACE_US: u64 = 300_000_000;
 
 /// The modification times of the objects of a history.
@@ -32,9 +32,9 @@ struct HistoryTimes {
 }
 
 impl HistoryTimes {
-    /// Whether this backup history stopped changing before the history `later` began. If it did not, `later` may be a restored copy
-    /// that runs alongside the original cluster. The restore time of `later` is checked in addition to its oldest object, because
-    /// retention removes old objects.
+    /// Whether this backup history stopped changing before the history `later` began. If it did not, `later` may be a
+    /// restored copy that runs alongside the original cluster. The restore time of `later` is checked in addition to
+    /// its oldest object, because retention removes old objects.
     fn ended_before(&self, later: HistoryId, later_times: &HistoryTimes) -> bool {
         let restored = timestamp(later.incarnation.saturating_add(INCARNATION_EPOCH_US + LAST_UPLOAD_GRACE_US));
         self.newest <= later_times.oldest.min(Some(restored))
@@ -42,8 +42,8 @@ impl HistoryTimes {
     }
 }
 
-/// Whether the backup history `current` descends from `old` through restores of the same dataset, and has verified backups that can
-/// replace the backups of `old`.
+/// Whether the backup history `current` descends from `old` through restores of the same dataset, and has verified
+/// backups that can replace the backups of `old`.
 fn supersedes(inventory: &Inventory, current: HistoryId, old: HistoryId) -> bool {
     let is_usable = |backup: &&StoredBackup| backup.health.is_verified() && inventory.is_complete(backup);
     let verified: Vec<_> = inventory.of_history(current).filter(is_usable).map(|backup| &backup.manifest).collect();
@@ -62,8 +62,8 @@ fn unreadable_backup(inventory: &Inventory, history: HistoryId) -> Option<(&str,
     Some((&folder.name, error))
 }
 
-/// If `path` is the manifest of a backup or of an archived base snapshot, returns the path prefix that all objects of that backup or
-/// snapshot share.
+/// If `path` is the manifest of a backup or of an archived base snapshot, returns the path prefix that all objects of
+/// that backup or snapshot share.
 fn committed_prefix(path: &str) -> Option<&str> {
     let is_base = ArchiveName::parse(path).is_some_and(|name| name.kind == ArchiveObjectKind::Base);
     path.strip_suffix(if is_base { "base" } else { MANIFEST })
@@ -79,8 +79,8 @@ impl Repository {
         dry_run: bool,
         outcome: &mut PruneOutcome,
     ) -> Result<()> {
-        // Use the earlier of the local time and the storage service's time, so that a clock that runs ahead cannot expire a history
-        // early.
+        // Use the earlier of the local time and the storage service's time, so that a clock that runs ahead cannot
+        // expire a history early.
         let now = inventory.modified.min(Timestamp::now());
         let is_replaced =
             |old: &HistoryId| supersedes(inventory, current, *old) && unreadable_backup(inventory, *old).is_none();
@@ -109,8 +109,8 @@ impl Repository {
         Ok(())
     }
 
-    /// Deletes a backup history, and returns whether it existed. Unless `force` is set, the history must have been superseded by a
-    /// later history.
+    /// Deletes a backup history, and returns whether it existed. Unless `force` is set, the history must have been
+    /// superseded by a later history.
     pub async fn delete_history(&self, history: HistoryId, force: bool) -> Result<bool> {
         let histories = self.histories().await?;
         if !histories.contains(&history) {
@@ -151,8 +151,8 @@ impl Repository {
         Ok(times)
     }
 
-    /// Removes all objects of a backup history. The manifests of backups and base snapshots are deleted first, so that an interruption
-    /// leaves no manifest without its data.
+    /// Removes all objects of a backup history. The manifests of backups and base snapshots are deleted first, so that
+    /// an interruption leaves no manifest without its data.
     async fn remove_history(&self, history: HistoryId) -> Result<()> {
         let (folder, mut locked) = (history.to_string(), RefusedDeletions::default());
         self.delete_matching(&folder, None, |path| committed_prefix(path).is_some(), &mut locked).await?;

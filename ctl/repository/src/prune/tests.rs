@@ -18,8 +18,8 @@ pub(super) const KEEP_ONE: RetentionPolicy =
     RetentionPolicy { keep: NonZeroUsize::new(1), keep_for: None, keep_histories_for: None };
 const BACKUP_BYTES: u64 = 10_000;
 
-/// Builds a backup manifest. A digit names a consistent cut of the clusters `own` and `partner`, and a letter names an independent
-/// backup. Names that sort later are newer.
+/// Builds a backup manifest. A digit names a consistent cut of the clusters `own` and `partner`, and a letter names an
+/// independent backup. Names that sort later are newer.
 pub(super) fn manifest(name: char) -> BackupManifest {
     let order = i64::from(u32::from(name));
     BackupManifest {
@@ -40,8 +40,8 @@ fn file_of(bytes: u64) -> NamedTempFile {
     file
 }
 
-/// Uploads a backup and returns its folder. `health` is `v` for verified, `u` for unverified, `f` for failed, or `t` for verified and
-/// then truncated.
+/// Uploads a backup and returns its folder. `health` is `v` for verified, `u` for unverified, `f` for failed, or `t`
+/// for verified and then truncated.
 pub(super) async fn store(repository: &Repository, manifest: BackupManifest, health: char) -> String {
     let stored = repository.upload(file_of(BACKUP_BYTES).path(), manifest, |_, _| {}).await.unwrap();
     let (folder, now) = (stored.manifest.data.folder, Timestamp::now());
@@ -61,8 +61,8 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    /// Creates the repositories of two clusters. Each word in `own` and `partner` is a backup name followed by its `health` letter, as
-    /// in `store`.
+    /// Creates the repositories of two clusters. Each word in `own` and `partner` is a backup name followed by its
+    /// `health` letter, as in `store`.
     pub(super) async fn new(own: &str, partner: &str) -> Rig {
         let bucket = Arc::new(FaultyBucket::default());
         let root = Repository::new(bucket.clone(), None, String::new(), Keyring::default(), Duration::from_secs(600));

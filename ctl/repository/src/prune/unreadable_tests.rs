@@ -12,7 +12,8 @@ use crate::FailureReason::{AccessDenied, ColdStorage, WrongKey};
 use crate::envelope::Keyring;
 use crate::{BackupState, FailureReason, RestorePoint, RestoreSelector};
 
-/// A backup history whose incarnation encodes a restore time in the 23rd century, which is later than every object that a test stores.
+/// A backup history whose incarnation encodes a restore time in the 23rd century, which is later than every object that
+/// a test stores.
 const SUCCESSOR: HistoryId = HistoryId { incarnation: 200 * 365 * 86_400_000_000, ..HISTORY };
 const COLD: &str = "status code: 403 Forbidden: <Code>InvalidObjectState</Code>";
 
@@ -196,8 +197,9 @@ async fn a_locked_manifest_does_not_restart_the_retention_period_of_its_history(
 
 #[tokio::test]
 async fn a_restored_copy_does_not_supersede_a_backup_history_that_is_still_being_written() {
-    // The copy's only backup is `x`. The original writes `b` after it in the first case. In the second case `x` is the newest backup,
-    // but the incarnation of `OTHER_HISTORY` shows that the copy was restored long before the original's last backup.
+    // The copy's only backup is `x`. The original writes `b` after it in the first case. In the second case `x` is the
+    // newest backup, but the incarnation of `OTHER_HISTORY` shows that the copy was restored long before the original's
+    // last backup.
     for (copy, names) in [(SUCCESSOR, "axb"), (OTHER_HISTORY, "abx")] {
         let rig = Rig::new("", "").await;
         for name in names.chars() {

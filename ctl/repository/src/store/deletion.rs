@@ -11,7 +11,8 @@ use super::{CONCURRENCY, Repository, is_absent};
 use crate::error::FailureReason::StorageUnreachable;
 use crate::error::{RepositoryError, Result};
 
-/// Deletion stops after this many refusals, which indicate that the whole bucket is locked. Further requests would only add cost.
+/// Deletion stops after this many refusals, which indicate that the whole bucket is locked. Further requests would only
+/// add cost.
 const REFUSALS_MAX: usize = 100;
 
 /// The objects that the storage refused to delete, with the reasons.
@@ -38,7 +39,8 @@ impl Repository {
         self.request(delete).await
     }
 
-    /// Deletes the objects, and records each deletion that the storage refuses. Fails after an outage or too many refusals.
+    /// Deletes the objects, and records each deletion that the storage refuses. Fails after an outage or too many
+    /// refusals.
     pub async fn delete_each(&self, paths: Vec<String>, refused: &mut RefusedDeletions) -> Result<()> {
         let delete = |path: String| async move { self.delete(&path).await.map_err(|error| (path, error)) };
         let mut results = stream::iter(paths).map(delete).buffered(CONCURRENCY);

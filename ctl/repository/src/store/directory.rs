@@ -1,8 +1,8 @@
 //! Lists a repository in a directory.
 //!
-//! The listing of `object_store` is not used, for three reasons. It skips entries that it cannot read, so a failing volume could appear
-//! to have no backups. It hides the temporary files of killed writers. It also fails on the `lost+found` directory at the root of a
-//! volume.
+//! The listing of `object_store` is not used, for three reasons. It skips entries that it cannot read, so a failing
+//! volume could appear to have no backups. It hides the temporary files of killed writers. It also fails on the
+//! `lost+found` directory at the root of a volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -11,16 +11,16 @@ use std::path::Path;
 
 use super::StoredObject;
 
-/// The maximum number of passes over a directory. The limit is needed because a busy folder or a dangling link adds a name in every
-/// pass.
+/// The maximum number of passes over a directory. The limit is needed because a busy folder or a dangling link adds a
+/// name in every pass.
 const LISTINGS_MAX: usize = 3;
 
 /// The entries of `folder`, which is empty or ends with a slash. Paths are relative to `root`, which must exist.
 pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Metadata)>> {
     fs::metadata(root)?;
     let mut found = BTreeMap::new();
-    // A single pass can miss both an object that is deleted concurrently and the object that replaces it, so repeat until a pass finds
-    // no new name.
+    // A single pass can miss both an object that is deleted concurrently and the object that replaces it, so repeat
+    // until a pass finds no new name.
     for _ in 0..LISTINGS_MAX {
         let mut is_stable = true;
         for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
@@ -38,8 +38,9 @@ pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Met
     Ok(found.into_iter().collect())
 }
 
-/// Returns the first `limit` files below `folder` whose paths sort after `after`. If the page is full, also returns the value of
-/// `after` for the next page. Directory entries are read in no particular order, so each page requires a pass over all names.
+/// Returns the first `limit` files below `folder` whose paths sort after `after`. If the page is full, also returns the
+/// value of `after` for the next page. Directory entries are read in no particular order, so each page requires a pass
+/// over all names.
 pub(crate) fn page(
     root: &Path,
     folder: &str,
@@ -58,8 +59,8 @@ fn page_with(
 ) -> io::Result<(Vec<StoredObject>, Option<String>)> {
     fs::metadata(root)?;
     let (mut paths, mut found) = (BTreeSet::new(), BTreeMap::new());
-    // As in `children`, repeat until a pass adds nothing. A full page needs no further pass, because it holds the oldest objects, which
-    // are not being replaced.
+    // As in `children`, repeat until a pass adds nothing. A full page needs no further pass, because it holds the
+    // oldest objects, which are not being replaced.
     for _ in 0..LISTINGS_MAX {
         let known = paths.len();
         visit_files(root, folder, &mut |path| {

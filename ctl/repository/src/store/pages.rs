@@ -13,8 +13,8 @@ use crate::error::Result;
 
 /// The number of names that an object store returns for one listing request.
 pub const LISTING_PAGE: usize = 1_000;
-/// The page size for a repository in a directory. It is larger than for an object store, because each page requires a pass over all
-/// names.
+/// The page size for a repository in a directory. It is larger than for an object store, because each page requires a
+/// pass over all names.
 const DIRECTORY_PAGE: usize = 10_000;
 
 pub(crate) struct ObjectPages<'a> {

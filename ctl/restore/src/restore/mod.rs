@@ -37,12 +37,13 @@ use tonic::{Code, Response};
 use retry::{CONCURRENT_REQUESTS, with_retries};
 use review::{RestoreCase, RestoreReview};
 
-/// The size of one uploaded part, well below the default request limit. A larger key-value pair is sent in its own part.
+/// The size of one uploaded part, well below the default request limit. A larger key-value pair is sent in its own
+/// part.
 const PART_BYTES: usize = 256 << 10;
 const LEASES_PER_PART: usize = 10_000;
 const SETTINGS_PER_PART: usize = 32;
-/// The TTL of the upload's lease. Each uploaded part renews the lease, so the TTL only limits how long an abandoned upload occupies
-/// space.
+/// The TTL of the upload's lease. Each uploaded part renews the lease, so the TTL only limits how long an abandoned
+/// upload occupies space.
 const UPLOAD_TTL_SECONDS: i64 = 120;
 const REGISTERS_PER_RENEWAL: usize = 256;
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
@@ -74,31 +75,32 @@ impl fmt::Display for Restored {
 /// The flags of every command that restores.
 #[derive(clap::Args, Clone, Copy, Default, Debug)]
 pub struct RestoreOptions {
-    /// Start the restored cluster at least this many revisions above the backup's revision. By default the new revision is derived from
-    /// the time, which puts it above every revision that clients have seen. 0 disables the increase, and is required to restore into
-    /// etcd
+    /// Start the restored cluster at least this many revisions above the backup's revision. By default the new revision
+    /// is derived from the time, which puts it above every revision that clients have seen. 0 disables the increase,
+    /// and is required to restore into etcd
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(..=1 << 60))]
     pub bump_revision: Option<u64>,
-    /// Restore into a cluster that has data. Keys and registers that are in the backup are replaced, and others remain. All
-    /// leases, locks and watches end
+    /// Restore into a cluster that has data. Keys and registers that are in the backup are replaced, and others remain.
+    /// All leases, locks and watches end
     #[arg(long)]
     pub overwrite: bool,
     /// List what the restore would change or terminate, without installing the backup. Like a restore, this ends any
     /// other upload of a backup to the cluster
     #[arg(long)]
     pub dry_run: bool,
-    /// The hexadecimal ID of the cluster that the backup is from. Required to restore another cluster's data into a cluster that
-    /// is in use
+    /// The hexadecimal ID of the cluster that the backup is from. Required to restore another cluster's data into a
+    /// cluster that is in use
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     pub from_cluster: Option<u64>,
-    /// When restoring into a cluster that is in use, add the backup's users and roles, including those deleted after the backup
+    /// When restoring into a cluster that is in use, add the backup's users and roles, including those deleted after
+    /// the backup
     #[arg(long)]
     pub add_users: bool,
     /// Add the backup's settings to a cluster that is in use, unless the cluster has its own value
     #[arg(long)]
     pub add_settings: bool,
-    /// Confirm that the restored cluster replaces the cluster that the backup is from, and may therefore write to the same transaction
-    /// participants. Do not use this flag when restoring a copy
+    /// Confirm that the restored cluster replaces the cluster that the backup is from, and may therefore write to the
+    /// same transaction participants. Do not use this flag when restoring a copy
     #[arg(long)]
     pub confirm_participants: bool,
 }
@@ -107,12 +109,12 @@ fn parse_cluster_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| "use at most 16 hexadecimal digits".to_owned())
 }
 
-/// Restores a backup into a running cluster. The cluster's status shows `label` as the source of the restore. `progress` periodically
-/// receives the number of keys sent and the total.
+/// Restores a backup into a running cluster. The cluster's status shows `label` as the source of the restore.
+/// `progress` periodically receives the number of keys sent and the total.
 ///
 /// # Errors
-/// Fails if `options` do not permit the restore into this cluster, if the file is damaged, or if the cluster refuses the restore or is
-/// unavailable for a minute.
+/// Fails if `options` do not permit the restore into this cluster, if the file is damaged, or if the cluster refuses
+/// the restore or is unavailable for a minute.
 pub async fn restore(
     channel: impl Into<Connection>,
     file: &BackupFile,
@@ -169,8 +171,8 @@ async fn grant_upload(channel: &Connection) -> Result<i64> {
     if let Some(id) = granted.await? {
         return Ok(id);
     }
-    // The CORRUPT alarm blocks ordinary lease grants, so request the lease through `Stage`. Members of release 0.3 ignore `grant_ttl`,
-    // and then fail because the lease does not exist.
+    // The CORRUPT alarm blocks ordinary lease grants, so request the lease through `Stage`. Members of release 0.3
+    // ignore `grant_ttl`, and then fail because the lease does not exist.
     let upload = (RandomState::new().hash_one(0) >> 1).cast_signed().max(1);
     let request = StageRequest { upload, grant_ttl: UPLOAD_TTL_SECONDS, ..StageRequest::default() };
     with_retries(async || RestoreClient::new(channel.clone()).stage(request.clone()).await).await.context(
@@ -218,8 +220,8 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Uploads and installs the backup. Returns the new revision and the effects of the restore, or `None` if the cluster does not
-    /// support installing a backup.
+    /// Uploads and installs the backup. Returns the new revision and the effects of the restore, or `None` if the
+    /// cluster does not support installing a backup.
     async fn run(&self, living: &Living<'_>, sent: &mut impl FnMut(usize)) -> Result<Option<(i64, RestoreReview)>> {
         let Some(opened) = self.open().await? else { return Ok(None) };
         let is_older_target = opened.target.is_none();
@@ -254,8 +256,8 @@ impl Upload<'_> {
         };
         let client = RestoreClient::new(self.channel.clone());
         if !extension.registers.is_empty() {
-            // Registers are not stored in the Raft log, so they are restored separately. Check with a dry run that the backup can be
-            // installed, and then write the registers, so that they exist by the time the keys appear.
+            // Registers are not stored in the Raft log, so they are restored separately. Check with a dry run that the
+            // backup can be installed, and then write the registers, so that they exist by the time the keys appear.
             with_retries(async || client.clone().install(InstallRequest { dry_run: true, ..request }).await).await?;
             self.restore_registers(&extension.registers, &target).await?;
         }
@@ -263,7 +265,8 @@ impl Upload<'_> {
         Ok(Some((installed.revision, review)))
     }
 
-    /// Uploads the empty part 0, which also renews the upload's lease. Returns `None` if the cluster does not support uploads.
+    /// Uploads the empty part 0, which also renews the upload's lease. Returns `None` if the cluster does not support
+    /// uploads.
     async fn open(&self) -> Result<Option<StageResponse>> {
         let request = StageRequest { upload: self.lease, ..StageRequest::default() };
         with_retries(async || match RestoreClient::new(self.channel.clone()).stage(request.clone()).await {
@@ -273,8 +276,8 @@ impl Upload<'_> {
         .await
     }
 
-    /// Uploads the parts and returns how many there are, including part 0. Also returns how the backup's keys differ from the cluster's
-    /// keys, if every member reported the differences.
+    /// Uploads the parts and returns how many there are, including part 0. Also returns how the backup's keys differ
+    /// from the cluster's keys, if every member reported the differences.
     async fn stage_parts(
         &self,
         living: &Living<'_>,
@@ -369,7 +372,8 @@ fn key_parts(living: &Living<'_>) -> impl Iterator<Item = Result<StageRequest, B
     batches.map(|keys| Ok(StageRequest { keys: keys?, ..StageRequest::default() }))
 }
 
-/// Groups items into requests of at most `count` items and at most [`PART_BYTES`] bytes. A larger item is sent in its own request.
+/// Groups items into requests of at most `count` items and at most [`PART_BYTES`] bytes. A larger item is sent in its
+/// own request.
 fn batches<T, E>(
     items: impl Iterator<Item = Result<T, E>>,
     count: usize,

@@ -29,8 +29,8 @@ const OPERATIONS_MAX: usize = 128;
 const BUMP_REVISION: u64 = 1_000_000_000;
 /// etcd's error for a lease that already exists, which means that an earlier attempt granted it.
 const LEASE_EXISTS: &str = "lease already exists";
-/// etcd's error for an expired lease. This command does not renew the leases that it restores, so a lease with a short TTL can expire
-/// during the restore.
+/// etcd's error for an expired lease. This command does not renew the leases that it restores, so a lease with a short
+/// TTL can expire during the restore.
 const LEASE_ENDED: &str = "requested lease not found";
 
 /// Writes the backup's keys to the cluster with ordinary requests, and returns the revision after the last write.
@@ -63,7 +63,8 @@ pub async fn replay(
         sent(keys);
     }
     drop(writes);
-    // Locks and elections order contenders by create revision, so write each leased key separately, in its original order.
+    // Locks and elections order contenders by create revision, so write each leased key separately, in its original
+    // order.
     leased.sort_by_key(KeyValue::create_revision);
     for kv in leased {
         revision = write(channel, leases, options.overwrite, vec![put(kv)]).await?;
@@ -99,13 +100,14 @@ async fn grant(channel: Connection, id: i64, ttl: i64) -> Result<()> {
     .with_context(|| format!("lease {id:x}"))
 }
 
-/// Estimates the bytes that one put adds to a request. The key is counted three times, because it appears in the compare, in the put,
-/// and in the read of the failure branch.
+/// Estimates the bytes that one put adds to a request. The key is counted three times, because it appears in the
+/// compare, in the put, and in the read of the failure branch.
 fn size_of_put(put: &pb::PutRequest) -> usize {
     3 * put.key.len() + put.value.len()
 }
 
-/// Writes a batch of keys in one transaction and returns the new revision. Without `overwrite`, none of the keys may exist.
+/// Writes a batch of keys in one transaction and returns the new revision. Without `overwrite`, none of the keys may
+/// exist.
 async fn write(
     channel: &Connection,
     leases: &BTreeMap<i64, i64>,
@@ -152,8 +154,8 @@ fn is_missing(key: Bytes) -> pb::Compare {
     }
 }
 
-/// Accepts a failed compare if every key already has the expected value, which means that an earlier attempt succeeded but its response was
-/// lost.
+/// Accepts a failed compare if every key already has the expected value, which means that an earlier attempt succeeded
+/// but its response was lost.
 fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result<()> {
     let mut others = Vec::new();
     for (put, found) in batch.iter().zip(&response.responses) {
@@ -162,7 +164,8 @@ fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result
             others.extend((is_written != Some(true)).then_some((is_written.is_none(), &put.key)));
         }
     }
-    // Prefer to report a key that has a different value. A missing key may be missing only because the whole batch failed.
+    // Prefer to report a key that has a different value. A missing key may be missing only because the whole batch
+    // failed.
     let Some((_, key)) = others.iter().min() else { return Ok(()) };
     bail!(
         "{:?} or another key in its batch was written during the restore: stop all clients until the restore completes, or replace \

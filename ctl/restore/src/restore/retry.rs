@@ -31,7 +31,8 @@ pub async fn with_retries<T>(mut call: impl AsyncFnMut() -> Result<tonic::Respon
     }
 }
 
-/// Whether an error is transient. Errors from a learner, and from a cluster that has not yet agreed on its version, count as transient.
+/// Whether an error is transient. Errors from a learner, and from a cluster that has not yet agreed on its version,
+/// count as transient.
 fn is_transient(refused: &Status) -> bool {
     let codes = [Code::Unavailable, Code::DeadlineExceeded, Code::Unknown, Code::Cancelled, Code::Aborted];
     codes.contains(&refused.code())

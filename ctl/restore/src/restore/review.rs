@@ -1,4 +1,5 @@
-//! Decides which users, roles and settings of a backup are restored into a running cluster, and describes the effects. It does no I/O.
+//! Decides which users, roles and settings of a backup are restored into a running cluster, and describes the effects.
+//! It does no I/O.
 //!
 //! The restoring program makes this decision, so that it also holds for members of release 0.3 and
 //! needs no cluster version.
@@ -23,7 +24,8 @@ pub struct RestoreCase<'a> {
     pub extension: &'a BackupExtension,
     pub auth: &'a AuthImage,
     pub target: &'a RestoreTarget,
-    /// Whether the target runs release 0.3, whose members reject the setting that marks a transaction participant as unconfirmed.
+    /// Whether the target runs release 0.3, whose members reject the setting that marks a transaction participant as
+    /// unconfirmed.
     pub is_older_target: bool,
     pub options: RestoreOptions,
 }
@@ -45,8 +47,8 @@ fn listing(label: &str, names: impl Iterator<Item = impl ToString>) -> Option<St
 
 impl RestoreCase<'_> {
     /// # Errors
-    /// Computes the effects of the restore. Fails if the backup is from a cluster that is neither the target nor the cluster that
-    /// `--from-cluster` names.
+    /// Computes the effects of the restore. Fails if the backup is from a cluster that is neither the target nor the
+    /// cluster that `--from-cluster` names.
     pub fn review(&self) -> Result<RestoreReview> {
         let mut review = RestoreReview::default();
         self.review_origin(&mut review)?;
@@ -66,8 +68,8 @@ impl RestoreCase<'_> {
         keys == 0 && !self.has_same_dataset() && (revision == FIRST_REVISION || dataset_id == 0)
     }
 
-    /// Whether the backup was taken from the target, or from a cluster that the target was restored from. A copy of the target does not
-    /// count: it has the same dataset ID, but another cluster ID and a later incarnation.
+    /// Whether the backup was taken from the target, or from a cluster that the target was restored from. A copy of the
+    /// target does not count: it has the same dataset ID, but another cluster ID and a later incarnation.
     fn is_own(&self, origin: &BackupOrigin) -> bool {
         let has_same_id = origin.cluster_id == self.target.cluster_id;
         match origin.dataset_id {
@@ -92,8 +94,8 @@ impl RestoreCase<'_> {
             return Ok(());
         }
         if self.is_own(origin) {
-            // The target was restored from a predecessor cluster. The backup does not show whether it is from that predecessor or from
-            // an earlier copy of it, so warn the user.
+            // The target was restored from a predecessor cluster. The backup does not show whether it is from that
+            // predecessor or from an earlier copy of it, so warn the user.
             let relative = format!(
                 "the backup is of cluster {id:x}, which is a predecessor of the target or a copy of a predecessor"
             );
@@ -169,7 +171,8 @@ impl RestoreCase<'_> {
 }
 
 impl RestoreReview {
-    /// Adds the effects on keys and registers. `compared` is `None` if a member did not compare the backup's keys with its own keys.
+    /// Adds the effects on keys and registers. `compared` is `None` if a member did not compare the backup's keys with
+    /// its own keys.
     pub fn add_data(&mut self, target: &RestoreTarget, keys: u64, compared: Option<KeyChanges>, registers: usize) {
         let line = match compared {
             Some(KeyChanges { created, replaced }) => {

@@ -1,5 +1,5 @@
-//! Collects information about a restore target through older RPCs. This is needed for members of release 0.3, whose `Stage` RPC does
-//! not return that information.
+//! Collects information about a restore target through older RPCs. This is needed for members of release 0.3, whose
+//! `Stage` RPC does not return that information.
 
 use anyhow::{Context, Result};
 use quorate_client::Connection;
@@ -13,17 +13,17 @@ use tonic::Response;
 use super::count_keys;
 use super::retry::with_retries;
 
-/// The revision of a store that has never been written to. It is also the auth revision of a cluster that has never had a user or a
-/// role.
+/// The revision of a store that has never been written to. It is also the auth revision of a cluster that has never had
+/// a user or a role.
 pub const FIRST_REVISION: i64 = 1;
 
-/// Describes a target whose members run release 0.3. The result has no settings and no count of leased keys, because such members do
-/// not report them to clients.
+/// Describes a target whose members run release 0.3. The result has no settings and no count of leased keys, because
+/// such members do not report them to clients.
 pub async fn describe_older_target(channel: &Connection) -> Result<RestoreTarget> {
     let counted = count_keys(channel).await?;
     let header = counted.header.unwrap_or_default();
-    // Do not request the history ID of an empty cluster. The request assigns a dataset ID, and an empty cluster should adopt the
-    // backup's dataset ID instead.
+    // Do not request the history ID of an empty cluster. The request assigns a dataset ID, and an empty cluster should
+    // adopt the backup's dataset ID instead.
     let history = if header.revision > FIRST_REVISION { history(channel).await? } else { LogHistory::default() };
     let lease = LeaseClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let leases = with_retries(async || lease.clone().lease_leases(pb::LeaseLeasesRequest {}).await).await?.leases;

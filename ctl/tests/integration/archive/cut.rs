@@ -31,8 +31,8 @@ fn balance(kv: &KeyValue) -> i64 {
     std::str::from_utf8(&kv.value).unwrap().parse().unwrap()
 }
 
-/// Moves one unit from an account in the first cluster to the same account in the second. Money moves in one direction only, so that
-/// errors cannot cancel out.
+/// Moves one unit from an account in the first cluster to the same account in the second. Money moves in one direction
+/// only, so that errors cannot cancel out.
 async fn transfer(clients: &[Client; 2], account: usize) -> quorate_client::Result<()> {
     let mut transaction = Transaction::new();
     for (at, change) in [(0, -1), (1, 1)] {

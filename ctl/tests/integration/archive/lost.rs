@@ -1,5 +1,5 @@
-//! Tests with objects that are deleted or damaged in the repository. Every restore window that is reported afterwards must be
-//! restorable.
+//! Tests with objects that are deleted or damaged in the repository. Every restore window that is reported afterwards
+//! must be restorable.
 
 use std::fs;
 use std::path::Path;
@@ -40,8 +40,8 @@ impl ArchiverProcess {
     }
 }
 
-/// Damages the objects whose path contains `pattern`, either while the archiver runs or during an archiver restart, and then checks the
-/// restore window.
+/// Damages the objects whose path contains `pattern`, either while the archiver runs or during an archiver restart, and
+/// then checks the restore window.
 async fn check_window_after(pattern: &str, damage: Damage, restarts: bool) {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let (client, mut archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), FREQUENT));
@@ -50,8 +50,8 @@ async fn check_window_after(pattern: &str, damage: Damage, restarts: bool) {
         put(&client, key).await;
     }
     assert_eq!(archiver.catch_up()["gaps"], 0);
-    // If the pattern selects log segments, damage only the first match. That segment contains the revision's log entry, and later
-    // segments that end at the same revision only record idle time.
+    // If the pattern selects log segments, damage only the first match. That segment contains the revision's log entry,
+    // and later segments that end at the same revision only record idle time.
     let count = if pattern.contains("after") { 1 } else { usize::MAX };
     let apply = || rig.objects(pattern).iter().take(count).for_each(|path| damage(path));
     if restarts {

@@ -1,4 +1,5 @@
-//! Tests point-in-time restore and consistent multi-cluster backups (cuts), with real members and the built `quoratectl`.
+//! Tests point-in-time restore and consistent multi-cluster backups (cuts), with real members and the built
+//! `quoratectl`.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
@@ -93,8 +94,8 @@ impl ArchiveRig {
         let log = self.dir.path().join(format!("{port}.log"));
         let mut command = self
             .command(&format!("archive --endpoints {} --listen-status 127.0.0.1:{port} {flags}", endpoints.join(",")));
-        // Set `--idle-every` to 0 unless the test sets it. By default an idle archiver rarely extends its recovery window, which would
-        // delay `catch_up`.
+        // Set `--idle-every` to 0 unless the test sets it. By default an idle archiver rarely extends its recovery
+        // window, which would delay `catch_up`.
         command.args((!flags.contains("--idle-every")).then_some("--idle-every=0s"));
         let child = command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
         ArchiverProcess { child, port, log }

@@ -17,8 +17,8 @@ async fn grant(client: &Client, ttl: i64) -> i64 {
     LeaseClient::new(client.connection()).lease_grant(pb::LeaseGrantRequest { id: 0, ttl }).await.unwrap().get_ref().id
 }
 
-/// Puts `key` with a short lease, and returns the lease ID and the revision. The put is retried with a new lease if the lease expires
-/// first, which can happen on a busy machine.
+/// Puts `key` with a short lease, and returns the lease ID and the revision. The put is retried with a new lease if the
+/// lease expires first, which can happen on a busy machine.
 async fn put_expiring(client: &Client, key: &'static str) -> (i64, i64) {
     for _ in 0..10 {
         let lease = grant(client, 3).await;
@@ -34,8 +34,8 @@ async fn put_expiring(client: &Client, key: &'static str) -> (i64, i64) {
 async fn a_deleted_prefix_is_restored_from_a_log_with_leases_retries_policies_and_compaction() {
     let (mut cluster, rig) = (Testbed::start(3, &[]), ArchiveRig::new());
     let client = connect(&cluster).await;
-    // This request ID is stored in the archive's base snapshot but not in a backup file. Replaying the log on top of a backup file
-    // would therefore execute the later retry a second time.
+    // This request ID is stored in the archive's base snapshot but not in a backup file. Replaying the log on top of a
+    // backup file would therefore execute the later retry a second time.
     let once = client.with_request_id(format!("{:x}.1", grant(&client, 600).await));
     put(&once, "orders/once").await;
     client.write_register("register", "old").await.unwrap();

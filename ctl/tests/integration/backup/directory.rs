@@ -1,4 +1,5 @@
-//! Tests backup verification, selection and retention. The repository is a local directory, so that tests can modify its objects.
+//! Tests backup verification, selection and retention. The repository is a local directory, so that tests can modify
+//! its objects.
 
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
@@ -31,8 +32,8 @@ async fn an_incomplete_backup_does_not_cause_a_complete_backup_to_expire() {
     fs::remove_file(objects.iter().find(|path| path.ends_with("part-000000")).unwrap()).unwrap();
     assert_eq!(shell.ok("prune --keep 1")["lastVerified"]["name"], "good");
     shell.fails("delete --backup good", "LastVerifiedBackup");
-    // An unattended restore must not fall back to older data, because the missing part may still arrive if the repository is being
-    // copied.
+    // An unattended restore must not fall back to older data, because the missing part may still arrive if the
+    // repository is being copied.
     shell.fails("fetch out.db --if-exists", "Corrupt");
     shell.ok("fetch out.db --backup good");
 }
@@ -76,8 +77,8 @@ async fn verification_compares_the_backup_with_the_data_that_the_scratch_member_
     put(&cluster, "k", "new").await;
     shell.ok("create --no-verify");
 
-    // Runs the verification with `script` in place of `quorate-node`. The backup program is copied next to the script, so that it finds
-    // the script first.
+    // Runs the verification with `script` in place of `quorate-node`. The backup program is copied next to the script,
+    // so that it finds the script first.
     let verify_with = |script: &str| {
         fs::write(shell.path("script"), format!("#!/bin/sh\n{script}\n")).unwrap();
         let run = "install script quorate-node && cp \"$0\" . && ./quorate-backup verify --result-file result";

@@ -45,8 +45,8 @@ async fn a_cluster_with_users_registers_and_a_prepared_transaction_is_verified_a
     assert_eq!(created["backup"]["status"], "verified");
     assert!(created["warnings"].to_string().contains("1.1.1"), "{created}");
 
-    // The source cluster never had a key, but its backup contains a register and so does not count as empty. The restore therefore
-    // prefers that backup to the newer, empty backup created here.
+    // The source cluster never had a key, but its backup contains a register and so does not count as empty. The
+    // restore therefore prefers that backup to the newer, empty backup created here.
     shell.cluster(&target).ok("create");
     shell.cluster(&target).ok("restore");
     shell.cluster(&target).fails("create", "AccessDenied");

@@ -1,4 +1,5 @@
-//! Tests the requests that each object storage client sends. A mock server records the requests and returns fixed responses.
+//! Tests the requests that each object storage client sends. A mock server records the requests and returns fixed
+//! responses.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -11,7 +12,8 @@ use super::BackupShell;
 const S3: [(&str, &str); 3] =
     [("QUORATE_REPOSITORY", "s3://bucket"), ("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 
-/// Starts a server with a fixed response. Returns its URL, and a channel that receives the request line and headers of each request.
+/// Starts a server with a fixed response. Returns its URL, and a channel that receives the request line and headers of
+/// each request.
 fn serve(status: &'static str, body: &'static str) -> (String, Receiver<String>) {
     serve_with(move |_| (status, body))
 }

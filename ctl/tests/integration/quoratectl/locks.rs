@@ -37,7 +37,8 @@ fn a_lock_is_released_regardless_of_how_its_command_exits() {
 
 #[test]
 fn a_command_and_its_children_stop_when_the_lock_is_lost() {
-    // `cat` exits only after every process that writes to the pipe has exited, so a surviving child process would block the script.
+    // `cat` exits only after every process that writes to the pipe has exited, so a surviving child process would block
+    // the script.
     let script = "quoratectl lock l -- sh -c 'trap \"\" TERM; quoratectl del $ETCD_LOCK_KEY; sleep 150; true' | cat";
     check(&Testbed::start(1, &[]), &[(script, 3, "the lock was lost")]);
 }

@@ -1,4 +1,5 @@
-//! Checks the manual's `quoratectl` commands: all of them are parsed, and those of the main procedures run on real members.
+//! Checks the manual's `quoratectl` commands: all of them are parsed, and those of the main procedures run on real
+//! members.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -36,8 +36,8 @@ fn shell(cluster: &Testbed, script: &str) -> (i32, String) {
     (output.status.code().expect("an exit status"), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Runs each step, which consists of a script, its expected exit status and its expected output. If the expected output is empty or
-/// ends in a newline, it must match exactly. Otherwise it must be a substring of the actual output.
+/// Runs each step, which consists of a script, its expected exit status and its expected output. If the expected output
+/// is empty or ends in a newline, it must match exactly. Otherwise it must be a substring of the actual output.
 #[track_caller]
 fn check(cluster: &Testbed, steps: &[(&str, i32, &str)]) {
     for (script, expected_status, expected) in steps {

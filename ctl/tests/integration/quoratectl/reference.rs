@@ -6,8 +6,8 @@ use quorate_ctl::Quoratectl;
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/quoratectl.md");
 const REGENERATE: &str = "UPDATE=1 cargo test -p quorate-ctl reference";
 
-/// Renders the help of `command` and its subcommands as Markdown sections. Each subcommand is rendered separately from its parent, so
-/// that global options appear only once.
+/// Renders the help of `command` and its subcommands as Markdown sections. Each subcommand is rendered separately from
+/// its parent, so that global options appear only once.
 fn sections(command: &Command, name: &str) -> String {
     let own = command.clone().bin_name(name).disable_help_subcommand(true).disable_help_flag(true);
     let mut own = own.mut_args(|arg| if arg.get_action().takes_values() { arg.hide_env_values(true) } else { arg });

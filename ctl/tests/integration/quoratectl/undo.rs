@@ -62,7 +62,8 @@ fn a_mistaken_write_is_found_previewed_and_undone() {
         ),
         ("quoratectl put a/1 later && quoratectl undo a/ --prefix --revision 3 --overwrite --yes", 0, "Wrote 2 keys"),
         ("quoratectl get a/ --prefix --print-value-only", 0, "later\n2\n3\n4\nnew\n"),
-        // The following steps write revisions 11 to 14. The lease still exists during the first undo, and is revoked before the second.
+        // The following steps write revisions 11 to 14. The lease still exists during the first undo, and is revoked
+        // before the second.
         ("quoratectl lease grant 10m > id && quoratectl put l/a v --lease $(<id)", 0, "OK\n"),
         ("quoratectl put l/$(<id) '' --lease $(<id) && quoratectl del l/ --prefix", 0, "OK\n2\n"),
         ("quoratectl undo l/ --prefix --revision 13 --yes", 0, "belong to a lock or an election: 1 key"),
@@ -345,7 +346,8 @@ fn an_undo_in_several_transactions_frees_space_under_a_quota_before_it_needs_it(
     check(&Testbed::start(1, &[]), &steps);
 }
 
-/// Restarts a member from a checkpoint that contains all earlier writes, so that it knows neither their times nor their users.
+/// Restarts a member from a checkpoint that contains all earlier writes, so that it knows neither their times nor their
+/// users.
 pub(crate) fn forget_writes(cluster: &mut Testbed, index: usize) {
     let history = format!("quoratectl --user root:p --endpoints {} get a/1", cluster.members[index].client_url);
     check(cluster, &[("for n in $(seq 12); do quoratectl --user root:p put filler v; done | uniq", 0, "OK\n")]);

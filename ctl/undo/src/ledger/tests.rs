@@ -1,5 +1,6 @@
-//! Each script is a sequence of revisions from 2 on, separated by `;`. In a revision, `k=v` puts a key, `k=v@7` puts it with
-//! lease 7, and `-k` deletes it. A revision that begins with `NAME:` is written by that user, and `expiry:` is a lease expiry.
+//! Each script is a sequence of revisions from 2 on, separated by `;`. In a revision, `k=v` puts a key, `k=v@7` puts it
+//! with lease 7, and `-k` deletes it. A revision that begins with `NAME:` is written by that user, and `expiry:` is a
+//! lease expiry.
 
 use quorate_proto::quorate::v1::revision_changes::Cause;
 
@@ -202,7 +203,8 @@ fn a_resumed_undo_keeps_every_write_that_followed_its_first_attempt() {
     }
 }
 
-/// Returns every combination of a mistake to undo, `--overwrite` on or off, and the number of writes completed before an interruption.
+/// Returns every combination of a mistake to undo, `--overwrite` on or off, and the number of writes completed before
+/// an interruption.
 fn interruptions(mistakes: &[Mistake]) -> impl Iterator<Item = (&Mistake, bool, usize)> {
     mistakes.iter().flat_map(|mistake| (1..=6).flat_map(move |done| [(mistake, false, done), (mistake, true, done)]))
 }

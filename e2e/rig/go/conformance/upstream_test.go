@@ -22,7 +22,8 @@ import (
 // The time between a kill and the restart of a member, and between that restart and the next kill.
 const killPause = 8 * time.Second
 
-// Some cases need a ready node, although they run nothing on it. It has no kubelet, so no controller may watch its health.
+// Some cases need a ready node, although they run nothing on it. It has no kubelet, so no controller may watch its
+// health.
 const readyNode = `{
 	"metadata": {"name": "idle"},
 	"status": {"allocatable": {"pods": "110"}, "conditions": [{"type": "Ready", "status": "True"}]}

@@ -1,5 +1,5 @@
-//! The clients, followers, administrators and faults of the switchover scenario. Each actor reads the current state and sends
-//! proposals.
+//! The clients, followers, administrators and faults of the switchover scenario. Each actor reads the current state and
+//! sends proposals.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +62,8 @@ impl Sites {
         self.send(target, vec![Command::Guarded { guard, write }], &Reaction::Acknowledge(number));
     }
 
-    /// Sends a command whose result could differ between clusters, because it depends on the log index, on the cluster's local state,
-    /// or on the progress of compaction.
+    /// Sends a command whose result could differ between clusters, because it depends on the log index, on the
+    /// cluster's local state, or on the progress of compaction.
     fn disturb(&mut self) {
         let target = self.client_target();
         let (machine, rng) = (&self.clusters[target].machine, &mut self.rng);
@@ -99,7 +99,8 @@ impl Sites {
         self.send(target, vec![command], &Reaction::Ignore);
     }
 
-    /// Lets a cluster expire leases and record the remaining TTLs of its leases. Occasionally also renews a lease in that cluster.
+    /// Lets a cluster expire leases and record the remaining TTLs of its leases. Occasionally also renews a lease in
+    /// that cluster.
     fn keep_leases(&mut self, site: usize) {
         let (now_us, id, renews) = (self.now_us(), self.rng.between(2, 9).cast_signed(), self.rng.chance(150));
         let Some(lessor) = self.clusters[site].lessor(now_us) else { return };
@@ -133,7 +134,8 @@ impl Sites {
                 self.send(site, vec![demote.into()], &Reaction::Ignore);
             }
             ClusterRole::Fenced { token } => {
-                // Offer the handover token to every cluster. Another administrator may cancel the switchover at the same time.
+                // Offer the handover token to every cluster. Another administrator may cancel the switchover at the
+                // same time.
                 for target in 0..SITES {
                     self.send(target, vec![ReplicaCommand::Promote { token }.into()], &Reaction::Ignore);
                     if self.rng.chance(200) {
@@ -147,7 +149,8 @@ impl Sites {
             }
             _ => {}
         }
-        // A cluster that has missed a whole switchover cannot catch up from the log, so it needs a new copy of the data.
+        // A cluster that has missed a whole switchover cannot catch up from the log, so it needs a new copy of the
+        // data.
         if let Some(primary) = self.primary().filter(|primary| *primary != site && self.rng.chance(100)) {
             let discard_revision = Some(self.clusters[site].machine.revision());
             let request = FollowRequest { discard_revision, ..self.follow_request(site, primary) };
@@ -174,8 +177,8 @@ impl Sites {
         let identity = self.clusters[source].identity();
         let followed = self.clusters[site].site().followed().filter(|followed| followed.source == Some(identity));
         let is_replica = self.clusters[source].site().followed().is_some();
-        // A replica stays halted if its source became a replica and then the primary again. Once the faults have ended, the
-        // administrator applies the documented remedy, which is to run the follower with `--discard-revision`.
+        // A replica stays halted if its source became a replica and then the primary again. Once the faults have ended,
+        // the administrator applies the documented remedy, which is to run the follower with `--discard-revision`.
         let may_discard = !self.has_faults && self.clusters[source].site().is_primary();
         let needs_copy = |halt| halt == ReplicaHalt::Gap || (halt == ReplicaHalt::SourceChanged && may_discard);
         let commands = match followed.map(|followed| (followed.position, followed.halt)) {

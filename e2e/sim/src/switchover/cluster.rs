@@ -72,7 +72,8 @@ impl SiteCluster {
         self.checkpoint = self.machine.view().snapshot_chunks(b"").collect();
     }
 
-    /// Simulates a crash. The cluster loses its in-memory state, recovers from the checkpoint and the log, and elects a new leader.
+    /// Simulates a crash. The cluster loses its in-memory state, recovers from the checkpoint and the log, and elects a
+    /// new leader.
     pub fn crash(&mut self) -> Result<(), SimViolation> {
         let restored = Machine::restore(self.checkpoint.clone());
         let mut machine = restored.map_err(|why| SimViolation(format!("I3 cannot load a checkpoint: {why}")))?.machine;

@@ -1,8 +1,8 @@
-//! Runs a client's call through a member. The call first passes the admission check, which authenticates the caller. A read is then
-//! executed and validated, and a write is proposed together with its caller's identity.
+//! Runs a client's call through a member. The call first passes the admission check, which authenticates the caller. A
+//! read is then executed and validated, and a write is proposed together with its caller's identity.
 //!
-//! This is the simulator's counterpart of `node/src/api`. [`quorate_state::request`] and [`ReadLevel::start`] make every decision. This
-//! module only fetches the state that they request and carries out their decisions.
+//! This is the simulator's counterpart of `node/src/api`. [`quorate_state::request`] and [`ReadLevel::start`] make
+//! every decision. This module only fetches the state that they request and carries out their decisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -150,8 +150,8 @@ impl Federation {
             (CallStage::Outcome(proposed), FederationAnswer::Applied(outcome)) => {
                 let state = self.local_overview(call.process);
                 if state.is_none() && matches!(*outcome, Err(StateError::Auth(quorate_state::AuthError::UserEmpty))) {
-                    // The member crashed before it could propose the write again with the caller's identity, so the client got no
-                    // response.
+                    // The member crashed before it could propose the write again with the caller's identity, so the
+                    // client got no response.
                     CallProgress::Ended
                 } else if state.is_some_and(|state| access::lacked_caller(proposed, &outcome, &call.caller, &state)) {
                     self.count("writes proposed again to add the caller's identity");
@@ -207,7 +207,8 @@ impl Federation {
         if level.is_some() {
             self.clients.slowest_read_us = self.clients.slowest_read_us.max(self.now - call.began);
         }
-        // Do not check a permitted read that may be stale. A read of the local state may still use a permission that has been revoked.
+        // Do not check a permitted read that may be stale. A read of the local state may still use a permission that
+        // has been revoked.
         let may_be_stale = level.is_some_and(|level| !matches!(level, ReadLevel::Latest(_)));
         let Some(is_permitted) = is_permitted.filter(|is_permitted| !(*is_permitted && may_be_stale)) else { return };
         if is_permitted {
@@ -231,7 +232,8 @@ impl Federation {
         Ok(CallProgress::Waiting)
     }
 
-    /// Runs the admission check against the member's current state. `freshness` states how up to date that state is known to be.
+    /// Runs the admission check against the member's current state. `freshness` states how up to date that state is
+    /// known to be.
     fn admit(&mut self, number: u64, call: &mut ClientCall, freshness: Freshness) -> CallResult {
         let Some(state) = self.local_overview(call.process) else { return Ok(CallProgress::Ended) };
         let rule = if matches!(call.request, ClientRequest::RootOnly) { AccessRule::Root } else { AccessRule::User };

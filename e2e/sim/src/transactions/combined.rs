@@ -16,8 +16,8 @@ use crate::oracle::{SimViolation, hold};
 
 #[derive(Debug, Default)]
 pub(super) struct FencedTransfers {
-    /// The fencing tokens of all fenced transfers. A fenced transfer stores the 1-based index of its token in this list as its request
-    /// hash.
+    /// The fencing tokens of all fenced transfers. A fenced transfer stores the 1-based index of its token in this list
+    /// as its request hash.
     fences: Vec<Fence>,
     /// Transfers whose lock was lost before their votes were counted.
     lost_lock: BTreeSet<TransactionId>,
@@ -77,8 +77,8 @@ impl Federation {
                     continue;
                 }
                 let id = TransactionId { coordinator: history(at), number };
-                // The transaction's client has lost the lock, so record the transaction as complete now. If it commits, it must be
-                // ordered before every call of the next lock holder.
+                // The transaction's client has lost the lock, so record the transaction as complete now. If it commits,
+                // it must be ordered before every call of the next lock holder.
                 self.history.complete(HistoryCall::Transaction(id));
                 if record.is_voting() && self.fenced.lost_lock.insert(id) {
                     self.count("transactions that lost their lock");

@@ -1,8 +1,8 @@
 //! Checks that transactions, ordinary writes and reads in all clusters are strictly serializable.
 //!
-//! The check builds a precedence graph of the calls. The committed logs give the order of each key's versions. A read follows the write
-//! whose version it saw, and precedes the next write of that key. Every call also follows all calls that returned before it began. The
-//! history is strictly serializable if the graph has no cycle.
+//! The check builds a precedence graph of the calls. The committed logs give the order of each key's versions. A read
+//! follows the write whose version it saw, and precedes the next write of that key. Every call also follows all calls
+//! that returned before it began. The history is strictly serializable if the graph has no cycle.
 
 use std::collections::BTreeMap;
 
@@ -60,8 +60,8 @@ pub(super) fn replay(
     Ok(())
 }
 
-/// Returns the key ranges that a transaction reads in its compares and in the executed branch. Nested transactions are ignored, because
-/// the simulated clients do not use them.
+/// Returns the key ranges that a transaction reads in its compares and in the executed branch. Nested transactions are
+/// ignored, because the simulated clients do not use them.
 pub(super) fn ranges_read(txn: &Txn, succeeded: bool) -> Vec<KeyRange> {
     let branch = if succeeded { &txn.success } else { &txn.failure };
     let ranges = branch.iter().filter_map(|op| if let TxnOp::Range(range) = op { Some(&range.range) } else { None });
@@ -138,8 +138,8 @@ impl FederationHistory {
         Err(SimViolation(format!("I20 the history is not strictly serializable; these calls form a cycle: {cycle:?}")))
     }
 
-    /// Adds the edges that order calls in real time. The edges pass through a chain of timestamp nodes, which keeps their number linear
-    /// in the number of calls.
+    /// Adds the edges that order calls in real time. The edges pass through a chain of timestamp nodes, which keeps
+    /// their number linear in the number of calls.
     fn add_real_time(&self, graph: &mut PrecedenceGraph) {
         let mut instants: Vec<u64> = self.returned.values().copied().collect();
         instants.sort_unstable();
@@ -195,9 +195,9 @@ impl PrecedenceGraph {
 mod tests {
     use super::*;
 
-    /// Builds and checks a history with two writes and one read. First, a transaction is reported as committed, although its write of
-    /// `a` is applied only at index 3. Then a put of `c` begins and is applied at index 2. A concurrent client reads all keys at
-    /// `index`.
+    /// Builds and checks a history with two writes and one read. First, a transaction is reported as committed,
+    /// although its write of `a` is applied only at index 3. Then a put of `c` begins and is applied at index 2. A
+    /// concurrent client reads all keys at `index`.
     fn read_at(index: Index) -> Result<(), SimViolation> {
         let (transaction, put, read) =
             (HistoryCall::Transaction(TransactionId::default()), HistoryCall::Client(1), HistoryCall::Client(2));

@@ -1,8 +1,9 @@
-//! Simulates an administrator who enables authentication and changes permissions while clients run. Also defines a model of what each
-//! caller is permitted to do.
+//! Simulates an administrator who enables authentication and changes permissions while clients run. Also defines a
+//! model of what each caller is permitted to do.
 //!
-//! The model is derived from the committed log. The decision to permit or deny a call must match the model at some log index between
-//! the call's invocation and its return. A write may be executed only if the model permits it at the write's own log index.
+//! The model is derived from the committed log. The decision to permit or deny a call must match the model at some log
+//! index between the call's invocation and its return. A write may be executed only if the model permits it at the
+//! write's own log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ use crate::rng::Rng;
 
 const USER: &str = "ann";
 pub(super) const ROLE: &str = "teller";
-/// After a linearizable read, a member whose state contains no users assumes for this long that the state is up to date.
+/// After a linearizable read, a member whose state contains no users assumes for this long that the state is up to
+/// date.
 pub(super) const RECENT_US: u64 = 2_000_000;
 
 /// Returns the role that a participant cluster assigns to callers from the given coordinator cluster.
@@ -55,7 +57,8 @@ impl Default for Login {
     }
 }
 
-/// The result that a client received, together with the length of the committed log when the call was invoked and when it returned.
+/// The result that a client received, together with the length of the committed log when the call was invoked and when
+/// it returned.
 #[derive(Debug)]
 struct AccessResult {
     login: Login,
@@ -126,8 +129,8 @@ impl SimUsers {
         missing
     }
 
-    /// Returns the credentials for a client's call, which are either a certificate or a token. Occasionally the client first obtains a
-    /// new token from the member with the highest applied index.
+    /// Returns the credentials for a client's call, which are either a certificate or a token. Occasionally the client
+    /// first obtains a new token from the member with the highest applied index.
     pub(super) fn login(&mut self, newest: &View, rng: &mut Rng) -> Login {
         let store = newest.catalog().auth();
         if store.is_enabled() && rng.chance(200) {
@@ -151,7 +154,8 @@ impl SimUsers {
         self.writers.insert(call, login);
     }
 
-    /// Checks a command against the permission model. Call this in log order. `call` is the client call that proposed the command.
+    /// Checks a command against the permission model. Call this in log order. `call` is the client call that proposed
+    /// the command.
     pub(super) fn check_entry(
         &mut self,
         proposal: &Proposal,
@@ -214,8 +218,8 @@ fn missing_setup(store: &AuthStore) -> Vec<AuthCommand> {
     commands
 }
 
-/// Reverts the last permission change, or makes a new change if there is none to revert. Because changes are reverted, most calls stay
-/// permitted.
+/// Reverts the last permission change, or makes a new change if there is none to revert. Because changes are reverted,
+/// most calls stay permitted.
 fn change_permissions(store: &AuthStore, rng: &mut Rng) -> Vec<AuthCommand> {
     let user = Bytes::from(USER);
     let mut repairs = missing_setup(store);

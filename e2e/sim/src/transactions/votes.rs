@@ -1,4 +1,5 @@
-//! Delays a participant's Prepare request while an earlier read has placed a hold on the transaction's vote, as a real member does.
+//! Delays a participant's Prepare request while an earlier read has placed a hold on the transaction's vote, as a real
+//! member does.
 
 use std::collections::BTreeMap;
 
@@ -47,8 +48,8 @@ impl Federation {
         self.votes.holds.entry(process).or_default().update(update, self.now / 1_000);
     }
 
-    /// Proposes a command. A Prepare waits until no earlier read has a hold on the transaction's vote. Any other command is proposed
-    /// immediately.
+    /// Proposes a command. A Prepare waits until no earlier read has a hold on the transaction's vote. Any other
+    /// command is proposed immediately.
     pub(super) fn propose_after_reads(
         &mut self,
         call: u64,

@@ -1,4 +1,5 @@
-//! The workload of the multi-cluster scenario: transfers across clusters, reads, ordinary writes and permission changes.
+//! The workload of the multi-cluster scenario: transfers across clusters, reads, ordinary writes and permission
+//! changes.
 
 use bytes::Bytes;
 use quorate_member::ReadLevel;
@@ -24,14 +25,15 @@ const BETWEEN_ADMINISTRATION_US: (u64, u64) = (100_000, 700_000);
 const LINK_DELAYS_US: [u64; 4] = [0, 0, 40_000, 200_000];
 /// Number of extra keys that ordinary writes create and delete within the range of the accounts.
 const NOTES: u64 = 3;
-/// The number of keys in the contention workload. There are enough keys that no two open transactions write the same key.
-/// `BUSY_READERS` is the number of concurrent readers.
+/// The number of keys in the contention workload. There are enough keys that no two open transactions write the same
+/// key. `BUSY_READERS` is the number of concurrent readers.
 const BUSY_KEYS: u64 = 1_000;
 const BUSY_READERS: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct FederationWorkload {
-    /// Selects the contention workload: no faults, and 200 transactions per second on one range that clients read continuously.
+    /// Selects the contention workload: no faults, and 200 transactions per second on one range that clients read
+    /// continuously.
     pub(super) is_contended: bool,
     pub(super) has_users: bool,
     pub(super) link_delays_us: [[u64; CLUSTERS]; CLUSTERS],
@@ -169,7 +171,8 @@ impl Federation {
         }
     }
 
-    /// Runs one tick of the contention workload. It begins one transaction, and starts a new read if an earlier read has ended.
+    /// Runs one tick of the contention workload. It begins one transaction, and starts a new read if an earlier read
+    /// has ended.
     fn contend(&mut self) -> Result<(), SimViolation> {
         let (protocol, clusters) = self.draw_participants();
         let share = Txn { success: vec![TxnOp::Put(put(note(self.begun % BUSY_KEYS)))], ..Txn::default() };
@@ -196,8 +199,8 @@ impl Federation {
         (Protocol::TwoPhase, (0..CLUSTERS).filter(|cluster| *cluster != omitted).collect())
     }
 
-    /// Builds the request that begins a transaction. Each participant's operations are stored in `self.shares`, and the request
-    /// contains only their index in that list.
+    /// Builds the request that begins a transaction. Each participant's operations are stored in `self.shares`, and the
+    /// request contains only their index in that list.
     fn enlist(&mut self, protocol: Protocol, lock_wait_ms: u64, shares: Vec<(usize, Txn)>) -> BeginTransaction {
         self.begun += 1;
         let invoked = self.history.now();

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use quorate_sim::promises::INVARIANTS;
 
-/// Scans the simulator's source files for violation messages, which are the string literals that start with an ID such as `I5`.
+/// Scans the simulator's source files for violation messages, which are the string literals that start with an ID such
+/// as `I5`.
 #[test]
 fn every_checked_invariant_has_a_name() {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");

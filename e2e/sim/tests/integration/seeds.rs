@@ -1,4 +1,5 @@
-//! Runs a few seeds of every profile in every `cargo test`. No invariant may be violated, and equal seeds must give equal runs.
+//! Runs a few seeds of every profile in every `cargo test`. No invariant may be violated, and equal seeds must give
+//! equal runs.
 
 use quorate_sim::faults::Profile;
 use quorate_sim::run::{Options, run, run_contended};
@@ -94,7 +95,8 @@ fn switchovers_lose_no_write_and_never_leave_two_primaries() {
     assert!(unseen.is_empty(), "no seed had {unseen:?}");
 }
 
-/// A read must finish within a few round trips between clusters, no matter how long the transactions continue. All times are simulated.
+/// A read must finish within a few round trips between clusters, no matter how long the transactions continue. All
+/// times are simulated.
 #[test]
 fn neither_reads_nor_transactions_starve_on_a_contended_range() {
     for (link_delay_us, duration_us, limit_us) in [(0, 2_000_000, 1_000_000), (100_000, 3_500_000, 2_500_000)] {

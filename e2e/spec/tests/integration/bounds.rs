@@ -25,7 +25,8 @@ pub struct Scope {
     pub restarts: bool,
     /// The members that learn the commit index as followers, write checkpoints and install snapshots.
     pub snapshots: Snapshots,
-    /// Whether there is a read. One is enough, because a read affects no other action, and its member makes no difference to a leader.
+    /// Whether there is a read. One is enough, because a read affects no other action, and its member makes no
+    /// difference to a leader.
     pub reads: bool,
     /// The number of heartbeat rounds in each term.
     pub rounds: u64,

@@ -1,7 +1,8 @@
 //! Presents the specification to stateright.
 //!
-//! Every state is reached through [`SpecState::step`]. To keep their number small, an action is taken only at its most harmful time if
-//! that time is known: as early as possible if it only enables other actions, and as late as possible if it only disables them.
+//! Every state is reached through [`SpecState::step`]. To keep their number small, an action is taken only at its most
+//! harmful time if that time is known: as early as possible if it only enables other actions, and as late as possible
+//! if it only disables them.
 
 use quorate_spec::SpecAction::{self, *};
 use quorate_spec::log::SpecConfig;
@@ -16,7 +17,8 @@ pub type Condition = fn(&Scope, &Explored) -> bool;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Explored {
     pub spec: SpecState,
-    /// The voters that campaign are interchangeable, so they take their first steps in the order of their numbers. This many have done so.
+    /// The voters that campaign are interchangeable, so they take their first steps in the order of their numbers. This
+    /// many have done so.
     started: Id,
 }
 
@@ -134,8 +136,8 @@ impl Scope {
         }
     }
 
-    /// Drops the responses to former leaders and former candidates, so that states which differ only in them are explored once. A vote
-    /// for a former candidate would only prevent another vote, so its request is dropped too.
+    /// Drops the responses to former leaders and former candidates, so that states which differ only in them are
+    /// explored once. A vote for a former candidate would only prevent another vote, so its request is dropped too.
     fn drop_useless_messages(&self, spec: &mut SpecState) {
         while let Some(&old) = spec.sent.vote_requests.keys().find(|(term, id)| !is_candidate(spec, *term, *id)) {
             spec.sent.vote_requests.remove(&old);

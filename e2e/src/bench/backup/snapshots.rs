@@ -1,4 +1,5 @@
-//! `cargo xtask bench backup --compare`: `etcdctl snapshot save`, and the start of a member from that file, compared with etcd.
+//! `cargo xtask bench backup --compare`: `etcdctl snapshot save`, and the start of a member from that file, compared
+//! with etcd.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,7 +1,7 @@
 //! `cargo xtask bench control-plane`: large lists, sorted scans and many watchers, paired with etcd or another build.
 //!
-//! Each round starts a new cluster for each side of the comparison. The clusters run one at a time and in alternating order, so that
-//! neither is slowed by the other's background work.
+//! Each round starts a new cluster for each side of the comparison. The clusters run one at a time and in alternating
+//! order, so that neither is slowed by the other's background work.
 
 mod workloads;
 
@@ -140,7 +140,8 @@ async fn run_workload(client: &ControlPlaneClient, row: ControlPlaneRow) -> Resu
     }
 }
 
-/// Returns the memory per member, and the overhead per key. The overhead excludes the key, its value and the memory of an empty member.
+/// Returns the memory per member, and the overhead per key. The overhead excludes the key, its value and the memory of
+/// an empty member.
 async fn measure_memory(setup: &BenchSetup, program: &Path, keys: usize) -> Result<[RowSample; 2]> {
     let cluster = BenchCluster::start_program(setup, program, MEMBERS, &FLAGS).await?;
     let member_mib = || anyhow::Ok(cluster.rss_mib()? / f64::from(MEMBERS));

@@ -44,8 +44,8 @@ fn revision(header: Option<pb::ResponseHeader>) -> Result<i64> {
     Ok(header.context("the response has no header")?.revision)
 }
 
-/// Reads the watch streams until each stream has delivered an equal part of `total` items. `count` returns the number of items in one
-/// response.
+/// Reads the watch streams until each stream has delivered an equal part of `total` items. `count` returns the number
+/// of items in one response.
 async fn receive(streams: &mut [OpenWatch], total: usize, count: fn(&pb::WatchResponse) -> usize) -> Result<()> {
     let reading = streams.iter_mut().map(|(stream, _)| async move {
         let mut received = 0;
@@ -107,8 +107,8 @@ impl ControlPlaneClient {
             .await
     }
 
-    /// Sends sequential puts while `load` runs, and returns the given percentile of their latency. The puts use a separate task and
-    /// connection.
+    /// Sends sequential puts while `load` runs, and returns the given percentile of their latency. The puts use a
+    /// separate task and connection.
     async fn put_latency<T>(&self, percentile: usize, load: impl Future<Output = Result<T>>) -> Result<f64> {
         let (mut kv, request) = (KvClient::new(channel(&self.url, TIMEOUT).await?), self.put_request("/lone"));
         let (running, stop) = tokio::sync::oneshot::channel::<()>();

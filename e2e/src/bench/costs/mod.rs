@@ -111,8 +111,8 @@ impl CostRunner<'_> {
         BenchCluster::in_zones(self.setup, &delays_us, flags).await
     }
 
-    /// Measures the table for one of the section's two circumstances. Requests go to `member`, and member 0 is the leader. The first
-    /// choice is the baseline.
+    /// Measures the table for one of the section's two circumstances. Requests go to `member`, and member 0 is the
+    /// leader. The first choice is the baseline.
     async fn measure(&mut self, circumstance: usize, member: usize, choices: &[Choice<'_>]) -> Result<()> {
         let heading = self.section.heading(choices[0].cluster.members.len(), circumstance);
         println!("\n{heading}");

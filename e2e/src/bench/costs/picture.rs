@@ -162,7 +162,8 @@ fn point(svg: &mut String, (x, y): (f64, f64)) {
     svg.push_str(&format!("<circle class=\"first\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4.5\"/>\n"));
 }
 
-/// Draws a ring marker. The ring is larger than the point marker, so that both stay visible if they are at the same position.
+/// Draws a ring marker. The ring is larger than the point marker, so that both stay visible if they are at the same
+/// position.
 fn ring(svg: &mut String, (x, y): (f64, f64)) {
     svg.push_str(&format!("<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>\n"));
 }

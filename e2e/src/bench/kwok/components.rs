@@ -24,8 +24,8 @@ const STAGES: [&str; 4] = [
     "pod/fast/pod-ready.yaml",
     "pod/fast/pod-delete.yaml",
 ];
-/// On a busy machine, kwok can renew a node's lease late. The node controller then marks the node's pods as not ready, and kwok never
-/// makes them ready again. These periods are as long as [`POPULATE_LIMIT`].
+/// On a busy machine, kwok can renew a node's lease late. The node controller then marks the node's pods as not ready,
+/// and kwok never makes them ready again. These periods are as long as [`POPULATE_LIMIT`].
 const NODE_GRACE_PERIODS: [&str; 2] = ["--node-monitor-grace-period=20m", "--node-startup-grace-period=20m"];
 const POPULATE_LIMIT: Duration = Duration::from_secs(1_200);
 

@@ -1,7 +1,7 @@
 //! `cargo xtask bench kwok`: a real Kubernetes control plane on three members, with nodes and pods that kwok simulates.
 //!
-//! Each round builds a new control plane for each store, one at a time. It measures API requests that arrive at a fixed rate, and then
-//! repeats them while the members are restarted in turn.
+//! Each round builds a new control plane for each store, one at a time. It measures API requests that arrive at a fixed
+//! rate, and then repeats them while the members are restarted in turn.
 
 mod components;
 mod requests;

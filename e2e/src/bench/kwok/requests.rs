@@ -1,4 +1,5 @@
-//! API requests at a fixed rate. Each is timed from the moment at which it was due, so a stalled server cannot slow the load down.
+//! API requests at a fixed rate. Each is timed from the moment at which it was due, so a stalled server cannot slow the
+//! load down.
 
 use std::time::Duration;
 
@@ -48,7 +49,8 @@ pub async fn send_during(
     Ok(results)
 }
 
-/// Of 50 requests, one scales a Deployment by one pod, 5 list a node's pods, 10 create a ConfigMap, 14 change a node and 20 read one.
+/// Of 50 requests, one scales a Deployment by one pod, 5 list a node's pods, 10 create a ConfigMap, 14 change a node
+/// and 20 read one.
 async fn send(api: &KubeApi, number: usize, (nodes, deployments): (usize, usize)) -> Result<()> {
     let node = format!("node-{}", number * 37 % nodes);
     match number * 21 % 50 {

@@ -89,14 +89,15 @@ impl LargeCluster {
         until("a leader", CALL_TIMEOUT, POLL_INTERVAL, probe).await
     }
 
-    /// Removes the member at index `at`, and adds a new member as a learner by calling the member at index `via`. Returns once the new
-    /// member is a voter.
+    /// Removes the member at index `at`, and adds a new member as a learner by calling the member at index `via`.
+    /// Returns once the new member is a voter.
     pub async fn replace(&mut self, at: usize, via: usize) -> Result<()> {
         let mut client = ClusterClient::new(channel(&self.members[via].client_url, CALL_TIMEOUT).await?);
         let id = member_id(&status(&self.members[at].client_url).await?);
         client.member_remove(MemberRemoveRequest { id }).await?;
         let new = self.member("replacement");
-        // Keep the removed member's data until the end of the run, because deleting it would stall the disk that the other members use.
+        // Keep the removed member's data until the end of the run, because deleting it would stall the disk that the
+        // other members use.
         self.members[at] = new;
         let add = MemberAddRequest { peer_ur_ls: vec![self.members[at].peer_url.clone()], is_learner: true };
         let id = client.member_add(add).await?.into_inner().member.context("no member was added")?.id;
@@ -117,7 +118,8 @@ impl LargeCluster {
         self.pids().iter().try_for_each(|pid| Ok(std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?))
     }
 
-    /// The highest resident memory of any member since the last [`LargeCluster::reset_peak_memory`], or since the member started.
+    /// The highest resident memory of any member since the last [`LargeCluster::reset_peak_memory`], or since the
+    /// member started.
     pub fn peak_memory_bytes(&self) -> Result<u64> {
         let peak = |pid: &u32| proc_bytes(&format!("/proc/{pid}/status"), "VmHWM:");
         self.pids().iter().try_fold(0, |highest: u64, pid| Ok(highest.max(peak(pid)?)))
@@ -139,7 +141,8 @@ impl LargeCluster {
         until("checkpoints to finish", STEP_TIMEOUT, POLL_INTERVAL, probe).await
     }
 
-    /// Returns the log index of each member's newest full checkpoint. The index is read from the name of the checkpoint's directory.
+    /// Returns the log index of each member's newest full checkpoint. The index is read from the name of the
+    /// checkpoint's directory.
     pub fn full_checkpoints(&self) -> Vec<Option<u64>> {
         let newest = |member: &TestbedMember| {
             let entries = std::fs::read_dir(member.data_dir.join("snap")).ok()?;

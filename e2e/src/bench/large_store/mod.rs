@@ -30,8 +30,8 @@ pub struct LargeStoreOptions {
     keys: u32,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     members: u8,
-    /// The phases to run. They always run in the default order. `snapshot` and `replace` are skipped if there are fewer than three
-    /// members
+    /// The phases to run. They always run in the default order. `snapshot` and `replace` are skipped if there are fewer
+    /// than three members
     #[arg(long, value_delimiter = ',', default_value = "restart,snapshot,checkpoint,replace,backup,restore")]
     phases: Vec<LargeStorePhase>,
     /// The members' election timeout in milliseconds
@@ -46,8 +46,8 @@ pub struct LargeStoreOptions {
 enum LargeStorePhase {
     /// Restart a follower, or the only member
     Restart,
-    /// Overwrite a quarter of the keys while a follower is down, so that the follower receives a snapshot while it still holds its old
-    /// state
+    /// Overwrite a quarter of the keys while a follower is down, so that the follower receives a snapshot while it
+    /// still holds its old state
     Snapshot,
     /// Compact the overwritten revisions, which causes a full checkpoint
     Checkpoint,
@@ -90,8 +90,8 @@ pub async fn run(options: &LargeStoreOptions, setup: &BenchSetup) -> Result<()> 
     phases::run(options, setup, store, dir.path()).await
 }
 
-/// Checks that this machine has enough memory and disk space. Each member needs memory for its data and old revisions, and disk space
-/// for two checkpoints and the log.
+/// Checks that this machine has enough memory and disk space. Each member needs memory for its data and old revisions,
+/// and disk space for two checkpoints and the log.
 fn check_resources(options: &LargeStoreOptions, dir: &Path) -> Result<()> {
     let total_gib = (options.size_bytes() * u64::from(options.members)) as f64 / GIB;
     let volume = rustix::fs::statvfs(dir)?;

@@ -97,8 +97,8 @@ impl LargeStoreRun {
         &self.cluster.members[self.serving].client_url
     }
 
-    /// Returns a follower to which no client connects, or the only member of a single-member cluster. The leader is looked up each
-    /// time, because bulk writes can stall the disk and move the leadership.
+    /// Returns a follower to which no client connects, or the only member of a single-member cluster. The leader is
+    /// looked up each time, because bulk writes can stall the disk and move the leadership.
     async fn other_member(&self) -> Result<usize> {
         let (leader, _) = self.cluster.leader().await?;
         Ok((0..self.cluster.members.len()).find(|at| ![self.serving, leader].contains(at)).unwrap_or(self.serving))

@@ -1,5 +1,5 @@
-//! The clients whose puts are timed. Each client writes consecutively numbered keys, so counting its keys shows whether all of its
-//! acknowledged puts exist.
+//! The clients whose puts are timed. Each client writes consecutively numbered keys, so counting its keys shows whether
+//! all of its acknowledged puts exist.
 
 use std::time::Duration;
 

@@ -157,7 +157,8 @@ impl LoadClient {
                 answers
             }
             none => {
-                // Opening the stream returns only once the first response arrives, so queue the request before opening the stream.
+                // Opening the stream returns only once the first response arrives, so queue the request before opening
+                // the stream.
                 let (asks, asked) = mpsc::channel(1);
                 asks.send(ask).await.map_err(|_| ended())?;
                 let answers = self.leases.lease_keep_alive(ReceiverStream::new(asked)).await?.into_inner();

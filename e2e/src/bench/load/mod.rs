@@ -88,7 +88,8 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let started = Instant::now();
     let caller = |n: usize| LoadClient::new(&args.call, channels[n % connections].clone(), written.clone());
-    // Give each client a different start offset within the pacing interval, so that the requests do not arrive in bursts.
+    // Give each client a different start offset within the pacing interval, so that the requests do not arrive in
+    // bursts.
     let pace = |n: usize| {
         let gap = Duration::from_secs(1) / args.rate?.get();
         Some(tokio::time::interval_at((started + gap * n as u32).into(), gap * args.clients as u32))
@@ -110,8 +111,8 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
     Ok(())
 }
 
-/// Moves the leader's endpoint to the front of the list. Followers forward requests to the leader, so a single client's results would
-/// otherwise depend on which member won the election.
+/// Moves the leader's endpoint to the front of the list. Followers forward requests to the leader, so a single client's
+/// results would otherwise depend on which member won the election.
 pub async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
     for at in 0..endpoints.len() {
         let leads = status(&endpoints[at]).await.is_ok_and(|s| s.header.is_some_and(|h| h.member_id == s.leader));
@@ -123,14 +124,16 @@ pub async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
     endpoints
 }
 
-/// Returns the latency of each call, or the first error. The client continues after an error, so that the load outlasts a failover.
+/// Returns the latency of each call, or the first error. The client continues after an error, so that the load outlasts
+/// a failover.
 async fn client(
     mut caller: LoadClient,
     n: usize,
     mut pace: Option<Interval>,
     stop: Arc<AtomicBool>,
 ) -> Result<Vec<Duration>, Status> {
-    // Each client steps through the keys with a fixed stride, so that both sides of a comparison do equal work without a random source.
+    // Each client steps through the keys with a fixed stride, so that both sides of a comparison do equal work without
+    // a random source.
     let mut key = n as u64 * 7919;
     let (mut latencies, mut error) = (Vec::new(), None);
     while !stop.load(Ordering::Relaxed) {

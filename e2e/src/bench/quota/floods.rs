@@ -94,7 +94,8 @@ fn fill_and_delete(caller: usize) -> Vec<TxnRequest> {
 }
 
 impl TxnFlood {
-    /// Runs `measure` with and without the flood, and returns both p99 latencies and their ratio. Fails if a request is refused.
+    /// Runs `measure` with and without the flood, and returns both p99 latencies and their ratio. Fails if a request is
+    /// refused.
     async fn compare(
         &self,
         noisy: &BenchUser,

@@ -27,8 +27,8 @@ use super::table::ResultTable;
 
 const MEMBERS: u8 = 3;
 const VALUE: &[u8] = &[b'v'; 256];
-/// The total size of the filler keys, which make the store larger than the quota's byte limit. If the whole store were below that
-/// limit, members could skip measuring the size of the quota's prefix.
+/// The total size of the filler keys, which make the store larger than the quota's byte limit. If the whole store were
+/// below that limit, members could skip measuring the size of the quota's prefix.
 const FILLER_MIB: u64 = 128;
 const QUIET_CLIENTS: usize = 6;
 

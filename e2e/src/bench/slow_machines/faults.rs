@@ -90,7 +90,8 @@ impl MachineFault {
 /// The benchmark's own firewall chain.
 const CHAIN: &str = "quorate-bench";
 
-/// Creates the firewall chain. `cargo xtask bench` runs this benchmark in its own network namespace, with which the chain disappears.
+/// Creates the firewall chain. `cargo xtask bench` runs this benchmark in its own network namespace, with which the
+/// chain disappears.
 pub(super) async fn prepare_firewall() -> Result<()> {
     run(&format!("iptables -w -N {CHAIN}")).await?;
     run(&format!("iptables -w -A INPUT -i lo -j {CHAIN}")).await.map(drop)

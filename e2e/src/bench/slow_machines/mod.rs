@@ -1,6 +1,8 @@
-//! `cargo xtask bench slow-machines`: applies each lasting fault to the leader, to a follower and to all members, of Quorate and of etcd.
+//! `cargo xtask bench slow-machines`: applies each lasting fault to the leader, to a follower and to all members, of
+//! Quorate and of etcd.
 //!
-//! Every cell has a new cluster with the server's default timing. The load begins with the fault, and is measured after a warm-up.
+//! Every cell has a new cluster with the server's default timing. The load begins with the fault, and is measured after
+//! a warm-up.
 
 mod faults;
 

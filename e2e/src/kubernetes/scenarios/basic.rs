@@ -15,8 +15,8 @@ pub async fn apply(cluster: &Cluster) -> Result<String> {
 
 pub async fn etcdctl(cluster: &Cluster) -> Result<String> {
     cluster.start_writer().await?;
-    // Retry, because a new Service's routing rules reach the nodes only after a delay, and etcdctl itself retries for only five
-    // seconds.
+    // Retry, because a new Service's routing rules reach the nodes only after a delay, and etcdctl itself retries for
+    // only five seconds.
     poll::until("both Services to have endpoints", LIMIT, POLL, async || {
         let put = cluster.etcdctl(&["put", "from", "a pod"]).await?;
         ensure!(put.contains("OK"), "etcdctl put through the client Service did not print OK: {put:?}");

@@ -1,4 +1,5 @@
-//! Faults outside the members, which the status must name, and the endpoint Services that let etcd clients survive them.
+//! Faults outside the members, which the status must name, and the endpoint Services that let etcd clients survive
+//! them.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use super::tls::secret;
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, condition, text};
 use crate::poll;
 
-/// A rolling update spares the member on a cordoned node. If its pod is deleted, the status blames the node and not the spec.
+/// A rolling update spares the member on a cordoned node. If its pod is deleted, the status blames the node and not the
+/// spec.
 pub async fn cordoned(cluster: &Cluster) -> Result<String> {
     let member = text(&follower(cluster).await?, "/metadata/name");
     let node = text(&cluster.pod(&format!("{member}-0")).await?.context("the follower has no pod")?, "/spec/nodeName");
@@ -60,8 +62,8 @@ pub async fn dns_down(cluster: &Cluster) -> Result<String> {
     reported
 }
 
-/// etcd's Go client uses the Secret's `member-endpoints`, with the manual's keep-alive settings, while a member's node is silent and
-/// after that member was replaced.
+/// etcd's Go client uses the Secret's `member-endpoints`, with the manual's keep-alive settings, while a member's node
+/// is silent and after that member was replaced.
 pub async fn endpoints(cluster: &Cluster) -> Result<String> {
     let urls = secret(cluster, &format!("{NAME}-client-tls")).await?["data"]["member-endpoints"].take();
     let urls = String::from_utf8(serde_json::from_value::<ByteString>(urls)?.0)?;

@@ -1,4 +1,5 @@
-//! Scenarios in which an edit or a request overlaps with another operation, or must wait for another operation to finish.
+//! Scenarios in which an edit or a request overlaps with another operation, or must wait for another operation to
+//! finish.
 
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     Ok("edited the spec twice within a second during bootstrap".to_owned())
 }
 
-/// If a cluster's first member cannot start, the status reports the failure after the progress deadline, and the cluster can still be
-/// deleted.
+/// If a cluster's first member cannot start, the status reports the failure after the progress deadline, and the
+/// cluster can still be deleted.
 pub async fn bootstrap_failed(cluster: &Cluster) -> Result<String> {
     let name = "stillborn";
     let mut made = beside(name, 3, json!({"size": "64Mi"}));
@@ -66,8 +67,9 @@ pub async fn leader_scaled_in(cluster: &Cluster) -> Result<String> {
     Ok(format!("{leader} left, {after} leads"))
 }
 
-/// Scales from three voters to two while one member is down and the StatefulSet of another member is being deleted. The member that is
-/// down must be removed first. The member whose StatefulSet is being deleted must stay until its replacement is a voter.
+/// Scales from three voters to two while one member is down and the StatefulSet of another member is being deleted. The
+/// member that is down must be removed first. The member whose StatefulSet is being deleted must stay until its
+/// replacement is a voter.
 pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     let (leader, _) = cluster.leader().await?;
     let others: Vec<String> = names(cluster).await?.into_iter().filter(|n| *n != leader).collect();
@@ -108,8 +110,8 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     ))
 }
 
-/// If one edit both scales the cluster and changes its pod template, the steps run in a fixed order. A scale-out runs before the
-/// rolling update, and a scale-in runs after the rolling update.
+/// If one edit both scales the cluster and changes its pod template, the steps run in a fixed order. A scale-out runs
+/// before the rolling update, and a scale-in runs after the rolling update.
 pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     let grown = json!({"replicas": 5, "podTemplate": super::common::restarting("concurrent_edits-22")});
     let old = pods(cluster).await?;

@@ -45,8 +45,8 @@ pub async fn storage_corrected(cluster: &Cluster) -> Result<String> {
     delete(cluster, name).await
 }
 
-/// If a volume is bound to a node that does not exist, the operator recognizes the scheduler's message and reports the conflict in the
-/// status.
+/// If a volume is bound to a node that does not exist, the operator recognizes the scheduler's message and reports the
+/// conflict in the status.
 pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
     let name = "stranded";
     cluster.apply(&beside(name, 1, json!({"storageClassName": name}))).await?;
@@ -70,8 +70,8 @@ pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Replays an earlier eviction request from the operator against the replacement pod, which has the same name. The request's UID
-/// precondition must make the API server reject the eviction.
+/// Replays an earlier eviction request from the operator against the replacement pod, which has the same name. The
+/// request's UID precondition must make the API server reject the eviction.
 pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     let log = cluster.args.audit_log.as_deref().context("needs --audit-log")?;
     let from = std::fs::metadata(log)?.len();
@@ -81,7 +81,8 @@ pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
     let mut eviction = requests.into_iter().find(|request| request.succeeded()).context("nothing was evicted")?.body;
     ensure!(eviction.is_object(), "the audit log has no request body for the eviction: check the audit policy");
     let path = format!("/api/v1/namespaces/{}/pods/{member}-0/eviction?dryRun=All", cluster.args.namespace);
-    // The disruption budget rejects the eviction until it has counted the new pod, so retry until the UID conflict appears.
+    // The disruption budget rejects the eviction until it has counted the new pod, so retry until the UID conflict
+    // appears.
     poll::until("a conflict", LIMIT, POLL, async || {
         let answer = cluster.api.post(&path, &eviction).await;
         ensure!(answer.as_ref().is_err_and(|error| api::is_code(error, 409)), "{answer:?}");
@@ -118,7 +119,8 @@ pub async fn drift(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// The leader Service must switch to the new leader after a failover, even while the API server rejects updates of the client Service.
+/// The leader Service must switch to the new leader after a failover, even while the API server rejects updates of the
+/// client Service.
 pub async fn leader_service(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"network": {"clientService": {"type": "NodePort", "nodePort": 2379}}})).await?;
     ready_reason(cluster, NAME, "ReconcileFailed").await?;

@@ -18,7 +18,8 @@ use crate::poll;
 
 const STORE: &str = "tenant-store";
 const CREDENTIALS: &str = "tenant-credentials";
-/// Each phase of a CA rotation lasts a tenth of this time, which is enough because the scenario refreshes the mounted Secrets.
+/// Each phase of a CA rotation lasts a tenth of this time, which is enough because the scenario refreshes the mounted
+/// Secrets.
 const LIFETIME_SECONDS: u32 = 300;
 
 pub async fn rotations(cluster: &Cluster) -> Result<String> {
@@ -70,7 +71,8 @@ async fn connect(dir: &Path, port: u16) -> Result<KubeApi> {
     Ok(tenant)
 }
 
-/// Returns only if a request fails. The list is served by the watch cache, so it also fails if the API server's watch is broken.
+/// Returns only if a request fails. The list is served by the watch cache, so it also fails if the API server's watch
+/// is broken.
 async fn use_api(tenant: &KubeApi, requests: &Cell<u64>) -> Result<()> {
     let path = "/api/v1/namespaces/default/configmaps";
     tenant.post(path, &json!({"metadata": {"name": "counter"}})).await?;

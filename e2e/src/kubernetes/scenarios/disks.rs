@@ -1,5 +1,5 @@
-//! Scenarios in which a disk is wiped, corrupted or full, or is reattached after its member was replaced. The faults are injected into
-//! the volumes' host directories.
+//! Scenarios in which a disk is wiped, corrupted or full, or is reattached after its member was replaced. The faults
+//! are injected into the volumes' host directories.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,8 @@ use crate::poll;
 /// How long to wait when checking that nothing happens.
 const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
-/// A member whose disk is wiped must be replaced. It must not bootstrap a new cluster, even if all of its initial peers have since been
-/// replaced.
+/// A member whose disk is wiped must be replaced. It must not bootstrap a new cluster, even if all of its initial peers
+/// have since been replaced.
 pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     let victim = text(&follower(cluster).await?, "/metadata/name");
     let pod = cluster.pod(&format!("{victim}-0")).await?.context("the follower has no pod")?;
@@ -93,8 +93,8 @@ pub async fn damaged(cluster: &Cluster) -> Result<String> {
     Ok(format!("{name} was replaced"))
 }
 
-/// If a member's stored Raft vote cannot be recovered, the member reports the damage instead of crash-looping, and is replaced
-/// immediately.
+/// If a member's stored Raft vote cannot be recovered, the member reports the damage instead of crash-looping, and is
+/// replaced immediately.
 pub async fn beyond_repair(cluster: &Cluster) -> Result<String> {
     let set = follower(cluster).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));
@@ -112,16 +112,16 @@ pub async fn beyond_repair(cluster: &Cluster) -> Result<String> {
     Ok(format!("{name} replaced in {:.1} s", since.elapsed().as_secs_f64()))
 }
 
-/// A member that has been replaced restarts from its old disk, with its old name and address. That member must not be able to serve
-/// requests.
+/// A member that has been replaced restarts from its old disk, with its old name and address. That member must not be
+/// able to serve requests.
 pub async fn returned(cluster: &Cluster) -> Result<String> {
     let set = follower(cluster).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));
     let pod = cluster.pod(&format!("{name}-0")).await?.context("the follower has no pod")?;
     let (node, path) = directory(cluster, &name).await?;
     let copy = format!("{path}.returned");
-    // Save the member's private keys before they are deleted with its StatefulSet. The test needs them because a user who restores the
-    // disk could also restore the keys.
+    // Save the member's private keys before they are deleted with its StatefulSet. The test needs them because a user
+    // who restores the disk could also restore the keys.
     let secret = format!("/api/v1/namespaces/{}/secrets/{name}-tls", cluster.args.namespace);
     let keys = cluster.api.get(&secret).await?["data"].clone();
     fence(cluster, &name).await?;
@@ -189,8 +189,9 @@ async fn haunted(cluster: &Cluster, name: &str, id: &str, former_member: &[Value
     Ok(format!("{name} returned and was rejected: {}", last_line.split_once("  ").map_or(last_line, |(_, rest)| rest)))
 }
 
-/// A full volume is reported in the status and causes writes to be rejected. Raising the volume size in the spec makes the cluster
-/// writable again without a restart. The volume is a tmpfs on a node, and this function resizes it in place of a storage driver.
+/// A full volume is reported in the status and causes writes to be rejected. Raising the volume size in the spec makes
+/// the cluster writable again without a restart. The volume is a tmpfs on a node, and this function resizes it in place
+/// of a storage driver.
 pub async fn full(cluster: &Cluster) -> Result<String> {
     const CLASS: &str = "quorate-e2e-memory";
     let (name, node) = ("full", cluster.quiet_node().await?);

@@ -13,7 +13,8 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
-/// Restarts every member by changing the template, while also toggling the disruption budget, the NetworkPolicy and the endpoint Services.
+/// Restarts every member by changing the template, while also toggling the disruption budget, the NetworkPolicy and the
+/// endpoint Services.
 pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let (leader, term) = cluster.leader().await?;
     let before = pods(cluster).await?;
@@ -29,8 +30,8 @@ pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     let (_, now) = cluster.leader().await?;
     let is_last = last.as_deref() == Some(&format!("{leader}-0"));
-    // The original leader must be restarted last, unless an extra election changed the leader. A leadership handover advances the term
-    // by one, so a larger increase indicates such an election.
+    // The original leader must be restarted last, unless an extra election changed the leader. A leadership handover
+    // advances the term by one, so a larger increase indicates such an election.
     ensure!(is_last || now > term + 1, "{leader} led but {last:?} was rolled last");
     cluster.gone(&policy).await?;
     cluster.gone(&format!("service/{NAME}-endpoint-0")).await?;
@@ -127,7 +128,8 @@ async fn records(cluster: &Cluster) -> Result<Vec<(String, Value)>> {
     Ok(sets.iter().map(|s| (text(s, "/metadata/name"), s["spec"].clone())).collect())
 }
 
-/// If the spec names a nonexistent image, only one member is affected. That member recovers automatically when the spec is reverted.
+/// If the spec names a nonexistent image, only one member is affected. That member recovers automatically when the spec
+/// is reverted.
 pub async fn bad_image(cluster: &Cluster) -> Result<String> {
     let image = cluster.custom_resource().await?["spec"]["image"].clone();
     let before = pods(cluster).await?;
@@ -172,7 +174,8 @@ async fn untouched(cluster: &Cluster, before: &[MemberPod]) -> Result<usize> {
     Ok(before.iter().filter(|b| now.iter().any(|n| n.uid == b.uid)).count())
 }
 
-/// A learner whose pod cannot start does not affect the voters. The learner joins the cluster once the spec is corrected.
+/// A learner whose pod cannot start does not affect the voters. The learner joins the cluster once the spec is
+/// corrected.
 pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     let image = cluster.custom_resource().await?["spec"]["image"].clone();
     let before = pods(cluster).await?;
@@ -222,7 +225,8 @@ pub async fn reapply(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// While idle, the operator writes only its Lease and, twice a minute, the status fields whose values change continuously.
+/// While idle, the operator writes only its Lease and, twice a minute, the status fields whose values change
+/// continuously.
 pub async fn quiet(cluster: &Cluster) -> Result<String> {
     const STATUS_WRITES_MAX: usize = 2;
     let Some(path) = cluster.args.audit_log.as_deref() else { return Ok("not checked: needs --audit-log".to_owned()) };
@@ -244,7 +248,8 @@ pub async fn quiet(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} status writes and {} reads in 40 s", status.len(), requests.len() - status.len()))
 }
 
-/// A spec with extreme values is either rejected with a reason or handled. It must not crash the API server or the operator.
+/// A spec with extreme values is either rejected with a reason or handled. It must not crash the API server or the
+/// operator.
 pub async fn hostile(cluster: &Cluster) -> Result<String> {
     let long = "x".repeat(70_000);
     let deep = (0..200).fold(json!(1), |inner, _| json!({ "a": inner }));
@@ -292,7 +297,8 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         }
     }
     let names: Vec<&str> = taken.iter().map(|(name, ..)| name.as_str()).collect();
-    // Every cluster that was accepted is paused, so the operator should have written its status but created no StatefulSet.
+    // Every cluster that was accepted is paused, so the operator should have written its status but created no
+    // StatefulSet.
     let sets = cluster.api.items(&format!("/apis/apps/v1/namespaces/{}/statefulsets", cluster.args.namespace)).await?;
     let strays = sets.iter().filter(|s| text(s, "/metadata/name").starts_with("hostile")).count();
     for chunk in names.chunks(20) {
@@ -301,7 +307,8 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         cluster.mine(&delete).await?;
     }
     ensure!(refused > 0, "nothing was refused");
-    // Do not list specs that were accepted with a null or empty value. Null is equivalent to an absent field, so the default applies.
+    // Do not list specs that were accepted with a null or empty value. Null is equivalent to an absent field, so the
+    // default applies.
     let odd: Vec<_> = taken.iter().filter(|(_, _, value)| !matches!(value.as_str(), "null" | "{}")).collect();
     Ok(format!(
         "{refused} specs rejected, {} accepted with a null or empty value, {} accepted with other values {odd:?}, {strays} StatefulSets created",

@@ -9,8 +9,8 @@ use crate::poll;
 
 const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// GitOps tools select objects to prune by the instance label. Checks that new PVCs do not have that label, and that the operator
-/// removes it from existing PVCs.
+/// GitOps tools select objects to prune by the instance label. Checks that new PVCs do not have that label, and that
+/// the operator removes it from existing PVCs.
 pub async fn pruned(cluster: &Cluster) -> Result<String> {
     let selector = format!("{INSTANCE}={NAME}");
     let found = async || cluster.mine(&["get", "pvc", "-l", &selector, "-o", "name"]).await;
@@ -26,8 +26,8 @@ pub async fn pruned(cluster: &Cluster) -> Result<String> {
     Ok(format!("{volume} is safe again"))
 }
 
-/// A manually set Service type survives a scale-out, although the scale-out rewrites all Services. A Service type in the spec overrides
-/// the manual setting.
+/// A manually set Service type survives a scale-out, although the scale-out rewrites all Services. A Service type in
+/// the spec overrides the manual setting.
 pub async fn client_service(cluster: &Cluster) -> Result<String> {
     let kind = async || cluster.mine(&["get", "service", NAME, "-o", "jsonpath={.spec.type}"]).await;
     cluster.mine(&["patch", "service", NAME, "-p", r#"{"spec":{"type":"NodePort"}}"#]).await?;

@@ -24,8 +24,8 @@ enum KeyStored {
     No,
 }
 
-/// Returns the test cases. Each case has a spec, the expected put result, and the expected status of the `ReplicationSatisfied`
-/// condition. In error texts, ZONE stands for the partitioned zone.
+/// Returns the test cases. Each case has a spec, the expected put result, and the expected status of the
+/// `ReplicationSatisfied` condition. In error texts, ZONE stands for the partitioned zone.
 fn policies() -> [(Value, PutOutcome, &'static str); 7] {
     let spec = |synchronous: &str, then: &str, unavailable: &str| {
         json!({
@@ -126,7 +126,8 @@ async fn follower(cluster: &Cluster) -> Result<LostFollower> {
     bail!("every follower runs on node {quiet}, which this test must not disrupt: {status}")
 }
 
-/// Adds or removes the firewall rules that block this member's peer traffic. Clients and the operator can still reach the member.
+/// Adds or removes the firewall rules that block this member's peer traffic. Clients and the operator can still reach
+/// the member.
 async fn cut(cluster: &Cluster, member: &LostFollower, verb: &str) -> Result<()> {
     for side in ["-s", "-d"] {
         let rule = ["iptables", verb, "FORWARD", side, &member.ip, "-p", "tcp", "--dport", "2380", "-j", "DROP"];

@@ -31,7 +31,8 @@ pub async fn network_policies(suite: &Cluster) -> Result<String> {
     outcome.map(|()| String::new())
 }
 
-/// Starts or stops the controller on the nodes of the locally built image. The published image always enforces policies.
+/// Starts or stops the controller on the nodes of the locally built image. The published image always enforces
+/// policies.
 async fn enforce(cluster: &Cluster, verb: &str) -> Result<()> {
     let script = format!("[ ! -e /usr/local/bin/pod-network ] || /opt/network-policies/enforce {verb}");
     for node in cluster.nodes().await? {

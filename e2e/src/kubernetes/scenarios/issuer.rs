@@ -9,8 +9,8 @@ use rcgen::{
 };
 use serde_json::{Value, json};
 
-/// A Certificate CRD with the cert-manager.io/v1 fields that the operator uses. With strict validation, the API server rejects any
-/// other field.
+/// A Certificate CRD with the cert-manager.io/v1 fields that the operator uses. With strict validation, the API server
+/// rejects any other field.
 pub static DEFINITION: LazyLock<Value> = LazyLock::new(|| {
     let text = json!({"type": "string"});
     let texts = json!({"type": "array", "items": text, "x-kubernetes-list-type": "atomic"});

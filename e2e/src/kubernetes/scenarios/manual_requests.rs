@@ -12,7 +12,8 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
-/// Deleting a member's StatefulSet makes the operator replace that member. If the member is the leader, it transfers leadership first.
+/// Deleting a member's StatefulSet makes the operator replace that member. If the member is the leader, it transfers
+/// leadership first.
 pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
     let (leader, term) = cluster.leader().await?;
     cluster.mine(&["delete", "statefulset", &leader, "--wait=false"]).await?;
@@ -21,8 +22,8 @@ pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
     Ok(format!("{leader} replaced, {after} leads"))
 }
 
-/// If a member's StatefulSet is force-deleted while the member is still in the Raft configuration, the StatefulSet is recreated with
-/// the same name, volume and member ID.
+/// If a member's StatefulSet is force-deleted while the member is still in the Raft configuration, the StatefulSet is
+/// recreated with the same name, volume and member ID.
 pub async fn record_orphaned(cluster: &Cluster) -> Result<String> {
     let record = |set: &Value| (text(set, "/metadata/name"), text(set, "/metadata/uid"), member_id(set));
     let (name, uid, id) = record(&follower(cluster).await?);
@@ -51,8 +52,8 @@ pub(super) async fn replaced(cluster: &Cluster, before: &[String], victim: &str,
     Ok(format!("{victim} replaced by {new} in {:.1} s", since.elapsed().as_secs_f64()))
 }
 
-/// If a member's volume and pod are both lost, the member is replaced by a member with a new ID. The old member must never start on an
-/// empty disk.
+/// If a member's volume and pod are both lost, the member is replaced by a member with a new ID. The old member must
+/// never start on an empty disk.
 pub async fn volume_lost(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -62,8 +63,8 @@ pub async fn volume_lost(cluster: &Cluster) -> Result<String> {
     replaced(cluster, &before, &victim, since).await
 }
 
-/// Only a member's PVC is deleted. Kubernetes keeps the PVC while the pod runs, and the member keeps running until its replacement has
-/// caught up.
+/// Only a member's PVC is deleted. Kubernetes keeps the PVC while the pod runs, and the member keeps running until its
+/// replacement has caught up.
 pub async fn claim_deleted(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -91,7 +92,8 @@ pub async fn leader_volume_lost(cluster: &Cluster) -> Result<String> {
     replaced(cluster, &before, &victim, since).await
 }
 
-/// A member that was removed with `etcdctl member remove` is not added again. The operator replaces it with a new member.
+/// A member that was removed with `etcdctl member remove` is not added again. The operator replaces it with a new
+/// member.
 pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let set = follower(cluster).await?;
@@ -105,8 +107,8 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     Ok(remark)
 }
 
-/// A member that was added outside the operator is reported in the status but not modified. Such a member blocks only the operations
-/// that conflict with it.
+/// A member that was added outside the operator is reported in the status but not modified. Such a member blocks only
+/// the operations that conflict with it.
 pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
     let id = add_absent_learner(cluster).await?;
     poll::until("an Event to report the member that was added with etcdctl", LIMIT, POLL, async || {
@@ -135,8 +137,8 @@ fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
     line.split(',').next().map(|id| id.trim().to_owned())
 }
 
-/// Only one learner is allowed at a time, so a learner that was added outside the operator blocks a scale-out until that learner is
-/// removed.
+/// Only one learner is allowed at a time, so a learner that was added outside the operator blocks a scale-out until
+/// that learner is removed.
 pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     let unmanaged = add_absent_learner(cluster).await?;
     cluster.scale(5).await?;
@@ -177,7 +179,8 @@ pub async fn learner_removed(cluster: &Cluster) -> Result<String> {
     Ok(format!("{id} was taken out, another came"))
 }
 
-/// The operator recreates the Services, the disruption budget, the NetworkPolicy and the leader's EndpointSlice after they are deleted.
+/// The operator recreates the Services, the disruption budget, the NetworkPolicy and the leader's EndpointSlice after
+/// they are deleted.
 pub async fn shared_objects(cluster: &Cluster) -> Result<String> {
     let member = text(&follower(cluster).await?, "/metadata/name");
     let slice = format!("endpointslice/{NAME}-leader");
@@ -207,8 +210,8 @@ pub async fn shared_objects(cluster: &Cluster) -> Result<String> {
     Ok(remarks.join(", "))
 }
 
-/// A third-party finalizer blocks a volume's deletion. The member is still replaced, and its StatefulSet is deleted once the finalizer is
-/// removed.
+/// A third-party finalizer blocks a volume's deletion. The member is still replaced, and its StatefulSet is deleted
+/// once the finalizer is removed.
 pub async fn stuck_finalizer(cluster: &Cluster) -> Result<String> {
     let victim = text(&follower(cluster).await?, "/metadata/name");
     let claim = format!("pvc/{victim}-data");
@@ -236,8 +239,8 @@ fn pods_at_most(count: u64) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": NO_MORE}, "spec": {"hard": {"pods": count.to_string()}}})
 }
 
-/// While the pod quota is exhausted, the new learner cannot start and the voters keep serving. The scale-out resumes once the quota is
-/// removed.
+/// While the pod quota is exhausted, the new learner cannot start and the voters keep serving. The scale-out resumes
+/// once the quota is removed.
 pub async fn quota(cluster: &Cluster) -> Result<String> {
     cluster.apply(&pods_at_most(4)).await?;
     cluster.scale(5).await?;

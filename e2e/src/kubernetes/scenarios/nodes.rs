@@ -107,7 +107,8 @@ pub async fn api_server_restarted(cluster: &Cluster) -> Result<String> {
     Ok("killed at 4 voters, twice".to_owned())
 }
 
-/// Each node in turn is tainted, drained, deleted and recreated, as an autoscaler would do. At most one voter is down at a time.
+/// Each node in turn is tainted, drained, deleted and recreated, as an autoscaler would do. At most one voter is down
+/// at a time.
 pub async fn rotation(cluster: &Cluster) -> Result<String> {
     const ZONE: &str = "topology.kubernetes.io/zone";
     let nodes = cluster.nodes().await?;
@@ -131,8 +132,8 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
             let drain = ["drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=140s"];
             cluster.kubectl(&drain, None).await?;
             cluster.kubectl(&["delete", "node", node], None).await?;
-            // Restart the kubelet to register the node again. The new node must have the same name and disks, because the volumes are
-            // host directories.
+            // Restart the kubelet to register the node again. The new node must have the same name and disks, because
+            // the volumes are host directories.
             cluster.node(&["exec", node, "systemctl", "restart", "kubelet"]).await?;
             node_ready(cluster, node).await?;
             if let Some(zone) = zone {
@@ -151,8 +152,8 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} nodes, never fewer than {least} ready", workers.len()))
 }
 
-/// Losing a zone has the effect that the status predicted. A cluster of three members in three zones keeps serving, and a cluster of
-/// two members in two zones becomes unavailable.
+/// Losing a zone has the effect that the status predicted. A cluster of three members in three zones keeps serving, and
+/// a cluster of two members in two zones becomes unavailable.
 pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
     let name = "pair";
     cluster.apply(&beside(name, 2, json!({"size": "64Mi"}))).await?;
@@ -215,8 +216,8 @@ pub(super) async fn operator_elsewhere(cluster: &Cluster, node: &str) -> Result<
     moved.map(drop)
 }
 
-/// A member's pod is force-deleted while its kubelet is down and its process keeps running. Two processes must never share an identity, and
-/// the member must keep its ID.
+/// A member's pod is force-deleted while its kubelet is down and its process keeps running. Two processes must never
+/// share an identity, and the member must keep its ID.
 pub async fn pod_force_deleted(cluster: &Cluster) -> Result<String> {
     let quiet = cluster.quiet_node().await?;
     let set = follower_elsewhere(cluster, &quiet).await?;

@@ -1,5 +1,5 @@
-//! Scenarios in which the cluster or the operator cannot make progress. The status must report the obstacle, and the operator must
-//! neither stop a healthy member nor keep one from restarting.
+//! Scenarios in which the cluster or the operator cannot make progress. The status must report the obstacle, and the
+//! operator must neither stop a healthy member nor keep one from restarting.
 
 use std::time::{Duration, Instant};
 
@@ -75,8 +75,9 @@ pub async fn space_alarm(cluster: &Cluster) -> Result<String> {
     Ok(format!("reported after {seconds} s; {writes}"))
 }
 
-/// Every node already runs a member, and anti-affinity is required. While one member is being replaced, another voter's pod restarts,
-/// and the new learner takes that voter's place on its node. The operator must not remove the displaced voter.
+/// Every node already runs a member, and anti-affinity is required. While one member is being replaced, another voter's
+/// pod restarts, and the new learner takes that voter's place on its node. The operator must not remove the displaced
+/// voter.
 pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
     let name = "crowded";
     let mut manifest = beside(name, 3, json!({}));
@@ -89,8 +90,8 @@ pub async fn learner_on_a_voters_node(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    // Pause the operator. Otherwise it would remove the member that is being replaced, and so free a node, before the scenario is set
-    // up.
+    // Pause the operator. Otherwise it would remove the member that is being replaced, and so free a node, before the
+    // scenario is set up.
     edit(cluster, name, json!({"paused": true})).await?;
     let pod = format!("{displaced}-0");
     poll::until("the learner to take the voter's node, leaving the voter unschedulable", LIMIT, POLL, async || {
@@ -152,14 +153,14 @@ pub async fn scale_out_without_quota(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// A cluster's only volume is lost while no operator is running, so the status still reports Ready. The kubectl plugin must not present
-/// that stale status as current.
+/// A cluster's only volume is lost while no operator is running, so the status still reports Ready. The kubectl plugin
+/// must not present that stale status as current.
 pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     let name = "unattended";
     start(cluster, &beside(name, 1, json!({}))).await?;
     operator_replicas(cluster, 0).await?;
-    // Wait until the operator's pod is gone. Kubernetes reports the rollout as complete while the pod is still terminating, and the pod
-    // may write the status during that time.
+    // Wait until the operator's pod is gone. Kubernetes reports the rollout as complete while the pod is still
+    // terminating, and the pod may write the status during that time.
     let namespace = &cluster.args.operator_namespace;
     let operators =
         format!("/api/v1/namespaces/{namespace}/pods?labelSelector=app.kubernetes.io/name=quorate-operator");

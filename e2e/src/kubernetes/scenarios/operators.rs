@@ -15,8 +15,8 @@ const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// The status must be correct within this time.
 const STATUS_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Objects that are deleted while no operator is running are handled once an operator starts. This shows that reconciliation does not
-/// depend on observing the deletion events.
+/// Objects that are deleted while no operator is running are handled once an operator starts. This shows that
+/// reconciliation does not depend on observing the deletion events.
 pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
     let other = "forgotten";
     cluster.apply(&beside(other, 1, json!({"size": "64Mi"}))).await?;
@@ -44,8 +44,8 @@ pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} replaced, {other} gone"))
 }
 
-/// Clusters with hung members do not delay the reconciliation of fifty other clusters. Those fifty clusters are scaled to zero, so they
-/// need to be reconciled but run no pods.
+/// Clusters with hung members do not delay the reconciliation of fifty other clusters. Those fifty clusters are scaled
+/// to zero, so they need to be reconciled but run no pods.
 pub async fn crowd(cluster: &Cluster) -> Result<String> {
     const OTHERS: usize = 50;
     const WEDGED: usize = 3;
@@ -188,7 +188,8 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
         scoped.here(&["patch", &format!("qcc/{inside}"), "--type=merge", "-p", &grown]).await?;
         scoped.up(inside).await?;
         tokio::time::sleep(QUIET_PERIOD).await;
-        // The CRD gives every cluster a default status, so only `status.operator` shows whether an operator manages the cluster.
+        // The CRD gives every cluster a default status, so only `status.operator` shows whether an operator manages the
+        // cluster.
         let manager = object(cluster, outside).await?["status"]["operator"].clone();
         ensure!(manager.is_null(), "{outside} is outside the operator's namespace, but is managed by {manager}");
         ensure!(
@@ -208,7 +209,8 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
     Ok(remark)
 }
 
-/// Upgrading, uninstalling and reinstalling the chart preserves the running members, their data, the CRD and the cluster.
+/// Upgrading, uninstalling and reinstalling the chart preserves the running members, their data, the CRD and the
+/// cluster.
 pub async fn chart_lifecycle(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let name = "kept";
@@ -254,8 +256,8 @@ pub async fn chart_lifecycle(cluster: &Cluster) -> Result<String> {
     Ok(remark)
 }
 
-/// Deleting a namespace that contains both clusters and their operator must finish without manual intervention, even though the
-/// operator's permissions are deleted too.
+/// Deleting a namespace that contains both clusters and their operator must finish without manual intervention, even
+/// though the operator's permissions are deleted too.
 pub async fn namespace_ends(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     operator_replicas(cluster, 0).await?;

@@ -24,7 +24,8 @@ async fn class(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.apply(&made).await.map(drop)
 }
 
-/// Increasing the volume size in the spec updates every PVC without restarting a member. The test acts as the volume resizer.
+/// Increasing the volume size in the spec updates every PVC without restarting a member. The test acts as the volume
+/// resizer.
 pub async fn expand(cluster: &Cluster) -> Result<String> {
     let (name, grows) = ("grown", "quorate-e2e-grows");
     class(cluster, grows).await?;
@@ -91,8 +92,8 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     }
     let stalled = ["wait", "--for=condition=Stalled", &format!("qcc/{name}"), "--timeout=120s"];
     cluster.mine(&stalled).await?;
-    // Take the baseline list of StatefulSets only now, because the operator may have started to replace the first lost member while a
-    // quorum still existed.
+    // Take the baseline list of StatefulSets only now, because the operator may have started to replace the first lost
+    // member while a quorum still existed.
     let at_once = records().await?;
     tokio::time::sleep(QUIET_PERIOD).await;
     let after = object(cluster, name).await?["status"].clone();
@@ -105,8 +106,8 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     Ok("QuorumLost was reported and the StatefulSets were kept".to_owned())
 }
 
-/// Computes a resource's status with the rules of the kstatus library, which many deployment tools use. A resource without conditions
-/// counts as ready.
+/// Computes a resource's status with the rules of the kstatus library, which many deployment tools use. A resource
+/// without conditions counts as ready.
 fn kstatus(object: &Value) -> &'static str {
     let status = &object["status"];
     let observed = &status["observedGeneration"];
@@ -149,7 +150,8 @@ pub async fn invalid(cluster: &Cluster) -> Result<String> {
     Ok("Current, Failed, Current".to_owned())
 }
 
-/// A cluster that is recreated with the same name while the old volumes still exist gets new volumes and does not use the old ones.
+/// A cluster that is recreated with the same name while the old volumes still exist gets new volumes and does not use
+/// the old ones.
 pub async fn namesake(cluster: &Cluster) -> Result<String> {
     let name = "again";
     let made = beside(name, 1, json!({"size": "64Mi"}));

@@ -9,8 +9,8 @@ use super::common::{beside, edit, object, up};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, conditions, text};
 use crate::poll;
 
-/// An admission policy rejects pods that set their own user or group ID. The status must show the policy's message, and changing one
-/// field of the spec must be enough to satisfy the policy.
+/// An admission policy rejects pods that set their own user or group ID. The status must show the policy's message, and
+/// changing one field of the spec must be enough to satisfy the policy.
 pub async fn own_users(cluster: &Cluster) -> Result<String> {
     let (name, policy) = ("own-users", "quorate-e2e-own-users");
     let is_ours = format!("object.metadata.?labels['quorate.dev/cluster'].orValue('') == '{name}'");
@@ -73,8 +73,8 @@ async fn await_message(cluster: &Cluster, name: &str, words: &str) -> Result<()>
 
 const INJECT: &str = "sidecar.istio.io/inject";
 
-/// With strict mutual TLS, a sidecar resets all connections from outside the mesh, including connections from the operator. A pod
-/// label keeps a pod out of the mesh. Firewall rules on the nodes simulate the sidecars.
+/// With strict mutual TLS, a sidecar resets all connections from outside the mesh, including connections from the
+/// operator. A pod label keeps a pod out of the mesh. Firewall rules on the nodes simulate the sidecars.
 pub async fn mesh(cluster: &Cluster) -> Result<String> {
     let name = "meshed";
     let mut excluded = BTreeSet::new();
@@ -110,8 +110,8 @@ fn pass(address: &str) -> [&str; 8] {
     ["-d", address, "-p", "tcp", "--dport", "2381", "-j", "ACCEPT"]
 }
 
-/// Updates the firewall to allow traffic to pods that have declined a sidecar. Traffic to members of other clusters is also
-/// allowed, because those members are outside the mesh.
+/// Updates the firewall to allow traffic to pods that have declined a sidecar. Traffic to members of other clusters is
+/// also allowed, because those members are outside the mesh.
 async fn exclude(cluster: &Cluster, name: &str, excluded: &mut BTreeSet<String>) -> Result<()> {
     let pods = cluster.api.items(&format!("/api/v1/namespaces/{}/pods", cluster.args.namespace)).await?;
     let is_strict = |pod: &Value| {

@@ -60,7 +60,8 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the plugin can reach the cluster both from this machine, through port-forwards, and from inside the operator's pod.
+/// Checks that the plugin can reach the cluster both from this machine, through port-forwards, and from inside the
+/// operator's pod.
 async fn reaches(cluster: &Cluster) -> Result<()> {
     let program = cluster.args.kubectl.with_file_name("etcdctl").display().to_string();
     let etcdctl = async |args: &[&str]| {

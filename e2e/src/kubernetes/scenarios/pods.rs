@@ -42,8 +42,8 @@ pub async fn follower_deleted(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} deleted, {} leads on", leads.0))
 }
 
-/// Two of three members are temporarily unschedulable. The status reports the loss of quorum, and no member is recreated. The cluster
-/// resumes with the same members once they can be scheduled again.
+/// Two of three members are temporarily unschedulable. The status reports the loss of quorum, and no member is
+/// recreated. The cluster resumes with the same members once they can be scheduled again.
 pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
     let members = async || -> Result<(Vec<String>, [Value; 2])> {
         let status = cluster.status().await?;
@@ -172,7 +172,8 @@ pub async fn two_operators(cluster: &Cluster) -> Result<String> {
     Ok(format!("the second took {steps} steps"))
 }
 
-/// While one member is unresponsive and the others are healthy, the unresponsive member can be evicted, but a healthy member cannot.
+/// While one member is unresponsive and the others are healthy, the unresponsive member can be evicted, but a healthy
+/// member cannot.
 pub async fn evict_unhealthy(cluster: &Cluster) -> Result<String> {
     let sick = text(&follower(cluster).await?, "/metadata/name");
     let pod = cluster.pod(&format!("{sick}-0")).await?.context("the follower has no pod")?;
@@ -219,7 +220,8 @@ async fn evict(cluster: &Cluster, pod: &str) -> Result<Value> {
 /// When several evictions are requested concurrently, the disruption budget allows only one of them.
 pub async fn evictions(cluster: &Cluster) -> Result<String> {
     let all = pods(cluster).await?;
-    // Send the evictions concurrently. Otherwise the first evicted pod could be ready again before the second request arrives.
+    // Send the evictions concurrently. Otherwise the first evicted pod could be ready again before the second request
+    // arrives.
     let (mut evicted, mut refused) = (Vec::new(), 0);
     for (pod, answer) in all.iter().zip(join_all(all.iter().map(|pod| evict(cluster, &pod.name))).await) {
         match answer {

@@ -1,5 +1,5 @@
-//! Disaster recovery scenarios. Each has its own cluster and a continuous writer. The writer keeps using the certificate and CA that it
-//! started with.
+//! Disaster recovery scenarios. Each has its own cluster and a continuous writer. The writer keeps using the
+//! certificate and CA that it started with.
 
 use std::time::Instant;
 
@@ -158,8 +158,8 @@ pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) 
     drill.finish(remark).await
 }
 
-/// Kills the operator in every phase of a recovery. Then removes the cluster's identity annotation and recreates the StatefulSets of
-/// the old members. The operator must remove the old members and keep the new ones.
+/// Kills the operator in every phase of a recovery. Then removes the cluster's identity annotation and recreates the
+/// StatefulSets of the old members. The operator must remove the old members and keep the new ones.
 pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "interrupted").await?;
     let old_members = drill.objects("statefulsets").await?;
@@ -192,8 +192,8 @@ pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     drill.finish(remark).await
 }
 
-/// The ConsistentCluster is deleted and applied again twice: first with `--cascade=orphan` and `onClusterDelete: Delete`, and then with
-/// a normal deletion and `onClusterDelete: Retain`.
+/// The ConsistentCluster is deleted and applied again twice: first with `--cascade=orphan` and
+/// `onClusterDelete: Delete`, and then with a normal deletion and `onClusterDelete: Retain`.
 pub async fn reapplied(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "reapplied").await?;
     let everything = "statefulsets,pods,pvc,services,secrets";
@@ -238,7 +238,8 @@ async fn restore_objects(cluster: &Cluster, saved: &[Value]) -> Result<()> {
     cluster.kubectl(&["-n", &cluster.args.namespace, "create", "-f", "-"], Some(&list)).await.map(drop)
 }
 
-/// Deletes every object of the cluster and creates it again with a new UID. The new PVCs bind to the retained PersistentVolumes.
+/// Deletes every object of the cluster and creates it again with a new UID. The new PVCs bind to the retained
+/// PersistentVolumes.
 pub async fn namespace_restored(cluster: &Cluster) -> Result<String> {
     let drill = Drill::start(cluster, "restored").await?;
     let kinds = "pvc,secrets,services,networkpolicies,pdb,statefulsets";

@@ -14,8 +14,8 @@ use crate::poll;
 /// How long to wait when checking that the operator takes no action.
 const QUIET_PERIOD: Duration = Duration::from_secs(12);
 
-/// A mistyped priority class must cause no downtime. The only member keeps running, and the status shows the API server's error until
-/// the edit is reverted.
+/// A mistyped priority class must cause no downtime. The only member keeps running, and the status shows the API
+/// server's error until the edit is reverted.
 pub async fn template(cluster: &Cluster) -> Result<String> {
     let name = "typo";
     cluster.apply(&beside(name, 1, json!({"size": "64Mi"}))).await?;
@@ -40,8 +40,8 @@ pub async fn template(cluster: &Cluster) -> Result<String> {
     Ok(reported.split(", ").find(|c| c.contains("hihg")).unwrap_or_default().to_owned())
 }
 
-/// A ResourceQuota prevents a deleted pod from being recreated. The status must give the reason, and the pod must be recreated once the
-/// quota is lifted.
+/// A ResourceQuota prevents a deleted pod from being recreated. The status must give the reason, and the pod must be
+/// recreated once the quota is lifted.
 pub async fn pod(cluster: &Cluster) -> Result<String> {
     let quota = "quorate-e2e-no-pods";
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -62,7 +62,8 @@ pub async fn pod(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} was back"))
 }
 
-/// If the API server rejects a member's Service, only that member is blocked. A rolling update and a scale-in still proceed.
+/// If the API server rejects a member's Service, only that member is blocked. A rolling update and a scale-in still
+/// proceed.
 pub async fn service(cluster: &Cluster) -> Result<String> {
     let quota = "quorate-e2e-no-services";
     let path = format!("/api/v1/namespaces/{}/services", cluster.args.namespace);
@@ -95,8 +96,8 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     Ok(format!("{count} Services allowed"))
 }
 
-/// Deletes all PVCs while they are in use, as a pruning tool would. The members must be replaced one at a time. Each member must count
-/// toward the PodDisruptionBudget for as long as it serves.
+/// Deletes all PVCs while they are in use, as a pruning tool would. The members must be replaced one at a time. Each
+/// member must count toward the PodDisruptionBudget for as long as it serves.
 pub async fn all_claims(cluster: &Cluster) -> Result<String> {
     let uids = async || -> Result<Vec<String>> {
         Ok(claims(cluster, NAME).await?.iter().map(|claim| text(claim, "/metadata/uid")).collect())
@@ -154,7 +155,8 @@ async fn json_of(cluster: &Cluster, what: &str) -> Result<Value> {
     Ok(serde_json::from_str(&cluster.mine(&["get", what, "-o", "json"]).await?)?)
 }
 
-/// A cluster's finalizer is removed while no operator is running. When an operator starts, the pods are deleted and the volume is kept.
+/// A cluster's finalizer is removed while no operator is running. When an operator starts, the pods are deleted and the
+/// volume is kept.
 pub async fn orphaned(cluster: &Cluster) -> Result<String> {
     let name = "left-behind";
     cluster.apply(&beside(name, 1, json!({"size": "64Mi"}))).await?;

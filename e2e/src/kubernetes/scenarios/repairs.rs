@@ -93,7 +93,8 @@ pub async fn foreign_resize(cluster: &Cluster) -> Result<String> {
     .await
 }
 
-/// A claim loses its labels at zero members, then all objects of the running member do, and then the cluster is deleted.
+/// A claim loses its labels at zero members, then all objects of the running member do, and then the cluster is
+/// deleted.
 pub async fn lost_labels(cluster: &Cluster) -> Result<String> {
     let name = "unlabeled";
     with_cluster(cluster, beside(name, 1, json!({})), async |member: String| {
@@ -133,8 +134,8 @@ pub async fn lost_labels(cluster: &Cluster) -> Result<String> {
     .await
 }
 
-/// The leader loses its volume while each node has a member and anti-affinity is required. The time limit of the poll is
-/// half of the scheduler's retry interval.
+/// The leader loses its volume while each node has a member and anti-affinity is required. The time limit of the poll
+/// is half of the scheduler's retry interval.
 pub async fn scheduler_retry(cluster: &Cluster) -> Result<String> {
     let name = "apart";
     let mut manifest = beside(name, 3, json!({}));

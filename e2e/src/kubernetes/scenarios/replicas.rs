@@ -83,8 +83,8 @@ async fn start_sites(sites: &[Cluster; 2]) -> Result<()> {
     let mut manifest = beside(STORE, 3, json!({"size": "256Mi"}));
     manifest["spec"]["authentication"] = json!({"enabled": true});
     manifest["spec"]["network"] = json!({"allowFrom": [{"namespaceSelector": {}}]});
-    // Use long Raft timeouts. Nine members share the machine, and the write gap of a spurious election would be mistaken for the pause
-    // of a switchover.
+    // Use long Raft timeouts. Nine members share the machine, and the write gap of a spurious election would be
+    // mistaken for the pause of a switchover.
     manifest["spec"]["timing"] = json!({"profile": "WAN"});
     let mut credentials = Map::new();
     for (index, site) in sites.iter().enumerate() {
@@ -202,8 +202,8 @@ async fn fail_over_and_rejoin(site: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// A replica in the same namespace takes over from a stopped primary. The old primary then returns and becomes a replica of the new
-/// one.
+/// A replica in the same namespace takes over from a stopped primary. The old primary then returns and becomes a
+/// replica of the new one.
 pub async fn failover(suite: &Cluster) -> Result<String> {
     let sites = [site(suite, "failover").await?];
     let outcome = fail_over_and_rejoin(&sites[0]).await;

@@ -1,5 +1,5 @@
-//! Checks two service levels: rolling restarts cause no client errors, and a large member is replaced quickly. The load comes from
-//! etcd's benchmark tool, so it exercises the failover behavior of etcd's client library.
+//! Checks two service levels: rolling restarts cause no client errors, and a large member is replaced quickly. The load
+//! comes from etcd's benchmark tool, so it exercises the failover behavior of etcd's client library.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,8 @@ fn parse_result(output: &str) -> Result<BenchmarkResult> {
     Ok(BenchmarkResult { slowest_ms: seconds * 1_000.0, errors })
 }
 
-/// Runs the benchmark tool in the writer's pod, with the writer's certificate. By default the tool gives each client only one endpoint.
+/// Runs the benchmark tool in the writer's pod, with the writer's certificate. By default the tool gives each client
+/// only one endpoint.
 async fn benchmark(cluster: &Cluster, endpoints: &str, put: &[&str]) -> Result<BenchmarkResult> {
     const TLS: [&str; 3] = ["--cacert=/tls/ca.crt", "--cert=/tls/tls.crt", "--key=/tls/tls.key"];
     let mut command = vec!["/etcd-benchmark", "--endpoints", endpoints, "--conns=4", "--clients=8"];
@@ -98,12 +99,14 @@ pub async fn rolling_restart(cluster: &Cluster, size: u64) -> Result<String> {
     ))
 }
 
-/// A member with 1 GiB of data loses its volume. Measures the time until its replacement votes and the cluster is healthy.
+/// A member with 1 GiB of data loses its volume. Measures the time until its replacement votes and the cluster is
+/// healthy.
 pub async fn large_volume_lost(cluster: &Cluster) -> Result<String> {
     let name = "large";
     cluster.apply(&open(name, 3, json!({"size": "8Gi"}))).await?;
     up(cluster, name).await?;
-    // Write about 10,000 values of 100 kB. Split them into batches, so that each run of the benchmark tool finishes within the timeout.
+    // Write about 10,000 values of 100 kB. Split them into batches, so that each run of the benchmark tool finishes
+    // within the timeout.
     const PARTS: u64 = 4;
     for part in 0..PARTS {
         let seed = format!("--key-size={}", 16 + part);

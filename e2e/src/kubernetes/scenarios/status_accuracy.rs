@@ -15,7 +15,8 @@ const STATUS_DEADLINE: Duration = Duration::from_secs(10);
 const SAMPLES: usize = 10_000;
 const READERS: usize = 4;
 
-/// Samples the status 10,000 times during leader changes. Each sample must be self-consistent, and the term must never decrease.
+/// Samples the status 10,000 times during leader changes. Each sample must be self-consistent, and the term must never
+/// decrease.
 pub async fn samples(cluster: &Cluster) -> Result<String> {
     let reader = async || {
         let (mut last, mut leaders) = (0, std::collections::BTreeSet::new());

@@ -14,8 +14,8 @@ use crate::poll;
 
 /// The kubelet takes up to 90 seconds to update a mounted Secret, and a CA rotation needs three updates.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(600);
-/// The certificate lifetime. Each phase of a CA rotation lasts a tenth of this lifetime, and must be longer than the kubelet's delay in
-/// updating mounted Secrets.
+/// The certificate lifetime. Each phase of a CA rotation lasts a tenth of this lifetime, and must be longer than the
+/// kubelet's delay in updating mounted Secrets.
 const LIFETIME_SECONDS: u32 = 1_000;
 
 /// How long to wait when checking that the operator takes no action.
@@ -77,8 +77,8 @@ async fn remove(cluster: &Cluster, name: &str, pods: &[&str]) -> Result<()> {
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await.map(drop)
 }
 
-/// Migrates from plaintext to required TLS and back while clients write. The clients first connect without a certificate, and later
-/// with one.
+/// Migrates from plaintext to required TLS and back while clients write. The clients first connect without a
+/// certificate, and later with one.
 pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     let (name, plain, by_tls) = ("opened", "writer-plain", "writer-tls");
     let mut wanted = beside(name, 3, json!({"size": "64Mi"}));
@@ -120,8 +120,8 @@ pub async fn older(cluster: &Cluster) -> Result<String> {
     let mut wanted = beside(name, 1, json!({"size": "64Mi"}));
     wanted["spec"]["tls"] = tls_spec("Disabled")["tls"].clone();
     wanted["spec"]["network"] = json!({"policy": "Disabled"});
-    // Set these values explicitly. Only the current defaults supply them, so removing the defaults annotation would otherwise change
-    // them.
+    // Set these values explicitly. Only the current defaults supply them, so removing the defaults annotation would
+    // otherwise change them.
     wanted["spec"]["resources"] = json!({"requests": {"cpu": "10m", "memory": "64Mi"}});
     wanted["spec"]["options"] = json!({"autoCompactionRetention": "1h"});
     cluster.apply(&wanted).await?;
@@ -159,7 +159,8 @@ pub async fn damaged(cluster: &Cluster) -> Result<String> {
     .await?;
     let since = Instant::now();
     poll::until("etcdctl to work with the reissued key", LIMIT, POLL, async || {
-        // The kubelet may have mounted the corrupted Secret. It refreshes the files when the pod changes, and otherwise once a minute.
+        // The kubelet may have mounted the corrupted Secret. It refreshes the files when the pod changes, and otherwise
+        // once a minute.
         let annotation = format!("refreshed-after-ms={}", since.elapsed().as_millis());
         cluster.mine(&["annotate", "pod", WRITER, "--overwrite", &annotation]).await?;
         cluster.etcdctl(&["put", "from", "a pod"]).await
@@ -210,7 +211,8 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     Ok(format!("{writes}, 0 connections refused, rotated in {took} s"))
 }
 
-/// Certificates must be renewed even while the cluster is paused or its spec is invalid, because they expire in any state.
+/// Certificates must be renewed even while the cluster is paused or its spec is invalid, because they expire in any
+/// state.
 pub async fn renewed_while_held(cluster: &Cluster) -> Result<String> {
     const SECONDS: u32 = 150;
     let name = "held";
@@ -291,8 +293,8 @@ fn by_cert_manager(name: &str, replicas: u64) -> Value {
     wanted
 }
 
-/// If cert-manager's CRD is missing, the `TLSReady` condition must advise installing cert-manager. Once the CRD exists, the members
-/// must use the issued certificates.
+/// If cert-manager's CRD is missing, the `TLSReady` condition must advise installing cert-manager. Once the CRD exists,
+/// the members must use the issued certificates.
 pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     let name = "certified";
     cluster.apply(&by_cert_manager(name, 1)).await?;
@@ -309,8 +311,8 @@ pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     Ok(format!("{reported}; {left} Certificate objects are left for Kubernetes to garbage-collect"))
 }
 
-/// The status must report a member whose certificates have expired, while the other members keep serving. The member must recover
-/// automatically once it has new certificates.
+/// The status must report a member whose certificates have expired, while the other members keep serving. The member
+/// must recover automatically once it has new certificates.
 pub async fn expired(cluster: &Cluster) -> Result<String> {
     let (name, writer) = ("lapsed", "writer-lapsed");
     cluster.kubectl(&["apply", "-f", "-"], Some(&issuer::DEFINITION.to_string())).await?;
@@ -361,7 +363,8 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
 /// A marker line for detecting leaked private keys. It must appear nowhere except in a key file.
 const CANARY: &str = "Q0FOQVJZLW5vYm9keS1tYXktcmVhZC10aGlzLWxpbmUtYW55d2hlcmU=";
 
-/// Returns the lines of all private keys in these Secrets, except lines so short that they could match other text by accident.
+/// Returns the lines of all private keys in these Secrets, except lines so short that they could match other text by
+/// accident.
 pub(super) fn key_lines(secrets: &[Value]) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     for (name, data) in secrets.iter().flat_map(|s| s["data"].as_object().into_iter().flatten()) {

@@ -14,7 +14,8 @@ use super::{backups, tls};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, WRITER, text};
 use crate::poll;
 
-/// The two users in examples/users.yaml, each with the prefix that it may write. One uses a certificate and the other a password.
+/// The two users in examples/users.yaml, each with the prefix that it may write. One uses a certificate and the other a
+/// password.
 const EXAMPLE: [(&str, &str); 2] = [("checkout", "carts/"), ("pricing", "prices/")];
 const DENIED: &str = "permission denied";
 const REVOKED: &str = "authentication failed";
@@ -180,8 +181,8 @@ impl UserFixture<'_> {
             .to_string()
     }
 
-    /// Deletes the pods, the cluster and the users. The cluster is deleted before the users, to check that users can be deleted without
-    /// their cluster.
+    /// Deletes the pods, the cluster and the users. The cluster is deleted before the users, to check that users can be
+    /// deleted without their cluster.
     async fn remove(&self, pods: &[&str]) -> Result<()> {
         for pod in pods {
             self.cluster.mine(&["delete", "pod", pod, "--now", "--wait=false"]).await?;
@@ -191,8 +192,8 @@ impl UserFixture<'_> {
     }
 }
 
-/// Enables authentication on a cluster that is in use. Then rotates and revokes credentials, restores an older backup, and sets a
-/// quota.
+/// Enables authentication on a cluster that is in use. Then rotates and revokes credentials, restores an older backup,
+/// and sets a quota.
 pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "guarded" };
     let example = std::fs::read_to_string(cluster.args.manifest.with_file_name("users.yaml"))?;
@@ -242,7 +243,8 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     ))
 }
 
-/// Tests user Secrets that are edited, deleted, orphaned or owned by something else, on a cluster whose clients do not use TLS.
+/// Tests user Secrets that are edited, deleted, orphaned or owned by something else, on a cluster whose clients do not
+/// use TLS.
 pub async fn secret_mishaps(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "mishaps" };
     fixture.create(json!({"authentication": {"enabled": true}, "tls": {"client": {"mode": "Disabled"}}})).await?;
@@ -285,8 +287,8 @@ pub async fn secret_mishaps(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Checks that manual changes are reverted, that a user deleted while no operator runs is revoked, and that a recreated cluster gets
-/// the same credentials.
+/// Checks that manual changes are reverted, that a user deleted while no operator runs is revoked, and that a recreated
+/// cluster gets the same credentials.
 pub async fn convergence(cluster: &Cluster) -> Result<String> {
     let fixture = UserFixture { cluster, name: "drifted" };
     let spec = json!({"authentication": {"enabled": true}, "tls": {"client": {"mode": "Disabled"}}});

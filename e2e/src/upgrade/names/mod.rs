@@ -1,5 +1,5 @@
-//! Records and checks the list of a release's public names, such as flags, metrics and API fields. Every later build must still have
-//! all of these names.
+//! Records and checks the list of a release's public names, such as flags, metrics and API fields. Every later build
+//! must still have all of these names.
 
 mod proto;
 mod running;

@@ -42,8 +42,8 @@ pub async fn audit_flags(programs: &Path) -> Result<PublicNames> {
     Ok(flags.map(|flag| format!("flag quorate-audit {flag}")).collect())
 }
 
-/// Starts a cluster and queries its leader. Returns the routes among `candidates` that the leader serves, and the leader's metrics with
-/// their types and labels.
+/// Starts a cluster and queries its leader. Returns the routes among `candidates` that the leader serves, and the
+/// leader's metrics with their types and labels.
 pub async fn served(programs: &Path, work: PathBuf, candidates: &PublicNames) -> Result<PublicNames> {
     let mut cluster = MixedCluster::launch(work, 0, &[&node(programs, &["--audit-interval=200ms"]); 3]).await?;
     eventually("the requests that populate the metrics to succeed", async || {

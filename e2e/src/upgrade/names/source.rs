@@ -1,4 +1,5 @@
-//! Collects public names from a source tree: schemas, and names that a healthy standalone cluster does not expose at run time.
+//! Collects public names from a source tree: schemas, and names that a healthy standalone cluster does not expose at
+//! run time.
 
 use std::path::Path;
 
@@ -10,7 +11,8 @@ use crate::upgrade::read;
 
 pub fn names(root: &Path) -> Result<PublicNames> {
     let mut names = PublicNames::new();
-    // Some crates have moved since the earlier releases, so try both locations. A directory that does not exist is treated as empty.
+    // Some crates have moved since the earlier releases, so try both locations. A directory that does not exist is
+    // treated as empty.
     for dir in ["node/proto/proto", "common/proto/proto"] {
         names.extend(files(&root.join(dir), "proto")?.iter().flat_map(|text| proto::declarations(text)));
     }
@@ -53,7 +55,8 @@ pub fn names(root: &Path) -> Result<PublicNames> {
     Ok(names)
 }
 
-/// Returns possible HTTP routes. Each path-like string literal in the member's API code is combined with each known route prefix.
+/// Returns possible HTTP routes. Each path-like string literal in the member's API code is combined with each known
+/// route prefix.
 pub fn route_candidates(root: &Path) -> Result<PublicNames> {
     let prefixes = ["/", "/v3/", "/v3beta/", "/v3alpha/", "/livez/", "/readyz/"];
     let paths = literals(&root.join("node/src/api"))?.into_iter().filter(|text| is_name(text, "/-_"));

@@ -1,5 +1,5 @@
-//! Writes and removes large files in small steps. The write-ahead log shares the disk, and its flushes must not wait behind gigabytes
-//! of other I/O.
+//! Writes and removes large files in small steps. The write-ahead log shares the disk, and its flushes must not wait
+//! behind gigabytes of other I/O.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -45,8 +45,8 @@ pub(super) fn size_of_chains(dirs: &[PathBuf]) -> u64 {
     entries.filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
 }
 
-/// Removes the directories of obsolete checkpoint chains immediately, and then frees the space of their files gradually. Blocks while a
-/// snapshot transfer reads the files.
+/// Removes the directories of obsolete checkpoint chains immediately, and then frees the space of their files
+/// gradually. Blocks while a snapshot transfer reads the files.
 pub(super) fn remove_chains(dirs: &[PathBuf]) {
     let mut files = Vec::new();
     for dir in dirs {
@@ -63,7 +63,8 @@ pub(super) fn remove_chains(dirs: &[PathBuf]) {
     }
 }
 
-/// Truncates an unlinked file in steps. After each step it sleeps for as long as the step took, so that other writers can use the disk.
+/// Truncates an unlinked file in steps. After each step it sleeps for as long as the step took, so that other writers
+/// can use the disk.
 fn shrink(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
     // Do not truncate a file that another hard link still refers to, for example in a copy of the data directory.

@@ -1,8 +1,9 @@
 //! Receives snapshots from other members.
 //!
-//! Each chunk is verified before it is written. Written chunks survive a broken connection or a restart, so the sender can resume after
-//! the last complete chunk. When a different snapshot arrives, the checkpoint run files that both snapshots share are kept, and the
-//! other files are removed. The member's current state does not change until [`Staged::adopt`] is called.
+//! Each chunk is verified before it is written. Written chunks survive a broken connection or a restart, so the sender
+//! can resume after the last complete chunk. When a different snapshot arrives, the checkpoint run files that both
+//! snapshots share are kept, and the other files are removed. The member's current state does not change until
+//! [`Staged::adopt`] is called.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -25,7 +26,8 @@ const FLUSH_BYTES: usize = 512 << 10;
 /// Controls which snapshot stream may write to the `incoming` directory.
 #[derive(Default, Debug)]
 pub(super) struct Slot {
-    /// A number that identifies the current snapshot stream. A stream that was given an older number may no longer write.
+    /// A number that identifies the current snapshot stream. A stream that was given an older number may no longer
+    /// write.
     ticket: u64,
     /// A complete snapshot is waiting for the Raft core to accept or reject it.
     is_staged: bool,
@@ -68,7 +70,8 @@ impl RunProgress {
         Ok(progress)
     }
 
-    /// Reduces this progress to the received data that can be reused for a snapshot that consists of the run files `runs`.
+    /// Reduces this progress to the received data that can be reused for a snapshot that consists of the run files
+    /// `runs`.
     fn shared_with(mut self, runs: &[RunFile]) -> RunProgress {
         let shared = self.complete.iter().zip(runs).take_while(|(have, wanted)| have == wanted).count();
         let is_next = |(next, place, bytes): &(RunFile, RunPosition, u64)| {
@@ -130,7 +133,8 @@ impl IncomingSnapshot {
         Ok(incoming)
     }
 
-    /// Returns the number of complete chunks received across all run files. This is also the zero-based index of the next chunk.
+    /// Returns the number of complete chunks received across all run files. This is also the zero-based index of the
+    /// next chunk.
     pub fn have(&self) -> u64 {
         let complete: u64 = self.progress.complete.iter().map(|run| u64::from(run.chunks)).sum();
         complete + self.progress.next.as_ref().map_or(0, |(_, place, _)| u64::from(place.sequence))
@@ -152,8 +156,8 @@ impl IncomingSnapshot {
         let mut after = *place;
         after.take(&head)?;
         let size = *bytes + chunk.len() as u64;
-        // The sender announced the size and end position of each run file. If valid chunks do not match that announcement, they belong
-        // to a different run file, so discard all received data.
+        // The sender announced the size and end position of each run file. If valid chunks do not match that
+        // announcement, they belong to a different run file, so discard all received data.
         let is_wrong = after.is_over != is_complete(run, after, size) || size > run.bytes;
         if is_wrong {
             slot.kept = None;
@@ -165,8 +169,8 @@ impl IncomingSnapshot {
         }
         crash_point()?;
         let file = self.file.as_mut().expect("a partly received checkpoint file is open");
-        // Clear the cached progress before writing. If the write fails and leaves a partial chunk, the next attempt then rescans the
-        // disk.
+        // Clear the cached progress before writing. If the write fails and leaves a partial chunk, the next attempt
+        // then rescans the disk.
         slot.kept = None;
         file.append(chunk, FLUSH_BYTES).context("cannot write a snapshot")?;
         (*place, *bytes) = (after, size);
@@ -209,10 +213,12 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Loads the snapshot from disk to verify it. If that fails, the snapshot is removed and the old state stays in use.
+    /// Loads the snapshot from disk to verify it. If that fails, the snapshot is removed and the old state stays in
+    /// use.
     ///
-    /// `is_memory_short` is called with the size of the old state. If it returns true, loading fails with [`NoMemoryToLoad`] and the
-    /// snapshot stays on disk. The member must then start again. At its next start, it loads the snapshot instead of the old state.
+    /// `is_memory_short` is called with the size of the old state. If it returns true, loading fails with
+    /// [`NoMemoryToLoad`] and the snapshot stays on disk. The member must then start again. At its next start, it loads
+    /// the snapshot instead of the old state.
     pub fn finish(self, is_memory_short: &(dyn Fn(u64) -> bool + Sync)) -> Result<Staged> {
         ensure!(self.is_complete(), "the snapshot is not complete");
         {
@@ -250,8 +256,8 @@ impl IncomingSnapshot {
     }
 }
 
-/// Checks that `runs` form a valid checkpoint chain: one full run file, followed by incremental run files with increasing log indexes.
-/// The last file must end at the snapshot's index.
+/// Checks that `runs` form a valid checkpoint chain: one full run file, followed by incremental run files with
+/// increasing log indexes. The last file must end at the snapshot's index.
 fn check_runs(meta: &SnapshotMeta, runs: &[RunFile]) -> Result<()> {
     let (Some(first), Some(last)) = (runs.first(), runs.last()) else { bail!("a snapshot without runs") };
     ensure!(runs.len() <= RUNS_MAX, "a snapshot of {} runs is above the limit of {RUNS_MAX}", runs.len());
@@ -309,7 +315,8 @@ impl Snapshots {
     }
 }
 
-/// A verified snapshot that is waiting for the Raft core to accept it. Dropping it without [`Staged::adopt`] removes its files.
+/// A verified snapshot that is waiting for the Raft core to accept it. Dropping it without [`Staged::adopt`] removes
+/// its files.
 #[derive(Debug)]
 pub struct Staged {
     pub meta: SnapshotMeta,
@@ -348,7 +355,8 @@ impl Drop for Staged {
         if adopted {
             return snapshots.free_slot();
         }
-        // Clean up in the background, because this value is dropped on the driver thread, which must not block on the disk.
+        // Clean up in the background, because this value is dropped on the driver thread, which must not block on the
+        // disk.
         beside(move || {
             if let Err(error) = remove_dir(&snapshots.incoming_dir()) {
                 tracing::warn!("cannot remove an unused snapshot: {error:#}");

@@ -19,7 +19,8 @@ use crate::versions::why_undecodable;
 const DECODERS_MAX: usize = 8;
 /// The most chunks that wait before and after the decoders.
 const READ_AHEAD_MAX: usize = 16;
-/// Loading uses one decoder and one waiting chunk for this much data, so that a small member needs little memory beside its state.
+/// Loading uses one decoder and one waiting chunk for this much data, so that a small member needs little memory beside
+/// its state.
 const BYTES_PER_SLOT: u64 = 32 << 20;
 
 /// Reads the chunks of a run file sequentially. It checks their lengths but not their checksums.
@@ -34,8 +35,8 @@ impl RunReader {
         #[cfg(test)]
         super::testing::read_point(path).with_context(|| format!("cannot read {}", path.display()))?;
         let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-        // Take a shared lock, which makes the gradual removal of this file wait for the reader. If the lock cannot be taken, a
-        // concurrent removal may make the read fail.
+        // Take a shared lock, which makes the gradual removal of this file wait for the reader. If the lock cannot be
+        // taken, a concurrent removal may make the read fail.
         let _ = file.try_lock_shared();
         Ok(RunReader { file, place: RunPosition::default() })
     }
@@ -100,7 +101,8 @@ pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
     Ok((place, bytes))
 }
 
-/// The error for a run file in another release's format. The file is left unchanged so that the other release can read it.
+/// The error for a run file in another release's format. The file is left unchanged so that the other release can read
+/// it.
 #[derive(Debug)]
 pub(super) struct OtherFormat {
     path: PathBuf,
@@ -128,8 +130,8 @@ fn of_other_format(path: &Path) -> Option<OtherFormat> {
     Some(OtherFormat { path: path.to_owned(), version })
 }
 
-/// The checkpoint run files in one directory, with the full run first. Only their names have been read; their contents have not been
-/// verified.
+/// The checkpoint run files in one directory, with the full run first. Only their names have been read; their contents
+/// have not been verified.
 #[derive(Clone, Debug)]
 pub(super) struct Claimed {
     dir: PathBuf,
@@ -137,8 +139,8 @@ pub(super) struct Claimed {
 }
 
 impl Claimed {
-    /// Lists the run files in `dir`. Returns `None` if there is no full run file, because incremental run files cannot be loaded
-    /// without it.
+    /// Lists the run files in `dir`. Returns `None` if there is no full run file, because incremental run files cannot
+    /// be loaded without it.
     pub(super) fn list(dir: &Path) -> io::Result<Option<Claimed>> {
         let (mut whole, mut runs) = (None, Vec::new());
         for entry in std::fs::read_dir(dir)? {
@@ -172,8 +174,8 @@ impl Claimed {
         Ok((Chain::new(self.dir.clone(), meta, runs, restored.machine.size_bytes()), restored.machine))
     }
 
-    /// Returns the position of the first unreadable run file and its error. If every file is readable on its own, returns the position
-    /// of the last file together with `error`.
+    /// Returns the position of the first unreadable run file and its error. If every file is readable on its own,
+    /// returns the position of the last file together with `error`.
     fn find_bad(&self, error: anyhow::Error) -> (usize, anyhow::Error) {
         let bad = self.runs.iter().enumerate().find_map(|(at, run)| Some((at, check(run).err()?)));
         bad.unwrap_or((self.runs.len() - 1, error))
@@ -189,8 +191,8 @@ pub struct Unreadable {
     pub may_pass: bool,
 }
 
-/// Whether the error is caused by a record that this build cannot decode, in a chunk with a valid checksum. Such an error is not
-/// corruption.
+/// Whether the error is caused by a record that this build cannot decode, in a chunk with a valid checksum. Such an
+/// error is not corruption.
 pub fn is_undecodable(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| matches!(cause.downcast_ref(), Some(RestoreError::Record(_))))
 }
@@ -237,7 +239,8 @@ pub(super) struct Newest {
     pub unreadable: Vec<Unreadable>,
 }
 
-/// Loads the newest readable state from these checkpoint chains, and reports the unreadable run files. Changes nothing on disk.
+/// Loads the newest readable state from these checkpoint chains, and reports the unreadable run files. Changes nothing
+/// on disk.
 pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Result<Newest> {
     let mut unreadable = Vec::new();
     loop {
@@ -274,8 +277,8 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Resu
 #[derive(Clone, Copy)]
 pub(super) struct ResidentState<'a> {
     pub view: &'a View,
-    /// A callback that is given the size of the member's current state, and returns whether memory is running out because of that
-    /// state.
+    /// A callback that is given the size of the member's current state, and returns whether memory is running out
+    /// because of that state.
     pub is_memory_short: &'a (dyn Fn(u64) -> bool + Sync),
 }
 
@@ -294,8 +297,8 @@ pub(super) fn exactly(dir: &Path, runs: &[RunFile], resident: Option<ResidentSta
 
 type Named = (RunEnd, PathBuf);
 
-/// Loads a checkpoint chain in parallel. One thread reads chunks, several threads decode them, and the calling thread builds the state
-/// machine.
+/// Loads a checkpoint chain in parallel. One thread reads chunks, several threads decode them, and the calling thread
+/// builds the state machine.
 fn load(
     whole: &Named,
     changes: &[Named],

@@ -1,12 +1,14 @@
 //! On-disk checkpoints of the state machine. They also serve as the snapshots sent to other members.
 //!
-//! A checkpoint is stored as a chain of run files in a directory named `<index>`. The chain begins with one full run file,
-//! `<index>-<checksum>.whole`, which holds the whole state. Incremental run files, `<index>-<checksum>.changes`, hold the later changes
-//! (see [`quorate_state::snapshot`]). A new checkpoint normally adds one incremental run file. If the chain has too many files or too
-//! much obsolete data (see [`quorate_member::checkpointing`]), the checkpoint starts a new chain instead. Files and directories get their final names only when they are
-//! durable, through one rename and a directory flush. The directory `incoming` holds a partially received chain from another member.
+//! A checkpoint is stored as a chain of run files in a directory named `<index>`. The chain begins with one full run
+//! file, `<index>-<checksum>.whole`, which holds the whole state. Incremental run files, `<index>-<checksum>.changes`,
+//! hold the later changes (see [`quorate_state::snapshot`]). A new checkpoint normally adds one incremental run file.
+//! If the chain has too many files or too much obsolete data (see [`quorate_member::checkpointing`]), the checkpoint
+//! starts a new chain instead. Files and directories get their final names only when they are durable, through one
+//! rename and a directory flush. The directory `incoming` holds a partially received chain from another member.
 //!
-//! The checkpoint thread writes from an immutable view of the state, so it does not block reads or the application of log entries.
+//! The checkpoint thread writes from an immutable view of the state, so it does not block reads or the application of
+//! log entries.
 
 mod files;
 mod incoming;
@@ -54,8 +56,8 @@ const TIME_ALLOWED: ReadRetries = ReadRetries { tries: 5, pause: Duration::from_
 pub struct Checkpoint {
     pub meta: SnapshotMeta,
     pub view: View,
-    /// The log index of the previous checkpoint or snapshot, to which `changes` are relative. `None` forces a full checkpoint, as
-    /// after a restore.
+    /// The log index of the previous checkpoint or snapshot, to which `changes` are relative. `None` forces a full
+    /// checkpoint, as after a restore.
     pub since: Option<Index>,
     /// All changes after `since`.
     pub changes: Vec<KeyValue>,
@@ -113,8 +115,8 @@ fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
     Some((kind, RunEnd { index: index.parse().ok()?, crc: u32::from_str_radix(crc, 16).ok()? }))
 }
 
-/// Returns the log index of the newest checkpoint in `root`, or 0 if there is no checkpoint. The index is taken from the file names, so
-/// the checkpoint need not be readable.
+/// Returns the log index of the newest checkpoint in `root`, or 0 if there is no checkpoint. The index is taken from
+/// the file names, so the checkpoint need not be readable.
 pub(crate) fn newest_named_index(root: &Path) -> std::io::Result<u64> {
     let mut newest = 0;
     for dir in dirs(root, is_chain)? {
@@ -130,7 +132,8 @@ pub struct Chain {
     pub meta: SnapshotMeta,
     /// The run files of the checkpoint, with the full run first.
     pub runs: Vec<RunFile>,
-    /// The estimated size of the data in all run files, including obsolete key versions. It can be compared with the size of the state.
+    /// The estimated size of the data in all run files, including obsolete key versions. It can be compared with the
+    /// size of the state.
     stored_bytes: u64,
 }
 
@@ -161,8 +164,8 @@ pub struct Snapshots {
     /// Held while the current chain is extended or replaced.
     swap: Mutex<()>,
     incoming: Mutex<incoming::Slot>,
-    /// Number of snapshot chunks received since startup. This counter shows progress during a long snapshot transfer, when no log
-    /// entries arrive.
+    /// Number of snapshot chunks received since startup. This counter shows progress during a long snapshot transfer,
+    /// when no log entries arrive.
     taken: AtomicU64,
     /// The size of the replaced chains that are being removed.
     retiring_bytes: Arc<AtomicU64>,
@@ -219,8 +222,8 @@ impl Snapshots {
         self.live.get_or_init(|| live);
     }
 
-    /// Removes unfinished files and older checkpoint chains. Call this once the member has decided to use the loaded state. If any
-    /// checkpoint data was unreadable, the other chains are kept until a newer state is durable.
+    /// Removes unfinished files and older checkpoint chains. Call this once the member has decided to use the loaded
+    /// state. If any checkpoint data was unreadable, the other chains are kept until a newer state is durable.
     pub fn tidy(&self) {
         let mut unfinished = dirs(&self.root, is_unfinished).unwrap_or_default();
         if let Some(chain) = self.newest() {
@@ -237,7 +240,8 @@ impl Snapshots {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// The space that replaced checkpoints will free once they are removed. A snapshot transfer delays the removal until it ends.
+    /// The space that replaced checkpoints will free once they are removed. A snapshot transfer delays the removal
+    /// until it ends.
     pub fn retiring_bytes(&self) -> u64 {
         self.retiring_bytes.load(Ordering::Relaxed)
     }
@@ -263,8 +267,8 @@ impl Snapshots {
         self.root.join(format!("{index:020}"))
     }
 
-    /// Removes every checkpoint chain except the current one. The chains are renamed first, so that they are never loaded again, and
-    /// then deleted in the background. Any leftovers are removed at the next start.
+    /// Removes every checkpoint chain except the current one. The chains are renamed first, so that they are never
+    /// loaded again, and then deleted in the background. Any leftovers are removed at the next start.
     fn remove_others(&self) {
         let _swap = self.swap();
         let Some(current) = self.newest() else { return };
@@ -293,7 +297,8 @@ impl Snapshots {
         self.newest().filter(|chain| may_extend && Some(chain.meta.index) == since && chain.runs.len() < RUNS_MAX)
     }
 
-    /// Returns what rewriting the current chain would free, for a state of `state_bytes` whose full run takes `full_bytes`.
+    /// Returns what rewriting the current chain would free, for a state of `state_bytes` whose full run takes
+    /// `full_bytes`.
     pub fn rewrite_costs(&self, state_bytes: u64, full_bytes: u64) -> CheckpointCosts {
         let (stored_bytes, current_bytes) =
             self.current().as_ref().map_or((0, 0), |chain| (chain.stored_bytes, chain.file_bytes()));
@@ -311,8 +316,8 @@ impl Snapshots {
         CheckpointCosts { incremental_bytes: Some(bytes), obsolete_bytes, ..costs }
     }
 
-    /// Makes a checkpoint durable, as an increment if that is possible. Returns false if a snapshot at the same or a later index was
-    /// installed meanwhile.
+    /// Makes a checkpoint durable, as an increment if that is possible. Returns false if a snapshot at the same or a
+    /// later index was installed meanwhile.
     pub fn write(&self, checkpoint: Checkpoint) -> Result<bool> {
         let index = checkpoint.meta.index;
         let is_late = || self.current().as_ref().is_some_and(|chain| chain.meta.index >= index);
@@ -323,8 +328,8 @@ impl Snapshots {
             Some(chain) => self.extend(&chain, checkpoint),
             None => self.begin(checkpoint),
         };
-        // Ignore a write error if a newer snapshot was installed meanwhile, because that installation may have removed the target
-        // directory.
+        // Ignore a write error if a newer snapshot was installed meanwhile, because that installation may have removed
+        // the target directory.
         if is_late() && written.is_err() { Ok(false) } else { written }
     }
 
@@ -369,7 +374,8 @@ impl Snapshots {
         self.put_in_place(&temporary, meta, vec![run], view.size_bytes())
     }
 
-    /// Replaces the current chain with the durable chain in `from`. Returns false if the current chain is at least as new.
+    /// Replaces the current chain with the durable chain in `from`. Returns false if the current chain is at least as
+    /// new.
     fn put_in_place(&self, from: &Path, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Result<bool> {
         {
             let _swap = self.swap();
@@ -377,8 +383,9 @@ impl Snapshots {
                 return Ok(false);
             }
             let dir = self.chain_dir(meta.index);
-            // A chain directory can already exist at this index only if it was unreadable at startup, since it would otherwise be the
-            // current chain. Removing that directory is safe, because the log still has the entries that it covered.
+            // A chain directory can already exist at this index only if it was unreadable at startup, since it would
+            // otherwise be the current chain. Removing that directory is safe, because the log still has the entries
+            // that it covered.
             remove_dir(&dir)?;
             crash_point()?;
             durable_file::rename_durably(from, &dir)

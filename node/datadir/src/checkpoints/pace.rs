@@ -4,17 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The pause after each chunk of a throttled checkpoint. With 1 MiB chunks, a fully throttled checkpoint writes at most 20 MiB per
-/// second.
+/// The pause after each chunk of a throttled checkpoint. With 1 MiB chunks, a fully throttled checkpoint writes at most
+/// 20 MiB per second.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Bytes written between flushes while no client waits for the disk.
 const FLUSH_BYTES: usize = 8 << 20;
-/// Bytes written between flushes while clients write. A flush of the log may have to wait for this much checkpoint data.
+/// Bytes written between flushes while clients write. A flush of the log may have to wait for this much checkpoint
+/// data.
 const SHARED_FLUSH_BYTES: usize = 256 << 10;
 /// The number of chunks that are written with small flushes after each call of [`CheckpointPace::share_disk`].
 const SHARED_CHUNKS: u32 = 16;
 
-/// Throttling requests for a checkpoint, shared by the thread that requested the checkpoint and the thread that writes it.
+/// Throttling requests for a checkpoint, shared by the thread that requested the checkpoint and the thread that writes
+/// it.
 #[derive(Clone, Default, Debug)]
 pub struct CheckpointPace(Arc<PaceRequests>);
 
@@ -45,8 +47,8 @@ impl CheckpointPace {
         self.0.pause.swap(false, Ordering::Relaxed).then_some(PAUSE)
     }
 
-    /// Requests that the checkpoint be flushed in small batches, so that it delays log flushes less. The checkpoint returns to large
-    /// batches soon after these requests stop.
+    /// Requests that the checkpoint be flushed in small batches, so that it delays log flushes less. The checkpoint
+    /// returns to large batches soon after these requests stop.
     pub fn share_disk(&self) {
         self.0.shared_chunks.store(SHARED_CHUNKS, Ordering::Relaxed);
     }

@@ -1,9 +1,10 @@
 //! Installs, at startup, a received snapshot that the previous process did not finish loading.
 //!
-//! A received snapshot may not fit in memory together with the state that it replaces. The process then exits or is killed. If it
-//! loaded its old state first after the restart, it would fail in the same way every time, so it installs the snapshot first. This
-//! needs no approval from the Raft core, because a snapshot holds only committed entries. Startup then reconciles the log with the
-//! snapshot, as it does after a crash that follows a normal snapshot installation.
+//! A received snapshot may not fit in memory together with the state that it replaces. The process then exits or is
+//! killed. If it loaded its old state first after the restart, it would fail in the same way every time, so it installs
+//! the snapshot first. This needs no approval from the Raft core, because a snapshot holds only committed entries.
+//! Startup then reconciles the log with the snapshot, as it does after a crash that follows a normal snapshot
+//! installation.
 
 use std::path::Path;
 
@@ -18,7 +19,8 @@ use crate::{layout, versions};
 pub(super) const LOADING: &str = "loading";
 
 impl Snapshots {
-    /// Like [`Snapshots::open`] for the checkpoints in `data_dir`, but first completes the installation of a received snapshot.
+    /// Like [`Snapshots::open`] for the checkpoints in `data_dir`, but first completes the installation of a received
+    /// snapshot.
     pub fn open_for_member(data_dir: &Path) -> Result<Opened> {
         let root = data_dir.join(layout::CHECKPOINTS);
         let received = load_received(&root).unwrap_or_else(|error| {
@@ -42,8 +44,8 @@ fn load_received(root: &Path) -> Result<Option<(Chain, Machine)>> {
     if !dir.join(LOADING).exists() {
         return Ok(None);
     }
-    // Remove the marker file first, so that loading is attempted only once. Otherwise, a snapshot that is too large for memory even
-    // without the old state would make every start fail.
+    // Remove the marker file first, so that loading is attempted only once. Otherwise, a snapshot that is too large for
+    // memory even without the old state would make every start fail.
     std::fs::remove_file(dir.join(LOADING))?;
     sync_dir(&dir)?;
     let newest = newest_named_index(root)?;

@@ -46,8 +46,8 @@ impl TermIndex {
         }
     }
 
-    /// Whether the log contains an entry with the snapshot's index and term. If it does, installing the snapshot keeps the later
-    /// entries.
+    /// Whether the log contains an entry with the snapshot's index and term. If it does, installing the snapshot keeps
+    /// the later entries.
     pub(super) fn holds(&self, mark: &SnapshotMeta) -> bool {
         self.term_at(mark.index) == Some(mark.term)
     }
@@ -62,8 +62,8 @@ impl TermIndex {
         self.runs.drain(..behind);
     }
 
-    /// Applies one record, or returns a description of why the record is invalid. Returns `Ok(false)` if the record is a snapshot mark
-    /// (a record of a snapshot's position) that discards all entries.
+    /// Applies one record, or returns a description of why the record is invalid. Returns `Ok(false)` if the record is
+    /// a snapshot mark (a record of a snapshot's position) that discards all entries.
     pub(super) fn apply(&mut self, record: &Record) -> Result<bool, String> {
         match record {
             Record::HardState(_) => {}

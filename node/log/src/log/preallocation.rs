@@ -1,5 +1,5 @@
-//! Background work that is done in small steps between appends. This work preallocates the next segment (the spare segment) and the
-//! reserve file, which is used only when the volume is full. It also removes obsolete segments.
+//! Background work that is done in small steps between appends. This work preallocates the next segment (the spare
+//! segment) and the reserve file, which is used only when the volume is full. It also removes obsolete segments.
 
 use std::io;
 
@@ -8,11 +8,13 @@ use crate::error::{LogError, is_shortage};
 
 use super::{Log, RESERVE_NAME, SPARE_NAME, failed, segment_name};
 
-/// The number of bytes zeroed by one call of [`Log::do_background_work`]. It is small, so that the call delays an append only briefly.
+/// The number of bytes zeroed by one call of [`Log::do_background_work`]. It is small, so that the call delays an
+/// append only briefly.
 const IDLE_CHUNK_BYTES: u64 = 1 << 20;
 /// The number of bytes zeroed after each append under load. Zeroing them takes a fraction of the time of one flush.
 const PACE_CHUNK_BYTES: u64 = 256 << 10;
-/// The number of background work calls to skip after preallocation ran out of space. This is about 30 seconds on an idle log.
+/// The number of background work calls to skip after preallocation ran out of space. This is about 30 seconds on an
+/// idle log.
 const SPARE_PAUSE_CALLS: u32 = 64;
 /// On a volume with fewer than this many segments free, the reserve file is filled without delay.
 const AMPLE_SEGMENTS: u64 = 128;
@@ -34,8 +36,8 @@ pub struct VolumeSpace {
     pub free_bytes: u64,
     /// The space that is preallocated for the next segment and the reserve file.
     pub reserved_bytes: u64,
-    /// Whether space is so low that writes that add data must be rejected. The remaining space is for votes and for operations that
-    /// free space.
+    /// Whether space is so low that writes that add data must be rejected. The remaining space is for votes and for
+    /// operations that free space.
     pub is_low: bool,
     /// The size of a new segment.
     pub segment_bytes: u64,
@@ -44,21 +46,22 @@ pub struct VolumeSpace {
 }
 
 impl<D: Disk> Log<D> {
-    /// Does one small unit of background work, and returns whether more work remains. A unit either removes an obsolete segment or
-    /// zero-fills part of a preallocated file. The reserve file is filled before the next segment. The log thread calls this when it
-    /// has nothing to append.
+    /// Does one small unit of background work, and returns whether more work remains. A unit either removes an obsolete
+    /// segment or zero-fills part of a preallocated file. The reserve file is filled before the next segment. The log
+    /// thread calls this when it has nothing to append.
     pub fn do_background_work(&mut self) -> Result<bool, LogError> {
         self.do_some_background_work(IDLE_CHUNK_BYTES)
     }
 
-    /// Whether background work should continue without a pause, because it frees space or protects against a full volume.
+    /// Whether background work should continue without a pause, because it frees space or protects against a full
+    /// volume.
     pub fn has_urgent_work(&mut self) -> bool {
         let ample_bytes = AMPLE_SEGMENTS * self.options.segment_bytes;
         !self.removals.is_empty() || (!self.has_reserve && self.disk.free_bytes().is_ok_and(|free| free < ample_bytes))
     }
 
-    /// Removes preallocated files until `wanted_bytes` are free or none is left. Nothing is preallocated again until this is called
-    /// with 0.
+    /// Removes preallocated files until `wanted_bytes` are free or none is left. Nothing is preallocated again until
+    /// this is called with 0.
     pub fn lend_space(&mut self, wanted_bytes: u64) -> Result<(), LogError> {
         if std::mem::replace(&mut self.is_space_lent, wanted_bytes > 0) {
             self.spare_pause = 0;
@@ -70,8 +73,9 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Uses segments of `segment_bytes` from now on, if they are larger than the current ones and the volume has ample space. Segments
-    /// never shrink while the log is open, because replacing the reserve file on a full volume could lose it.
+    /// Uses segments of `segment_bytes` from now on, if they are larger than the current ones and the volume has ample
+    /// space. Segments never shrink while the log is open, because replacing the reserve file on a full volume could
+    /// lose it.
     pub fn grow_segments(&mut self, segment_bytes: u64) -> Result<(), LogError> {
         if segment_bytes > self.options.segment_bytes && self.space()?.free_bytes >= GROWTH_SEGMENTS * segment_bytes {
             while self.release_reserve().map_err(failed("removing", RESERVE_NAME))? {}
@@ -80,10 +84,12 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Preallocates part of the next segment. Under load it is called after each append, so that the segment is ready in time.
+    /// Preallocates part of the next segment. Under load it is called after each append, so that the segment is ready
+    /// in time.
     pub fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         let filled_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
-        // Each step costs a flush, so fill no faster than needed. A new log must fill the reserve file and then the next segment.
+        // Each step costs a flush, so fill no faster than needed. A new log must fill the reserve file and then the
+        // next segment.
         let wanted_bytes = if self.has_reserve { 2 } else { 4 } * self.tail.offset_bytes;
         let is_due = filled_bytes < wanted_bytes.min(self.options.segment_bytes) || !self.removals.is_empty();
         if is_due || (self.spare.as_ref().is_some_and(|spare| spare.synced) && !self.has_reserve) {
@@ -108,8 +114,8 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// Turns the preallocated spare segment into the reserve file by renaming it. The file's zeros are durable before the rename, so
-    /// any reserve file that is found when the log is opened is complete.
+    /// Turns the preallocated spare segment into the reserve file by renaming it. The file's zeros are durable before
+    /// the rename, so any reserve file that is found when the log is opened is complete.
     fn set_aside(&mut self) -> Result<bool, LogError> {
         let Some(spare) = self.spare.take() else { return Ok(true) };
         if let Err(error) = self.disk.rename(SPARE_NAME, RESERVE_NAME) {
@@ -173,9 +179,9 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    /// Handles a failed operation on the preallocated spare segment. If the cause is resource exhaustion, the spare is removed and the
-    /// log continues, because the spare holds no data. A later segment rotation reports the full disk if it needs the space. Any other
-    /// error is a disk failure.
+    /// Handles a failed operation on the preallocated spare segment. If the cause is resource exhaustion, the spare is
+    /// removed and the log continues, because the spare holds no data. A later segment rotation reports the full disk
+    /// if it needs the space. Any other error is a disk failure.
     fn abandon_spare(&mut self, file: FileId, operation: &'static str, error: io::Error) -> Result<bool, LogError> {
         if !is_shortage(&error) {
             return Err(failed(operation, SPARE_NAME)(error));
@@ -186,7 +192,8 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Frees space by removing the preallocated spare segment or, if there is none, the reserve file. Returns false if neither exists.
+    /// Frees space by removing the preallocated spare segment or, if there is none, the reserve file. Returns false if
+    /// neither exists.
     pub(super) fn release_reserve(&mut self) -> io::Result<bool> {
         if let Some(spare) = self.spare.take() {
             self.disk.close(spare.file);
@@ -199,8 +206,9 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Measures the available space. Space counts as low once the volume cannot hold the reserve file plus one more segment. The log
-    /// needs that much space to keep storing votes, truncations, snapshot positions and entries from the leader.
+    /// Measures the available space. Space counts as low once the volume cannot hold the reserve file plus one more
+    /// segment. The log needs that much space to keep storing votes, truncations, snapshot positions and entries from
+    /// the leader.
     pub fn space(&mut self) -> Result<VolumeSpace, LogError> {
         let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
         let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);

@@ -18,12 +18,14 @@ pub(super) struct DamagedBatch {
     entries: Vec<Option<Entry>>,
     /// The summary of the batch's entries from its own header, if that header is intact.
     summary: Option<BatchEntries>,
-    /// True if the damage is more than a torn write could cause: a block is unreadable, or there is data after the end of the batch.
+    /// True if the damage is more than a torn write could cause: a block is unreadable, or there is data after the end
+    /// of the batch.
     pub(super) exceeds_one_write: bool,
 }
 
 impl DamagedBatch {
-    /// Parses a damaged batch. `bytes` extend from the start of the batch to the next valid header or the end of the segment.
+    /// Parses a damaged batch. `bytes` extend from the start of the batch to the next valid header or the end of the
+    /// segment.
     pub(super) fn read(bytes: &[u8], header: Option<BatchHeader>) -> DamagedBatch {
         let beyond = header.as_ref().and_then(|header| bytes.get(batch_len_bytes(header.body_bytes as usize)..));
         let exceeds_one_write = beyond.is_some_and(|beyond| beyond.iter().any(|byte| *byte != 0))
@@ -43,12 +45,12 @@ impl DamagedBatch {
         DamagedBatch { entries, summary: header.map(|header| header.held), exceeds_one_write }
     }
 
-    /// Adds the batch's readable entries to `runs`, which collects sequences of consecutive entries. `summary` is the description of
-    /// this batch in the next batch's header.
+    /// Adds the batch's readable entries to `runs`, which collects sequences of consecutive entries. `summary` is the
+    /// description of this batch in the next batch's header.
     pub(super) fn replay(self, summary: Option<BatchEntries>, runs: &mut Runs) {
         let Some(summary) = self.summary.or(summary) else {
-            // Stop at the first damaged entry. Without a summary of the batch, there is no proof that a later entry belongs to this
-            // batch.
+            // Stop at the first damaged entry. Without a summary of the batch, there is no proof that a later entry
+            // belongs to this batch.
             for entry in self.entries {
                 let Some(entry) = entry else { return runs.interrupt(None) };
                 runs.append_after_damage(entry);

@@ -1,8 +1,10 @@
-//! Reads as much as possible of a log that may be damaged. This is used to recover a cluster from its last surviving disk.
+//! Reads as much as possible of a log that may be damaged. This is used to recover a cluster from its last surviving
+//! disk.
 //!
-//! Unlike recovery at startup, salvage needs only the entries after a checkpoint. It needs neither votes nor earlier entries. When it
-//! finds damage, it can therefore continue at the next valid batch header. Values that clients stored cannot be mistaken for headers,
-//! because header checksums are salted. Salvage changes nothing on disk, and a member must not use the result to vote.
+//! Unlike recovery at startup, salvage needs only the entries after a checkpoint. It needs neither votes nor earlier
+//! entries. When it finds damage, it can therefore continue at the next valid batch header. Values that clients stored
+//! cannot be mistaken for headers, because header checksums are salted. Salvage changes nothing on disk, and a member
+//! must not use the result to vote.
 
 mod damaged_batch;
 mod runs;
@@ -20,15 +22,16 @@ use crate::recover::{check_meta, corrupt, read_meta};
 use damaged_batch::DamagedBatch;
 use runs::Runs;
 
-/// The filler byte for a block that the device cannot read. The value is arbitrary, but a stored value is unlikely to consist of it.
+/// The filler byte for a block that the device cannot read. The value is arbitrary, but a stored value is unlikely to
+/// consist of it.
 const UNREADABLE_BYTE: u8 = 0xd7;
 
 /// The result of [`salvage_log`].
 #[derive(Debug)]
 pub struct SalvagedLog {
     pub owner: DirectoryOwner,
-    /// The entries that follow the checkpoint without a gap. The field `snapshot` holds the checkpoint's log position, together with
-    /// the Raft configuration from the newest readable snapshot mark record.
+    /// The entries that follow the checkpoint without a gap. The field `snapshot` holds the checkpoint's log position,
+    /// together with the Raft configuration from the newest readable snapshot mark record.
     pub log: Recovered,
     /// Every place where durable data is unreadable, whether or not it causes a loss.
     pub damage: Vec<LogDamage>,
@@ -49,16 +52,16 @@ pub struct LogLoss {
     pub last_index: Option<Index>,
     /// The lost entries that are intact, but cannot be applied because an earlier entry is missing.
     pub readable: Vec<Entry>,
-    /// True if the damage could be a torn write caused by a power loss. That requires that only the last batch is affected, and that
-    /// nothing shows that the batch was ever durable.
+    /// True if the damage could be a torn write caused by a power loss. That requires that only the last batch is
+    /// affected, and that nothing shows that the batch was ever durable.
     pub may_be_torn_write: bool,
 }
 
 /// Reads the entries after `checkpoint`, and reports those that cannot be recovered.
 ///
 /// # Errors
-/// Returns `Missing`, `Format` or `Io` if the log cannot be read, and `Corrupt` if no file identifies the log's owner or an intact
-/// batch cannot be decoded.
+/// Returns `Missing`, `Format` or `Io` if the log cannot be read, and `Corrupt` if no file identifies the log's owner
+/// or an intact batch cannot be decoded.
 pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<SalvagedLog, LogError> {
     let names = disk.list().map_err(failed("listing", "."))?;
     if !names.iter().any(|name| name == META_NAME) {
@@ -91,7 +94,8 @@ pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<Sal
     Ok(scan.finish(owner, slot.map_or(0, |slot| slot.durable_seq)))
 }
 
-/// Returns the newest meta slot, or `None` if the meta file is damaged. The log's owner can then be read from the segment headers.
+/// Returns the newest meta slot, or `None` if the meta file is damaged. The log's owner can then be read from the
+/// segment headers.
 fn newest_slot<D: Disk>(disk: &mut D) -> Result<Option<MetaSlot>, LogError> {
     let read = read_meta(disk).and_then(|meta| {
         disk.close(meta.file);
@@ -104,7 +108,8 @@ fn newest_slot<D: Disk>(disk: &mut D) -> Result<Option<MetaSlot>, LogError> {
     }
 }
 
-/// Reads a file. After an I/O error it reads each block separately, so that a bad sector loses only the block that contains it.
+/// Reads a file. After an I/O error it reads each block separately, so that a bad sector loses only the block that
+/// contains it.
 fn read_segment<D: Disk>(disk: &mut D, name: &str) -> Result<Vec<u8>, LogError> {
     let file = disk.open(name).map_err(failed("opening", name))?;
     disk.sync_and_forget(file).map_err(failed("flushing", name))?;
@@ -136,8 +141,8 @@ struct Scan {
     last_seq: Option<u64>,
     /// The header checksum of the last processed batch, if it is known.
     chain: Option<u32>,
-    /// Invalid bytes after the last processed batch. The next valid header shows whether these bytes were a batch and, if so, which
-    /// entries that batch contained.
+    /// Invalid bytes after the last processed batch. The next valid header shows whether these bytes were a batch and,
+    /// if so, which entries that batch contained.
     pending: Option<(LogDamage, DamagedBatch)>,
     damage: Vec<LogDamage>,
 }
@@ -175,22 +180,22 @@ impl Scan {
         Ok(())
     }
 
-    /// Processes any invalid bytes and missing batches that precede batch `seq`. `header` is the header of batch `seq`, or `None` at
-    /// the start of a segment.
+    /// Processes any invalid bytes and missing batches that precede batch `seq`. `header` is the header of batch `seq`,
+    /// or `None` at the start of a segment.
     fn reach(&mut self, seq: u64, header: Option<&BatchHeader>, place: LogDamage) {
         let mut expected = *self.last_seq.get_or_insert(seq - 1) + 1;
         if let Some((damage, batch)) = self.pending.take() {
             self.damage.push(damage);
-            // If batches are missing, the invalid bytes are the first of them. Otherwise the bytes lie in unused space and hold no
-            // entries.
+            // If batches are missing, the invalid bytes are the first of them. Otherwise the bytes lie in unused space
+            // and hold no entries.
             if seq > expected {
                 let summary = header.filter(|_| seq == expected + 1).map(|header| header.held_before);
                 batch.replay(summary, &mut self.runs);
                 (expected, self.chain) = (expected + 1, None);
             }
         } else if seq != expected && header.is_some() {
-            // Report missing batches as damage only within a segment. A gap between segments is not evidence of damage, because a
-            // deleted segment can reappear after a power loss.
+            // Report missing batches as damage only within a segment. A gap between segments is not evidence of damage,
+            // because a deleted segment can reappear after a power loss.
             self.damage.push(place);
         }
         let is_chained = header.zip(self.chain).is_none_or(|(header, chain)| header.chain == chain);

@@ -1,8 +1,9 @@
-//! Collects the entries of a damaged log in runs. A run is a sequence of entries that are known to have been consecutive in the log.
+//! Collects the entries of a damaged log in runs. A run is a sequence of entries that are known to have been
+//! consecutive in the log.
 //!
-//! A new run starts wherever damage may hide an entry, because the entries before and after the damage may belong to different leaders'
-//! logs. The last run always holds the end of the original, undamaged log. If that run starts at or before the checkpoint, no entry is
-//! lost.
+//! A new run starts wherever damage may hide an entry, because the entries before and after the damage may belong to
+//! different leaders' logs. The last run always holds the end of the original, undamaged log. If that run starts at or
+//! before the checkpoint, no entry is lost.
 
 use quorate_raft::types::{Entry, Index, LogPosition, Payload, SnapshotMeta};
 
@@ -17,8 +18,8 @@ pub(super) struct Runs {
     next_index: Option<Index>,
     mark: SnapshotMeta,
     follows_damage: bool,
-    /// Whether the first entry after the checkpoint directly follows damaged data. That data may have held a snapshot mark that
-    /// discarded the earlier entries.
+    /// Whether the first entry after the checkpoint directly follows damaged data. That data may have held a snapshot
+    /// mark that discarded the earlier entries.
     resumes_after_damage: bool,
 }
 
@@ -35,8 +36,8 @@ impl Runs {
         }
     }
 
-    /// Replays a record of an intact batch. Entries that a snapshot mark record covers are still kept, because the only readable
-    /// checkpoint may be older than that snapshot.
+    /// Replays a record of an intact batch. Entries that a snapshot mark record covers are still kept, because the only
+    /// readable checkpoint may be older than that snapshot.
     pub(super) fn replay(&mut self, record: StoredRecord) {
         match record {
             StoredRecord::HardState(_) => {}
@@ -88,7 +89,8 @@ impl Runs {
         self.next_index = Some(index + 1);
     }
 
-    /// Ends the current run of consecutive entries. `next_index` is the index at which the log continues, if it is known.
+    /// Ends the current run of consecutive entries. `next_index` is the index at which the log continues, if it is
+    /// known.
     pub(super) fn interrupt(&mut self, next_index: Option<Index>) {
         self.earlier.push(std::mem::take(&mut self.current));
         self.next_index = next_index;
@@ -107,8 +109,8 @@ impl Runs {
         self.last_index().is_some_and(|last| last <= covered.max(joined))
     }
 
-    /// Returns three values: a snapshot description, the entries that follow the checkpoint, and any loss. The snapshot description has
-    /// the checkpoint's log position and the Raft configuration from the last snapshot mark record.
+    /// Returns three values: a snapshot description, the entries that follow the checkpoint, and any loss. The snapshot
+    /// description has the checkpoint's log position and the Raft configuration from the last snapshot mark record.
     pub(super) fn finish(mut self) -> (SnapshotMeta, Vec<Entry>, Option<LogLoss>) {
         let LogPosition { index: covered, term } = self.checkpoint;
         let (is_complete, last_index) = (self.is_complete(), self.last_index());
@@ -116,8 +118,8 @@ impl Runs {
         runs.push(std::mem::take(&mut self.current));
         let joining = runs.iter().rposition(|run| term_at(run, covered + 1).is_some());
         let mut entries = joining.map(|position| runs.remove(position)).unwrap_or_default();
-        // Discard the entries if the log's term at the checkpoint's index differs from the checkpoint's term. The checkpoint is then a
-        // snapshot from the leader, which supersedes this log.
+        // Discard the entries if the log's term at the checkpoint's index differs from the checkpoint's term. The
+        // checkpoint is then a snapshot from the leader, which supersedes this log.
         if term_at(&entries, covered).is_some_and(|logged| logged != term) && !self.resumes_after_damage {
             entries.clear();
         }

@@ -34,8 +34,8 @@ fn a_crash_at_any_operation_of_a_full_disk_loses_nothing_that_was_acknowledged()
     }
 }
 
-/// Runs the test workload repeatedly, and crashes at a different disk operation each time. The disk is full while the batches in `full`
-/// are written. It reports the lack of space on write or, if `is_late` is set, on flush.
+/// Runs the test workload repeatedly, and crashes at a different disk operation each time. The disk is full while the
+/// batches in `full` are written. It reports the lack of space on write or, if `is_late` is set, on flush.
 fn crash_everywhere(full: Range<usize>, is_late: bool) {
     let restarts = [4, 9, 15];
     let recorded = FaultyDisk::new(0);
@@ -92,7 +92,8 @@ fn crash_everywhere(full: Range<usize>, is_late: bool) {
     assert!(recoveries > 500, "only {recoveries} recoveries");
 }
 
-/// Builds a log whose last batch spans several blocks. Returns the disk, and the file name, offset and length of that batch.
+/// Builds a log whose last batch spans several blocks. Returns the disk, and the file name, offset and length of that
+/// batch.
 pub(crate) fn with_last_batch(seal: bool) -> (FaultyDisk, String, usize, usize) {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -230,8 +231,8 @@ fn a_vote_is_durable_in_the_log_and_the_meta_file_before_it_is_acknowledged() {
         let (_, found) = Log::open(copy, options(2), Some(&ID)).expect("the log has it");
         assert_eq!(found.hard, vote);
     }
-    // Corrupt the vote record in the log. The meta file shows that the vote was durable, so opening the log must either recover the
-    // vote or fail.
+    // Corrupt the vote record in the log. The meta file shows that the vote was durable, so opening the log must either
+    // recover the vote or fail.
     let copy = disk.fork(9);
     copy.overwrite(name, *offset_bytes as usize, &[0; BLOCK_BYTES]);
     match Log::open(copy, options(2), Some(&ID)) {
@@ -334,7 +335,8 @@ fn a_discarded_torn_tail_never_reappears() {
             offset + keep_blocks * BLOCK_BYTES + 600,
             &vec![0x55; len - keep_blocks * BLOCK_BYTES - 600],
         );
-        // An oversized batch forces a switch to a new segment, which leaves the torn region at the end of a finished segment.
+        // An oversized batch forces a switch to a new segment, which leaves the torn region at the end of a finished
+        // segment.
         let copy = disk.fork(9);
         let (mut log, _) = Log::open(copy.clone(), options(2), Some(&ID)).expect("torn");
         log.append(&[(WriteSeq(1), Record::Append(vec![entry(2, 2, 60_000)]))]).expect("appends");

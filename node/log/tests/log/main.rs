@@ -77,8 +77,8 @@ impl Model {
 
 pub(crate) type Batch = Vec<(WriteSeq, Record)>;
 
-/// Returns batches that span many segments: votes, appends of several sizes, truncations, and snapshot marks that keep or discard later
-/// entries.
+/// Returns batches that span many segments: votes, appends of several sizes, truncations, and snapshot marks that keep
+/// or discard later entries.
 pub(crate) fn script() -> Vec<Batch> {
     let mut seq = 0;
     let mut batch = |records: Vec<Record>| -> Batch {
@@ -110,13 +110,14 @@ pub(crate) fn script() -> Vec<Batch> {
     ]
 }
 
-/// Appends the batches from [`script`], reopening the log before each batch in `restarts`. Returns the number of acknowledged batches.
+/// Appends the batches from [`script`], reopening the log before each batch in `restarts`. Returns the number of
+/// acknowledged batches.
 pub(crate) fn run_script(disk: &FaultyDisk, restarts: &[usize]) -> Result<usize, usize> {
     run_script_full(disk, restarts, 0..0)
 }
 
-/// Like `run_script`, but the disk is full while the batches in `full` are written. A rejected batch is retried after the disk's
-/// capacity limit is removed.
+/// Like `run_script`, but the disk is full while the batches in `full` are written. A rejected batch is retried after
+/// the disk's capacity limit is removed.
 pub(crate) fn run_script_full(disk: &FaultyDisk, restarts: &[usize], full: Range<usize>) -> Result<usize, usize> {
     let Ok(mut log) = Log::create(disk.clone(), options(1), ID, mark(0, 0)) else { return Err(0) };
     let mut base = 0;

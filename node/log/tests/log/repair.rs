@@ -42,8 +42,8 @@ fn open_or_repair(disk: &FaultyDisk, hints: &[SnapshotMeta], peer: &Peer) -> Res
     }
 }
 
-/// Returns every entry in the batches from `script`. This includes entries that are later truncated, so one index can have several
-/// entries.
+/// Returns every entry in the batches from `script`. This includes entries that are later truncated, so one index can
+/// have several entries.
 fn peer_of_script() -> Peer {
     let mut peer = Peer::new();
     for batch in crate::script() {
@@ -58,7 +58,8 @@ fn peer_of_script() -> Peer {
     peer
 }
 
-/// Builds an uncompacted log that spans several segments and has every record type. Its last batch is recorded as durable.
+/// Builds an uncompacted log that spans several segments and has every record type. Its last batch is recorded as
+/// durable.
 fn long_log() -> (FaultyDisk, Model, Peer) {
     let disk = FaultyDisk::new(3);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -116,7 +117,8 @@ struct Tally {
 }
 
 impl Tally {
-    /// Asserts that opening a damaged copy of the log either yields exactly the original contents or fails with a reason.
+    /// Asserts that opening a damaged copy of the log either yields exactly the original contents or fails with a
+    /// reason.
     fn judge(&mut self, original: &FaultyDisk, damaged: &FaultyDisk, model: &Model, peer: &Peer, what: &str) {
         match open_or_repair(damaged, &[mark(0, 0)], peer) {
             Ok((found, rewritten)) => {
@@ -130,8 +132,8 @@ impl Tally {
                     let (mut was, is) =
                         (original.medium(&name).expect("is there"), damaged.medium(&name).expect("is there"));
                     if was[..BLOCK_BYTES] != is[..BLOCK_BYTES] {
-                        // Exclude the salt and the header CRC from the comparison. Repair replaces a lost segment salt with a different
-                        // salt that yields the same batch checksums.
+                        // Exclude the salt and the header CRC from the comparison. Repair replaces a lost segment salt
+                        // with a different salt that yields the same batch checksums.
                         was[40..48].copy_from_slice(&is[40..48]);
                         was[BLOCK_BYTES - 4..BLOCK_BYTES].copy_from_slice(&is[BLOCK_BYTES - 4..BLOCK_BYTES]);
                     }
@@ -169,8 +171,8 @@ fn is_padding(was: &[u8], at: usize) -> bool {
     was[at..end].iter().all(|byte| *byte == 0)
 }
 
-/// Returns N, where the slowest tests corrupt only every Nth position. If the environment variable `ALL_FAULTS` is set, they corrupt
-/// every position.
+/// Returns N, where the slowest tests corrupt only every Nth position. If the environment variable `ALL_FAULTS` is set,
+/// they corrupt every position.
 fn thinning() -> usize {
     if std::env::var_os("ALL_FAULTS").is_some() { 1 } else { 5 }
 }
@@ -344,8 +346,8 @@ fn a_log_with_snapshot_marks_is_repaired() {
     assert!(tally.repaired > tally.refused, "{tally:?}");
 }
 
-/// Builds a log in which a snapshot covers most of the first segments. The log has votes both before and after the snapshot mark
-/// record.
+/// Builds a log in which a snapshot covers most of the first segments. The log has votes both before and after the
+/// snapshot mark record.
 fn compacted_log() -> (FaultyDisk, Model) {
     let disk = FaultyDisk::new(3);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");

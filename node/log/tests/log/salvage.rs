@@ -1,4 +1,5 @@
-//! Tests that salvaging a damaged log either returns every entry after the checkpoint or reports exactly which entries are lost.
+//! Tests that salvaging a damaged log either returns every entry after the checkpoint or reports exactly which entries
+//! are lost.
 
 use quorate_log::format::{BLOCK_BYTES, HEADER_BYTES};
 use quorate_log::{Disk, FaultyDisk, Log, SalvagedLog, salvage_log};

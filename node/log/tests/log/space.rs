@@ -1,4 +1,5 @@
-//! Tests that the log reports low space early, and that on a full volume it still stores votes, truncations and snapshot positions.
+//! Tests that the log reports low space early, and that on a full volume it still stores votes, truncations and
+//! snapshot positions.
 
 use quorate_log::faulty::{Op, Survival};
 use quorate_log::{ErrorVerdict, FaultyDisk, Log, LogError};
@@ -138,7 +139,8 @@ fn preallocation_is_retried_later_if_the_volume_is_full() {
     }
 }
 
-/// The errno values for a full volume, an exceeded quota, the file size limit, and too many open files per process and per system.
+/// The errno values for a full volume, an exceeded quota, the file size limit, and too many open files per process and
+/// per system.
 const SHORTAGES: [i32; 5] = [28, 122, 27, 24, 23];
 
 #[test]

@@ -20,7 +20,8 @@ fn at(tenths: u64) -> Time {
     Time(tenths * SECOND_US / 10)
 }
 
-/// Checks for expired leases every half second, and returns the time and lease ID of each expiry. Times are in tenths of a second.
+/// Checks for expired leases every half second, and returns the time and lease ID of each expiry. Times are in tenths
+/// of a second.
 fn ends(lessor: &mut Lessor, view: &Overview, from: u64, upto: u64) -> Vec<(u64, i64)> {
     let mut ended = Vec::new();
     for now in (from..=upto).step_by(5) {
@@ -68,8 +69,8 @@ fn the_lessor_ignores_input_from_stale_terms_and_stale_states() {
     assert!(lessor.advance_clock(at(2), 3, &before));
 }
 
-/// Simulates successive leaders that each last `term_ms`, and renews the lease `renewed` at intervals of one third of its TTL. Returns
-/// when each lease expired.
+/// Simulates successive leaders that each last `term_ms`, and renews the lease `renewed` at intervals of one third of
+/// its TTL. Returns when each lease expired.
 fn expiries_ms(term_ms: u64, machine: &mut Machine, renewed: Option<(i64, u64)>, until_ms: u64) -> Vec<(i64, u64)> {
     let (mut expired, mut renew_us) = (Vec::new(), 0);
     for term in 1..=until_ms.div_ceil(term_ms) {
@@ -205,7 +206,8 @@ struct KeepAlive {
     overview: Overview,
 }
 
-/// A simulated cluster of three members that share one log. Time is in tenths of a second, and each member's clock has its own offset.
+/// A simulated cluster of three members that share one log. Time is in tenths of a second, and each member's clock has
+/// its own offset.
 struct World {
     random: u64,
     bug: Bug,
@@ -217,8 +219,8 @@ struct World {
     clocks: [u64; 3],
     expiries: Vec<Command>,
     renewals: Vec<KeepAlive>,
-    /// The commands in flight that log or clear remaining lease times. Each is paired with the keep-alive request that waits for it, if
-    /// any.
+    /// The commands in flight that log or clear remaining lease times. Each is paired with the keep-alive request that
+    /// waits for it, if any.
     notes: Vec<(LeaseRemainders, Option<KeepAlive>)>,
     /// The time until which each client can rely on its lease.
     promised: BTreeMap<i64, u64>,
@@ -267,7 +269,8 @@ impl World {
 
     fn grant_or_revoke(&mut self) {
         let (id, ttl) = (1 + self.below(4).cast_signed(), 1 + self.below(4));
-        // Generate some longer leases, because the remaining time of a short lease is logged only after a leader change.
+        // Generate some longer leases, because the remaining time of a short lease is logged only after a leader
+        // change.
         let ttl = if self.below(3) == 0 { ttl + 4 } else { ttl };
         if apply(&mut self.machine, self.term, &Command::LeaseGrant { id, ttl: ttl.cast_signed() }) {
             self.promised.insert(id, self.now + 10 * ttl);

@@ -1,5 +1,5 @@
-//! Waits for replication on the member that received a write. The member asks the current leader which members have the write, until
-//! it gets a response or times out.
+//! Waits for replication on the member that received a write. The member asks the current leader which members have the
+//! write, until it gets a response or times out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{CallError, MemberEffect, PeerMessage};
 use crate::member::Member;
 
-/// The minimum extra time for which a member waits for the leader's response after a request has timed out. The leader responds only
-/// when the timeout expires, so this time must cover the round trip of a distant follower.
+/// The minimum extra time for which a member waits for the leader's response after a request has timed out. The leader
+/// responds only when the timeout expires, so this time must cover the round trip of a distant follower.
 const ANSWER_GRACE_US: u64 = 1_000_000;
 
 /// The event that a client of this member waits for after its write was proposed.
@@ -20,7 +20,8 @@ const ANSWER_GRACE_US: u64 = 1_000_000;
 enum Wanted {
     /// The client waits for a committed write to reach the required members.
     Replication { index: Index, demand: Arc<ReplicationDemand> },
-    /// The client waits for the leader to execute or discard a pending write. `kept` is the token of the command that logs the write.
+    /// The client waits for the leader to execute or discard a pending write. `kept` is the token of the command that
+    /// logs the write.
     Decision { kept: Token },
 }
 
@@ -38,7 +39,8 @@ struct ReplicationQuestion {
 pub(crate) struct ReplicationQuestions {
     questions: BTreeMap<Token, ReplicationQuestion>,
     due: BTreeSet<(Time, Token)>,
-    /// Maps the token of each command that logs a pending write to the token of the request that waits for the decision on that write.
+    /// Maps the token of each command that logs a pending write to the token of the request that waits for the decision
+    /// on that write.
     kept: BTreeMap<Token, Token>,
 }
 
@@ -72,8 +74,8 @@ impl ReplicationQuestions {
         Some(question)
     }
 
-    /// Removes the request that waits for the decision on a pending write. This is called when the command that logs the write has
-    /// failed, because the write will then never be executed or discarded.
+    /// Removes the request that waits for the decision on a pending write. This is called when the command that logs
+    /// the write has failed, because the write will then never be executed or discarded.
     pub(crate) fn remove_kept(&mut self, kept: Token) {
         self.kept.get(&kept).copied().into_iter().for_each(|token| drop(self.take(token)));
     }
@@ -188,7 +190,8 @@ impl Member {
         }
     }
 
-    /// Handles the leader's replication report. It is ignored if the client has given up or an earlier leader has already responded.
+    /// Handles the leader's replication report. It is ignored if the client has given up or an earlier leader has
+    /// already responded.
     pub(crate) fn on_replication_answer(
         &mut self,
         token: Token,
@@ -200,9 +203,9 @@ impl Member {
         }
     }
 
-    /// Fails the requests whose pending write was decided within a snapshot that has just been installed. If a logged write is no
-    /// longer pending, an entry that the snapshot covers has executed or discarded it. This member never saw that entry, so the outcome
-    /// is unknown.
+    /// Fails the requests whose pending write was decided within a snapshot that has just been installed. If a logged
+    /// write is no longer pending, an entry that the snapshot covers has executed or discarded it. This member never
+    /// saw that entry, so the outcome is unknown.
     pub(crate) fn close_decisions(&mut self, out: &mut Vec<MemberEffect>) {
         if self.asking.is_empty() {
             return;

@@ -1,8 +1,8 @@
 //! The leader's decisions on pending writes, which are executed only after enough members have stored them.
 //!
-//! The leader decides whether to execute or discard each pending write, whichever member proposed it. The decision is a log entry, and
-//! the proposing member learns the outcome by applying that entry. No outcome is reported before the entry is committed, because the
-//! next leader could decide differently.
+//! The leader decides whether to execute or discard each pending write, whichever member proposed it. The decision is a
+//! log entry, and the proposing member learns the outcome by applying that entry. No outcome is reported before the
+//! entry is committed, because the next leader could decide differently.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use crate::requests::Request;
 const AGAIN_US: u64 = 50_000;
 
 impl Member {
-    /// Starts tracking the pending writes applied since the last call. A new leader takes over the pending writes of its predecessors
-    /// and restarts their timeouts.
+    /// Starts tracking the pending writes applied since the last call. A new leader takes over the pending writes of
+    /// its predecessors and restarts their timeouts.
     pub(crate) fn watch_pending(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         // On a replica cluster, pending writes come from the source cluster, which also decides them.
         if !self.is_serving_leader() || self.overview.catalog().site().followed().is_some() {
@@ -41,8 +41,8 @@ impl Member {
         self.decide(now, dropped, out);
     }
 
-    /// Returns the replication requirement of a pending write. Returns `None` if the write predates a restore, or if the requirement
-    /// was written by a later release and cannot be decoded.
+    /// Returns the replication requirement of a pending write. Returns `None` if the write predates a restore, or if
+    /// the requirement was written by a later release and cannot be decoded.
     fn demand_of(&self, pending: &PendingWrite) -> Option<Arc<ReplicationDemand>> {
         let is_ours = pending.incarnation == self.settings.incarnation;
         ReplicationDemand::decode(&mut pending.demand.clone()).filter(|_| is_ours).map(Arc::new)

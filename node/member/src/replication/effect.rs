@@ -1,4 +1,5 @@
-//! Summarizes what an executed request changed. Errors use this summary to report the effect when they cannot include the response.
+//! Summarizes what an executed request changed. Errors use this summary to report the effect when they cannot include
+//! the response.
 
 use quorate_state::{Command, Range, Response, Txn, TxnOp};
 
@@ -8,13 +9,14 @@ pub struct WriteEffect {
     pub revision: i64,
     /// For a `Txn`, whether its comparisons succeeded.
     pub succeeded: Option<bool>,
-    /// Whether a put or delete was executed. `None` if the answer depends on `Txn` comparisons whose result was not stored.
+    /// Whether a put or delete was executed. `None` if the answer depends on `Txn` comparisons whose result was not
+    /// stored.
     pub has_written: Option<bool>,
 }
 
 impl WriteEffect {
-    /// Derives the effect of `command` from `response`. `response` is either the result of this attempt or the stored result of an
-    /// earlier attempt.
+    /// Derives the effect of `command` from `response`. `response` is either the result of this attempt or the stored
+    /// result of an earlier attempt.
     pub fn of(command: &Command, response: &Response) -> WriteEffect {
         match (txn_of(command), response) {
             (Some(txn), &Response::NotKept { revision, succeeded }) => {
@@ -30,8 +32,8 @@ impl WriteEffect {
         WriteEffect { revision: response.revision(), succeeded, has_written: Some(contains_write(response)) }
     }
 
-    /// Returns a read-only `Txn` that repeats the reads of the executed branch at their original revision. Returns `None` unless that
-    /// branch is known and contains only range reads.
+    /// Returns a read-only `Txn` that repeats the reads of the executed branch at their original revision. Returns
+    /// `None` unless that branch is known and contains only range reads.
     pub fn repeatable_reads(self, command: &Command) -> Option<Txn> {
         let pinned = |op: &TxnOp| match op {
             TxnOp::Range(range) if range.revision > 0 => Some(op.clone()),
@@ -53,8 +55,8 @@ fn txn_of(command: &Command) -> Option<&Txn> {
     }
 }
 
-/// Whether the response includes a put or delete. A delete that found no key also counts, because an earlier delete of that key may not
-/// have reached the required members yet.
+/// Whether the response includes a put or delete. A delete that found no key also counts, because an earlier delete of
+/// that key may not have reached the required members yet.
 fn contains_write(response: &Response) -> bool {
     match response {
         Response::Range(_) | Response::Deferred(_) => false,

@@ -1,7 +1,7 @@
 //! Evaluates a replication policy and builds the report for the client.
 //!
-//! Policies are evaluated on the *committed* configuration, and on both voter sets of a joint configuration, so that an uncommitted
-//! member removal cannot weaken a policy. Learners do not count.
+//! Policies are evaluated on the *committed* configuration, and on both voter sets of a joint configuration, so that an
+//! uncommitted member removal cannot weaken a policy. Learners do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,8 @@ pub const FAILURE_DOMAIN: &str = "failure-domain/";
 pub struct FailureDomains(BTreeMap<MemberId, String>);
 
 impl FailureDomains {
-    /// Reads each member's failure domain from the cluster settings. If none is set, the domain is the member's name, or its ID if it
-    /// has no name.
+    /// Reads each member's failure domain from the cluster settings. If none is set, the domain is the member's name,
+    /// or its ID if it has no name.
     pub fn of(config: &Membership, catalog: &Catalog) -> FailureDomains {
         let domain = |(id, info): (&MemberId, &quorate_raft::types::MemberInfo)| {
             let set = catalog.setting(&format!("{FAILURE_DOMAIN}{id}"));
@@ -47,8 +47,8 @@ pub struct TargetState {
     pub after_us: Option<u64>,
 }
 
-/// Whether a member is available. An available member responds to the leader, is not receiving a snapshot, and has not lost log
-/// entries. `is_early` is true just after the leader was elected, when every member is assumed to respond.
+/// Whether a member is available. An available member responds to the leader, is not receiving a snapshot, and has not
+/// lost log entries. `is_early` is true just after the leader was elected, when every member is assumed to respond.
 pub fn is_available(peer: &PeerStatus, is_early: bool) -> bool {
     (peer.is_active || is_early) && !peer.is_snapshotting && !peer.is_reverted
 }
@@ -60,8 +60,8 @@ struct PolicyTarget {
 }
 
 impl ReplicationPolicy {
-    /// Evaluates the policy for one write. If `may_degrade` is set, the policy does not wait for unavailable targets. The write still
-    /// needs a majority to commit.
+    /// Evaluates the policy for one write. If `may_degrade` is set, the policy does not wait for unavailable targets.
+    /// The write still needs a majority to commit.
     pub fn judge(
         &self,
         config: &Membership,
@@ -79,8 +79,8 @@ impl ReplicationPolicy {
         let count = voters.voters.len();
         let (needed, mut asked) = match self {
             ReplicationPolicy::Majority => (majority(count), voters.each()),
-            // Require at least one target. A joining member may not know any voters yet, and an empty voter set must not satisfy the
-            // policy.
+            // Require at least one target. A joining member may not know any voters yet, and an empty voter set must
+            // not satisfy the policy.
             ReplicationPolicy::All => (count.max(1), voters.each()),
             ReplicationPolicy::First(choice) => (choice.count, first(choice, voters.domains(choice))),
             ReplicationPolicy::Any(choice) => (choice.count, voters.domains(choice)),
@@ -105,8 +105,8 @@ impl ReplicationPolicy {
     }
 }
 
-/// Selects the targets for a `FIRST n` policy: the first n available targets, in list order. If fewer than n are available,
-/// unavailable targets make up the difference.
+/// Selects the targets for a `FIRST n` policy: the first n available targets, in list order. If fewer than n are
+/// available, unavailable targets make up the difference.
 fn first(choice: &DomainChoice, targets: Vec<PolicyTarget>) -> Vec<PolicyTarget> {
     let (there, away): (Vec<_>, Vec<_>) =
         targets.into_iter().partition(|target| target.state.has_it || target.state.is_available);
@@ -122,8 +122,8 @@ struct Voters<'a> {
 }
 
 impl Voters<'_> {
-    /// Returns one target per voter. Each target's name is its failure domain, followed by the voter's name if the domain has several
-    /// voters.
+    /// Returns one target per voter. Each target's name is its failure domain, followed by the voter's name if the
+    /// domain has several voters.
     fn each(&self) -> Vec<PolicyTarget> {
         let domains: Vec<(MemberId, String)> = self.voters.iter().map(|id| (*id, self.domains.domain(*id))).collect();
         let name = |(id, domain): &(MemberId, String)| {
@@ -136,8 +136,8 @@ impl Voters<'_> {
         domains.iter().map(|one| PolicyTarget { name: name(one), state: (self.state_of)(one.0) }).collect()
     }
 
-    /// Returns one target for each failure domain in the policy's list, in list order. A domain has the write if any of its voters has
-    /// the write.
+    /// Returns one target for each failure domain in the policy's list, in list order. A domain has the write if any of
+    /// its voters has the write.
     fn domains(&self, choice: &DomainChoice) -> Vec<PolicyTarget> {
         let mut states = BTreeMap::<String, TargetState>::new();
         for id in self.voters {

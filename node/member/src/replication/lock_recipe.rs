@@ -1,8 +1,8 @@
 //! Recognizes the writes of etcd's client-side lock and election recipes.
 //!
-//! Writes for locks and elections wait only for a majority, whatever the synchronous replication policy is. Locks and elections can
-//! therefore still fail over when a member is down. `etcdctl lock` and the Go client implement these recipes with KV calls on keys
-//! named `<prefix>/<lease ID in hex>`.
+//! Writes for locks and elections wait only for a majority, whatever the synchronous replication policy is. Locks and
+//! elections can therefore still fail over when a member is down. `etcdctl lock` and the Go client implement these
+//! recipes with KV calls on keys named `<prefix>/<lease ID in hex>`.
 //!
 //! `Unlock`, `Proclaim` and `Resign` follow the replication policy if the key that they name is not
 //! a lock key, that is, a key `PREFIX/LEASE-ID` that is attached to that lease.

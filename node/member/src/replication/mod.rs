@@ -1,20 +1,22 @@
 //! Synchronous replication, which acknowledges a write only after the members that its policy requires have stored it.
 //!
-//! Raft commits at a majority, so a write with the `MAJORITY` policy needs no further wait. A stricter policy waits in one of two ways.
+//! Raft commits at a majority, so a write with the `MAJORITY` policy needs no further wait. A stricter policy waits in
+//! one of two ways.
 //!
-//! **Report.** The write is committed and applied as usual. The member that received it then asks the leader to respond when the
-//! entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicationAsked`]). The leader answers from the
-//! durable match indexes that it tracks anyway (`watching`). Three rules keep the answer true:
+//! **Report.** The write is committed and applied as usual. The member that received it then asks the leader to respond
+//! when the entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicationAsked`]). The
+//! leader answers from the durable match indexes that it tracks anyway (`watching`). Three rules keep the answer true:
 //!
-//! 1. A leader answers only for entries at or below its commit index. These are the same in every log, so the answer is correct
-//!    even if the leader has been deposed without knowing it.
-//! 2. It counts only matches of its own term. A new leader starts without any, and the request is sent again to each new leader.
+//! 1. A leader answers only for entries at or below its commit index. These are the same in every log, so the answer is
+//!    correct even if the leader has been deposed without knowing it.
+//! 2. It counts only matches of its own term. A new leader starts without any, and the request is sent again to each
+//!    new leader.
 //! 3. The policy is evaluated on the newest committed configuration (`judge`).
 //!
-//! **Rollback.** The write is logged without being evaluated ([`quorate_state::pending_write`]), and a second entry executes or
-//! drops it. The leader decides when the first entry meets the policy, or at the timeout (`deciding`). A new leader decides the
-//! remaining writes after it has applied the first entry of its term, and with it all earlier decisions. If no decision arrives in
-//! time, the outcome is unknown.
+//! **Rollback.** The write is logged without being evaluated ([`quorate_state::pending_write`]), and a second entry
+//! executes or drops it. The leader decides when the first entry meets the policy, or at the timeout (`deciding`). A
+//! new leader decides the remaining writes after it has applied the first entry of its term, and with it all earlier
+//! decisions. If no decision arrives in time, the outcome is unknown.
 //!
 //! [`after_apply`] turns the results into the client's response.
 //!

@@ -1,8 +1,9 @@
 //! Decides which response the client of a write receives.
 //!
-//! The caller proposes the write and passes the result to [`after_apply`]. If the write may be rolled back, it is proposed as a pending
-//! write, which a later log entry executes or discards. If [`after_apply`] returns [`WriteProgress::AwaitReplication`], the caller
-//! requests a replication report from the leader and passes the report to [`ExecutedWrite::after_replication`].
+//! The caller proposes the write and passes the result to [`after_apply`]. If the write may be rolled back, it is
+//! proposed as a pending write, which a later log entry executes or discards. If [`after_apply`] returns
+//! [`WriteProgress::AwaitReplication`], the caller requests a replication report from the leader and passes the report
+//! to [`ExecutedWrite::after_replication`].
 
 use quorate_state::{Command, Response, StateError};
 
@@ -13,10 +14,11 @@ use super::{ReplicationDemand, ReplicationReport, WriteEffect};
 pub enum WriteOutcome {
     /// The client gets the response. `report` is present if the write had a replication policy.
     Done { response: Response, report: Option<ReplicationReport> },
-    /// An earlier attempt of this request was executed. Its response cannot be returned, because it was too large to store.
+    /// An earlier attempt of this request was executed. Its response cannot be returned, because it was too large to
+    /// store.
     ResponseLost { effect: WriteEffect, report: Option<ReplicationReport> },
-    /// The write is committed, but there is no confirmation that its replication policy is met. `report` is absent if no leader
-    /// answered in time.
+    /// The write is committed, but there is no confirmation that its replication policy is met. `report` is absent if
+    /// no leader answered in time.
     NotReplicated { effect: WriteEffect, report: Option<ReplicationReport> },
     /// The pending write was discarded, and no other attempt was executed or is pending.
     RolledBack(ReplicationReport),
@@ -38,9 +40,10 @@ pub struct ExecutedWrite {
     effect: WriteEffect,
 }
 
-/// Determines how a write proceeds after it is applied. For an ordinary write, `applied` is the result of applying the log entry that
-/// contains `command`. A pending write is logged first, and a later entry executes or discards it. For such a write, `applied` is the
-/// result of that later entry. `demand` is `None` if the write waits only for its commit.
+/// Determines how a write proceeds after it is applied. For an ordinary write, `applied` is the result of applying the
+/// log entry that contains `command`. A pending write is logged first, and a later entry executes or discards it. For
+/// such a write, `applied` is the result of that later entry. `demand` is `None` if the write waits only for its
+/// commit.
 pub fn after_apply(
     command: &Command,
     demand: Option<&ReplicationDemand>,
@@ -59,9 +62,9 @@ pub fn after_apply(
     };
     match (demand, decision) {
         (None, _) => WriteProgress::Finished(write.done(None)),
-        // The decision on a pending write includes a replication report. That report is final unless the policy is met and members
-        // must also apply the write. If the policy is not met, this attempt was discarded, and the response comes from an earlier
-        // attempt.
+        // The decision on a pending write includes a replication report. That report is final unless the policy is met
+        // and members must also apply the write. If the policy is not met, this attempt was discarded, and the response
+        // comes from an earlier attempt.
         (Some(demand), Some(report)) if !report.is_met() || !demand.needs_applied => {
             WriteProgress::Finished(write.after_replication(Some(report)))
         }
@@ -70,12 +73,13 @@ pub fn after_apply(
 }
 
 impl ExecutedWrite {
-    /// Returns the outcome of the write, given the leader's replication report. `report` is `None` if no leader responded in time.
+    /// Returns the outcome of the write, given the leader's replication report. `report` is `None` if no leader
+    /// responded in time.
     pub fn after_replication(self, report: Option<ReplicationReport>) -> WriteOutcome {
         match report {
             Some(report) if report.is_met() => self.done(Some(report)),
-            // Return success although the policy is not met. The request wrote nothing, and a replication error would imply that it
-            // wrote something. The report still shows which members may lack the data that was read.
+            // Return success although the policy is not met. The request wrote nothing, and a replication error would
+            // imply that it wrote something. The report still shows which members may lack the data that was read.
             report if self.effect.has_written == Some(false) => self.done(report.map(ReplicationReport::skip_missing)),
             report => WriteOutcome::NotReplicated { effect: self.effect, report },
         }

@@ -1,5 +1,5 @@
-//! Parses replication policies, which specify the members that must store a write before it is acknowledged. The syntax is that
-//! of PostgreSQL's `synchronous_standby_names`, plus two shorthands.
+//! Parses replication policies, which specify the members that must store a write before it is acknowledged. The syntax
+//! is that of PostgreSQL's `synchronous_standby_names`, plus two shorthands.
 //!
 //! ```text
 //! MAJORITY                       what a commit needs anyway
@@ -33,8 +33,8 @@ pub enum ReplicationPolicy {
 }
 
 impl ReplicationPolicy {
-    /// Whether this policy is at least as strict as `other`. The comparison uses only the two policies and ignores the cluster's
-    /// membership.
+    /// Whether this policy is at least as strict as `other`. The comparison uses only the two policies and ignores the
+    /// cluster's membership.
     pub fn is_at_least(&self, other: &ReplicationPolicy) -> bool {
         use ReplicationPolicy::{All, Any, First, Majority};
         match (self, other) {
@@ -48,8 +48,8 @@ impl ReplicationPolicy {
         }
     }
 
-    /// Returns how many of the distinct failure `domains` count toward the policy, and how many it needs. Returns `None` if the policy
-    /// does not refer to domains.
+    /// Returns how many of the distinct failure `domains` count toward the policy, and how many it needs. Returns
+    /// `None` if the policy does not refer to domains.
     pub fn domains_found_and_needed(&self, domains: &[&str]) -> Option<(usize, usize)> {
         let (ReplicationPolicy::First(choice) | ReplicationPolicy::Any(choice)) = self else { return None };
         let counts = |domain: &&&str| {
@@ -119,8 +119,8 @@ impl std::str::FromStr for ReplicationPolicy {
             "ALL" => ReplicationPolicy::All,
             "FIRST" => ReplicationPolicy::First(text.choice(&word)?),
             "ANY" => ReplicationPolicy::Any(text.choice(&word)?),
-            // PostgreSQL also accepts a list of names without a keyword. This parser rejects that form, because a misspelled keyword
-            // would otherwise be parsed as the name of a failure domain that has no members.
+            // PostgreSQL also accepts a list of names without a keyword. This parser rejects that form, because a
+            // misspelled keyword would otherwise be parsed as the name of a failure domain that has no members.
             _ => return Err(text.refused("begin with MAJORITY, ALL, FIRST or ANY; a list is written FIRST 1 (a, b)")),
         };
         match text.next()? {

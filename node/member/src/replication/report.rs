@@ -14,11 +14,12 @@ const NAME_BYTES_MAX: usize = 1_024;
 /// The leader's report of which targets have a write, compared with those that the policy requires.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ReplicationReport {
-    /// `needed` is the number of targets that the policy waited for. `held` is the number of those targets that have the write.
+    /// `needed` is the number of targets that the policy waited for. `held` is the number of those targets that have
+    /// the write.
     pub needed: usize,
     pub held: usize,
-    /// The targets that count toward the policy and have the write. Each is listed with its latency in microseconds, if known,
-    /// measured from the leader's append to the target's acknowledgement.
+    /// The targets that count toward the policy and have the write. Each is listed with its latency in microseconds, if
+    /// known, measured from the leader's append to the target's acknowledgement.
     pub acked: Vec<(String, Option<u64>)>,
     pub missing: Vec<String>,
     /// The targets that the write did not wait for. If this list is not empty, the policy was degraded.
@@ -41,8 +42,8 @@ impl ReplicationReport {
         ReplicationReport { needed: self.held, ..self }
     }
 
-    /// Combines the reports for the two voter sets of a joint configuration. If one set does not meet the policy, the result has that
-    /// set's target counts.
+    /// Combines the reports for the two voter sets of a joint configuration. If one set does not meet the policy, the
+    /// result has that set's target counts.
     #[must_use]
     pub(super) fn and(self, other: ReplicationReport) -> ReplicationReport {
         let (mut worse, better) = if self.is_met() { (other, self) } else { (self, other) };

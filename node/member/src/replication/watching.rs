@@ -1,7 +1,8 @@
 //! On the leader, tracks the requests that wait for an entry to be replicated, and each member's progress.
 //!
-//! A waiting member repeats its request periodically, and the leader drops any request that is not repeated. Members and clients that
-//! have disconnected therefore leave no state behind on the leader, and a lost message only delays the response.
+//! A waiting member repeats its request periodically, and the leader drops any request that is not repeated. Members
+//! and clients that have disconnected therefore leave no state behind on the leader, and a lost message only delays the
+//! response.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -76,8 +77,8 @@ impl IndexTimeline {
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
     awaited: BTreeMap<Awaiter, Awaited>,
-    /// The waiting requests, grouped by replication requirement and ordered by log index within each group. A request can be satisfied
-    /// only if all earlier requests in its group are satisfied.
+    /// The waiting requests, grouped by replication requirement and ordered by log index within each group. A request
+    /// can be satisfied only if all earlier requests in its group are satisfied.
     by_demand: BTreeMap<Arc<ReplicationDemand>, BTreeSet<(Index, Awaiter)>>,
     due: BTreeSet<(Time, Awaiter)>,
     /// Whether anything changed since the requests were last evaluated.
@@ -85,7 +86,8 @@ pub(crate) struct Watching {
     /// When this member became the leader.
     began: Time,
     appended: IndexTimeline,
-    /// `held` records each member's durable index over time. `applied` records each member's reported applied index over time.
+    /// `held` records each member's durable index over time. `applied` records each member's reported applied index
+    /// over time.
     held: BTreeMap<MemberId, IndexTimeline>,
     applied: BTreeMap<MemberId, IndexTimeline>,
     /// The index up to which followers were last asked to report their applied index, and the time of that request.
@@ -124,8 +126,9 @@ impl Watching {
         self.applied.entry(id).or_default().note(now, applied);
     }
 
-    /// Discards the applied index that a member reported, after the connection to that member is lost. The member may restart from an
-    /// earlier state, and serves no reads until it has caught up: see [`crate::ReadLevel::needed_after_start`].
+    /// Discards the applied index that a member reported, after the connection to that member is lost. The member may
+    /// restart from an earlier state, and serves no reads until it has caught up: see
+    /// [`crate::ReadLevel::needed_after_start`].
     pub(crate) fn forget_applied(&mut self, id: MemberId) {
         self.applied.remove(&id);
     }
@@ -149,7 +152,8 @@ impl Watching {
         }
     }
 
-    /// Returns the highest index among the waiting requests that require members to apply an entry, and not only to store it.
+    /// Returns the highest index among the waiting requests that require members to apply an entry, and not only to
+    /// store it.
     fn last_to_apply(&self) -> Option<Index> {
         let questions = self.by_demand.iter().filter(|(demand, _)| demand.needs_applied);
         questions.filter_map(|(_, questions)| questions.last().map(|(index, _)| *index)).max()
@@ -203,8 +207,8 @@ impl Member {
         self.ask_what_is_applied(now, out);
     }
 
-    /// Returns the finished requests, each with its replication report. The report is `None` if the requesting member stopped repeating
-    /// the request, which is then dropped without a response.
+    /// Returns the finished requests, each with its replication report. The report is `None` if the requesting member
+    /// stopped repeating the request, which is then dropped without a response.
     fn answers(&self, now: Time) -> BTreeMap<Awaiter, Option<ReplicationReport>> {
         let sight = self.sight(now);
         let mut answers = BTreeMap::new();

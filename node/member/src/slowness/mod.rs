@@ -1,9 +1,10 @@
 //! Tells one slow member from a slow cluster.
 //!
-//! Each voter measures how late it runs, how long its log writes take, and its round trips to the other voters. The responses to its
-//! probes carry the same figures of its peers, and `verdict` compares them.
+//! Each voter measures how late it runs, how long its log writes take, and its round trips to the other voters. The
+//! responses to its probes carry the same figures of its peers, and `verdict` compares them.
 //!
-//! - A member that is much slower than a majority marks itself, which steers new clients elsewhere. As leader it also hands over.
+//! - A member that is much slower than a majority marks itself, which steers new clients elsewhere. As leader it also
+//!   hands over.
 //! - If the members are slow together, none is marked. They wait longer for each other and for their requests instead.
 //!
 //! These decisions affect only who leads and how long a member waits, never what is committed or read.
@@ -37,7 +38,8 @@ use window::DelayWindow;
 pub use verdict::{DelayReport, SlowCause, SlowFinding};
 pub use window::DelayFigures;
 
-/// The interval between probes in a busy cluster. It differs from the 100 ms period of a CPU quota, so that probes sample all of it.
+/// The interval between probes in a busy cluster. It differs from the 100 ms period of a CPU quota, so that probes
+/// sample all of it.
 const BUSY_PROBE_US: u64 = 90_000;
 const IDLE_PROBE_US: u64 = 2_000_000;
 /// A member is busy after this many requests within one idle interval. Readiness checks alone stay below that.
@@ -53,7 +55,8 @@ pub const TIMEOUT_EXTENSION_US_MAX: u64 = 10_000_000;
 const ANNOUNCED_FLUSH_US: u64 = 10_000;
 /// A finding counts only after it has lasted this long. Meanwhile the peers probe often, so their reports are current.
 const CONFIRMATION_US: u64 = 1_000_000;
-/// A leader whose log write has waited this long hands over without comparing, provided that the others have stored the write.
+/// A leader whose log write has waited this long hands over without comparing, provided that the others have stored the
+/// write.
 const HUNG_US: u64 = 10_000_000;
 
 /// A member's own verdict on itself.
@@ -71,7 +74,8 @@ pub struct SlowMark {
 struct Unwritten {
     last: WriteSeq,
     issued: Time,
-    /// Whether the entries were already committed. A member that catches up writes large batches, which are not comparable.
+    /// Whether the entries were already committed. A member that catches up writes large batches, which are not
+    /// comparable.
     is_catching_up: bool,
 }
 
@@ -106,7 +110,8 @@ pub(crate) struct Slowness {
     yielding: Option<SlowCause>,
     yield_retry: GrowingPause,
     yielded: GrowingPause,
-    /// Runs after this member was slow as the successor of an overworked leader. The load of the role is then the likely cause.
+    /// Runs after this member was slow as the successor of an overworked leader. The load of the role is then the
+    /// likely cause.
     role_bound: GrowingPause,
 }
 
@@ -190,8 +195,8 @@ impl Slowness {
         }
     }
 
-    /// How much longer than usual a request may wait, because a majority has no fast disks. A write waits for up to two flushes, and an
-    /// election for more. Without a leader, only a member whose own disk is slow waits longer.
+    /// How much longer than usual a request may wait, because a majority has no fast disks. A write waits for up to two
+    /// flushes, and an election for more. Without a leader, only a member whose own disk is slow waits longer.
     pub(crate) fn timeout_extension_us(&self, now: Time, voters: usize, has_leader: bool) -> u64 {
         let own_us = self.flushes.peak_us(now);
         let of_peers = self.responding(now).map(|(_, peer)| peer.report.of(SlowCause::Disk).worst_us);
@@ -209,7 +214,8 @@ impl Slowness {
             .map(|(id, peer)| (*id, peer))
     }
 
-    /// The lowest value that holds for enough peers to form a majority with this member, or 0 if too few have ever answered.
+    /// The lowest value that holds for enough peers to form a majority with this member, or 0 if too few have ever
+    /// answered.
     fn to_majority(&self, voters: usize, value: impl Fn(&ProbedPeer) -> u64) -> u64 {
         let mut values: Vec<u64> = self.peers.values().map(value).collect();
         values.sort_unstable();
@@ -233,7 +239,8 @@ impl Slowness {
         } else if suspicion.is_some() {
             self.note_busy(now);
         }
-        // The clients of a marked member need a majority that they can move to. If too many are marked, the lowest IDs stay marked.
+        // The clients of a marked member need a majority that they can move to. If too many are marked, the lowest IDs
+        // stay marked.
         let usable = self.responding(now).filter(|(id, peer)| !peer.report.is_slow || *id > own).count();
         self.mark = self.mark.filter(|_| usable >= majority(voters) && self.marked.is_running(now));
         self.report.is_slow = self.mark.is_some();
@@ -281,7 +288,8 @@ impl Member {
         [self.awake_due(), self.slowness.probe_due, self.slowness.stall_due].into_iter().flatten().min()
     }
 
-    /// Tells the core if this process has not been running. Otherwise a pause of the whole machine would cause an election.
+    /// Tells the core if this process has not been running. Otherwise a pause of the whole machine would cause an
+    /// election.
     pub(crate) fn detect_pause(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let for_us = self.awake_due().map_or(0, |due| now.since(due));
         self.slowness.stepped = now;

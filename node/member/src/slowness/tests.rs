@@ -9,7 +9,8 @@ fn report(cause: SlowCause, delay_us: u64) -> DelayReport {
     report
 }
 
-/// Lets member 2 of three measure a delay of 200 ms in this second, and judge itself against the reports of members 1 and 3.
+/// Lets member 2 of three measure a delay of 200 ms in this second, and judge itself against the reports of members 1
+/// and 3.
 fn judge(slowness: &mut Slowness, second: u64, cause: SlowCause, peers: [DelayReport; 2]) -> Option<SlowFinding> {
     let now = Time(second * SECOND_US);
     let window = if cause == SlowCause::Disk { &mut slowness.flushes } else { &mut slowness.lateness };

@@ -28,8 +28,8 @@ const ROLE_BOUND_US: (u64, u64) = (600 * SECOND_US, 38_400 * SECOND_US);
 /// A period doubles if it is needed again within this multiple of its length.
 const RELAPSE_FACTOR: u64 = 4;
 
-/// The kind of delay that makes a member slow. A starved process also sees longer flushes and round trips, so the variants are in the
-/// order in which they are considered.
+/// The kind of delay that makes a member slow. A starved process also sees longer flushes and round trips, so the
+/// variants are in the order in which they are considered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SlowCause {
     /// The process runs late, because it is throttled, starved or paused.
@@ -99,8 +99,8 @@ impl std::fmt::Display for SlowFinding {
     }
 }
 
-/// Finds a delay in which `own` is far worse than a majority of the voters. `peers` has the other voters that respond. Because a
-/// majority must be faster, only a minority can be slow, and a cluster of one or two has no slow member.
+/// Finds a delay in which `own` is far worse than a majority of the voters. `peers` has the other voters that respond.
+/// Because a majority must be faster, only a minority can be slow, and a cluster of one or two has no slow member.
 pub(super) fn find_slowness(own: &DelayReport, peers: &[DelayReport], voters: usize) -> Option<SlowFinding> {
     SlowCause::ALL.into_iter().find_map(|cause| {
         let mut worst: Vec<u64> = peers.iter().map(|peer| peer.of(cause).worst_us).collect();

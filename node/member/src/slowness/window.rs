@@ -12,8 +12,8 @@ const TYPICAL_SECONDS: usize = 3;
 /// Older samples are dropped even if no newer ones arrive.
 const AGE_SECONDS_MAX: u64 = 20;
 
-/// Two summaries of a window. A member is slow only if its typical delay far exceeds the worst delay of its peers. A fault that
-/// reaches all members at slightly different times therefore singles out none of them.
+/// Two summaries of a window. A member is slow only if its typical delay far exceeds the worst delay of its peers. A
+/// fault that reaches all members at slightly different times therefore singles out none of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DelayFigures {
     /// The mean delay that half of the seconds in the window reach.
@@ -38,8 +38,8 @@ impl DelayWindow {
         self.add_series(now, delay_us, u64::MAX);
     }
 
-    /// Adds `first_us`, `first_us - step_us` and so on, down to zero. These are the delays of a periodic timer that missed several
-    /// periods.
+    /// Adds `first_us`, `first_us - step_us` and so on, down to zero. These are the delays of a periodic timer that
+    /// missed several periods.
     pub(super) fn add_series(&mut self, now: Time, first_us: u64, step_us: u64) {
         let number = now.0 / SECOND_US;
         if self.0.back().is_none_or(|last| last.number < number) {

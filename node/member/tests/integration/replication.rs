@@ -173,8 +173,8 @@ fn a_leader_sends_replication_reports_only_for_committed_entries() {
 const KEPT: Token = Token(10);
 const DECIDED: Token = Token(11);
 
-/// Returns a command that logs a pending write for a client of this member. The write is a put of the key `pending`, and is executed
-/// once `policy` is met.
+/// Returns a command that logs a pending write for a client of this member. The write is a put of the key `pending`,
+/// and is executed once `policy` is met.
 fn keep(policy: &str, incarnation: u64) -> Command {
     let mut wanted = BytesMut::new();
     demand(policy).encode(&mut wanted);

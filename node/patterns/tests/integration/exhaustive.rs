@@ -1,9 +1,9 @@
-//! Model-checks one transaction with three participants over all interleavings of messages, takeovers, deadlock aborts and
-//! restores.
+//! Model-checks one transaction with three participants over all interleavings of messages, takeovers, deadlock aborts
+//! and restores.
 //!
-//! A sent message or a proposed state transition can take effect at any later time, repeatedly or never. This covers any amount of
-//! message loss, delay and duplication, as well as partitions and leader crashes. Only the numbers of restores and takeovers are
-//! bounded.
+//! A sent message or a proposed state transition can take effect at any later time, repeatedly or never. This covers
+//! any amount of message loss, delay and duplication, as well as partitions and leader crashes. Only the numbers of
+//! restores and takeovers are bounded.
 //!
 //! For a deeper search, run
 //! `QUORATE_SEARCH_STATES=10000000 cargo test -p quorate-patterns --test integration exhaustive -- --nocapture`.

@@ -35,9 +35,9 @@ fn missing_reports(words: &[(u64, &str)]) -> Vec<String> {
     words.iter().filter(|(_, word)| word.starts_with("unavailable")).map(|(at, _)| at.to_string()).collect()
 }
 
-/// Resolves a transaction and returns the result as text. `participants` has one word per participant, which describes that
-/// participant's state. A trailing `!` means that the request lists the participant in `gone`. With three participants, the transaction
-/// uses three-phase commit.
+/// Resolves a transaction and returns the result as text. `participants` has one word per participant, which describes
+/// that participant's state. A trailing `!` means that the request lists the participant in `gone`. With three
+/// participants, the transaction uses three-phase commit.
 fn resolve(incarnation: u64, state: TransactionState, participants: &str, commits: Option<bool>) -> String {
     let words: Vec<(u64, &str)> = (1..).zip(participants.split(' ')).collect();
     let enlisted =
@@ -101,8 +101,9 @@ fn only_decisions_that_no_cluster_contradicts_are_accepted() {
     }
 }
 
-/// Resolves a transaction at a participant and returns the result as text. `other` is the state of the second participant. The
-/// coordinator is reachable, and with three-phase commit a majority of the participants has been declared destroyed.
+/// Resolves a transaction at a participant and returns the result as text. `other` is the state of the second
+/// participant. The coordinator is reachable, and with three-phase commit a majority of the participants has been
+/// declared destroyed.
 fn resolve_at_participant(protocol: Protocol, fate: Fate, other: &str, commits: Option<bool>) -> String {
     let acceptor = Acceptor { acceptors: [1, 2, 3, 4, 5].map(history).to_vec(), ..Acceptor::default() };
     let prepared = Participation {

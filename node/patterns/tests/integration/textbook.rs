@@ -1,5 +1,6 @@
-//! Shows why the third phase uses consensus. In textbook three-phase commit, a participant that times out commits if it received the
-//! pre-commit and aborts otherwise. If a partition keeps the pre-commit from some participants, those abort while the others commit.
+//! Shows why the third phase uses consensus. In textbook three-phase commit, a participant that times out commits if it
+//! received the pre-commit and aborts otherwise. If a partition keeps the pre-commit from some participants, those
+//! abort while the others commit.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use crate::world::Cluster;
@@ -17,8 +18,8 @@ fn choices() -> impl Iterator<Item = [bool; PARTICIPANTS]> {
     (0..1 << PARTICIPANTS).map(|set: u32| std::array::from_fn(|at| set >> at & 1 == 1))
 }
 
-/// Returns the participants' final states under textbook three-phase commit. All participants vote yes. The coordinator sends the
-/// pre-commit to the participants in `reached` and then fails, and all participants time out.
+/// Returns the participants' final states under textbook three-phase commit. All participants vote yes. The coordinator
+/// sends the pre-commit to the participants in `reached` and then fails, and all participants time out.
 fn textbook(reached: [bool; PARTICIPANTS]) -> [ParticipantState; PARTICIPANTS] {
     reached
         .map(|is_pre_committed| if is_pre_committed { ParticipantState::Committed } else { ParticipantState::Aborted })
@@ -29,8 +30,8 @@ fn about(cluster: &Cluster) -> Addressed {
     Addressed { id, to: cluster.history, own: cluster.history }
 }
 
-/// Lets participant `by` take over the transaction while it can reach only its side of the partition. Returns the decision, if it makes
-/// one.
+/// Lets participant `by` take over the transaction while it can reach only its side of the partition. Returns the
+/// decision, if it makes one.
 fn decide(clusters: &mut [Cluster], half: [bool; PARTICIPANTS], by: usize) -> Option<bool> {
     let message = about(&clusters[by]);
     let mut takeover = Takeover::new(take_over(&mut clusters[by], message)?, PARTICIPANTS);
@@ -56,8 +57,8 @@ fn decide(clusters: &mut [Cluster], half: [bool; PARTICIPANTS], by: usize) -> Op
     }
 }
 
-/// Runs the scenario of `textbook` with consensus-based three-phase commit. The participants in `half` are partitioned from the rest,
-/// and the partition eventually heals.
+/// Runs the scenario of `textbook` with consensus-based three-phase commit. The participants in `half` are partitioned
+/// from the rest, and the partition eventually heals.
 fn ours(reached: [bool; PARTICIPANTS], half: [bool; PARTICIPANTS]) -> Vec<ParticipantState> {
     let history = |at: usize| ClusterHistory { cluster: at as u64 + 1, incarnation: 1 };
     let mut clusters: Vec<Cluster> = (0..PARTICIPANTS).map(|at| Cluster::new(history(at))).collect();

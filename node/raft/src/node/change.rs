@@ -1,15 +1,15 @@
 //! The leader's side of membership changes.
 //!
-//! Membership changes run one at a time, and can be conditional on the committed configuration (compare-and-set). [`crate::membership`]
-//! computes the new configuration.
+//! Membership changes run one at a time, and can be conditional on the committed configuration (compare-and-set).
+//! [`crate::membership`] computes the new configuration.
 //!
-//! A configuration takes effect when it is appended, so the cluster would lose its quorum if the new voters could not commit it. The
-//! leader therefore tests the new voters first. It appends a no-op entry, the *barrier*, and waits until a majority of the new voters
-//! has made that entry durable. Heartbeats would not suffice, because a member with a hung disk or a blocked replication connection
-//! still answers them.
+//! A configuration takes effect when it is appended, so the cluster would lose its quorum if the new voters could not
+//! commit it. The leader therefore tests the new voters first. It appends a no-op entry, the *barrier*, and waits until
+//! a majority of the new voters has made that entry durable. Heartbeats would not suffice, because a member with a hung
+//! disk or a blocked replication connection still answers them.
 //!
-//! Source: Ongaro, thesis chapter 4. The rule that a leader first commits an entry of its own term is from the raft-dev list,
-//! 2015 ("bug in single-server membership changes").
+//! Source: Ongaro, thesis chapter 4. The rule that a leader first commits an entry of its own term is from the raft-dev
+//! list, 2015 ("bug in single-server membership changes").
 
 use crate::io::{Change, Effect, Refusal, RequestOutcome, StepDown};
 use crate::membership::{ConfigEntry, changed, left_joint};
@@ -20,14 +20,14 @@ use crate::wire::Msg;
 use super::leader::Leader;
 use super::{Node, Role};
 
-/// A change of the voters that waits until a majority of the new voters has stored a no-op entry, the barrier. The change is not in the
-/// log yet.
+/// A change of the voters that waits until a majority of the new voters has stored a no-op entry, the barrier. The
+/// change is not in the log yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ProposedChange {
     token: Token,
     next: Membership,
-    /// The learner that becomes a voter. This learner must acknowledge the barrier entry, even if the other voters already form a
-    /// majority.
+    /// The learner that becomes a voter. This learner must acknowledge the barrier entry, even if the other voters
+    /// already form a majority.
     promoted: Option<MemberId>,
     barrier: Index,
     deadline: Time,
@@ -38,7 +38,8 @@ pub(super) struct ProposedChange {
 pub(super) struct PendingChange {
     token: Token,
     index: Index,
-    /// Whether the entry is a joint configuration, in which case the caller waits for the final configuration that follows it.
+    /// Whether the entry is a joint configuration, in which case the caller waits for the final configuration that
+    /// follows it.
     is_joint: bool,
     /// The deadline for committing the entry. After the deadline, the leader withdraws the change if it can.
     deadline: Time,
@@ -51,8 +52,8 @@ impl Node {
             Err(refusal) => return out.push(Effect::Resolve { token, outcome: RequestOutcome::Refused(refusal) }),
         };
         if !next.voters.contains(&self.settings.id) && self.config().is_voter(self.settings.id) {
-            // If the change removes or demotes the leader, the leader transfers leadership first. The cluster then need not wait for an
-            // election timeout.
+            // If the change removes or demotes the leader, the leader transfers leadership first. The cluster then need
+            // not wait for an election timeout.
             if let Some(to) = self.best_transferee(|id| next.voters.contains(&id)) {
                 self.start_transfer(None, to, out);
                 let outcome = RequestOutcome::Refused(Refusal::Transferring { to });
@@ -71,8 +72,8 @@ impl Node {
         }
     }
 
-    /// Appends the proposed membership change once a quorum of the new configuration, including any promoted learner, has acknowledged
-    /// the barrier entry. Refuses the change if those acknowledgements can no longer arrive in time.
+    /// Appends the proposed membership change once a quorum of the new configuration, including any promoted learner,
+    /// has acknowledged the barrier entry. Refuses the change if those acknowledgements can no longer arrive in time.
     pub(super) fn advance_change(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let Some(verdict) = leader.proposed_change.as_ref().and_then(|change| self.check_barrier(leader, change))
@@ -87,8 +88,8 @@ impl Node {
         }
     }
 
-    /// Checks whether the new voters have acknowledged the barrier entry. Returns `None` while the missing acknowledgements may still
-    /// arrive.
+    /// Checks whether the new voters have acknowledged the barrier entry. Returns `None` while the missing
+    /// acknowledgements may still arrive.
     fn check_barrier(&self, leader: &Leader, change: &ProposedChange) -> Option<Result<(), Refusal>> {
         let has_barrier = |id: MemberId| {
             let durable = leader.peers.get(&id).map_or(self.durable.index(), |peer| peer.matched);
@@ -172,8 +173,8 @@ impl Node {
         self.replicate_all(out);
     }
 
-    /// Appends the final configuration once a joint configuration is committed and this leader has applied the no-op entry of its term.
-    /// The joint configuration may be from an earlier term.
+    /// Appends the final configuration once a joint configuration is committed and this leader has applied the no-op
+    /// entry of its term. The joint configuration may be from an earlier term.
     pub(super) fn maybe_leave_joint(&mut self, out: &mut Vec<Effect>) {
         let newest = self.history.newest();
         let is_due = newest.config.is_joint() && newest.at.index <= self.commit;
@@ -192,8 +193,8 @@ impl Node {
         }
     }
 
-    /// Handles committed configurations: answers the caller of the change, notifies removed members, leaves a joint configuration, and
-    /// steps down if this leader is no longer a voter.
+    /// Handles committed configurations: answers the caller of the change, notifies removed members, leaves a joint
+    /// configuration, and steps down if this leader is no longer a voter.
     pub(super) fn on_configs_committed(
         &mut self,
         before: &Membership,
@@ -224,8 +225,8 @@ impl Node {
         }
     }
 
-    /// Steps down after this leader's own removal. Before it steps down, the leader announces the commit index and asks a voter to
-    /// start an election.
+    /// Steps down after this leader's own removal. Before it steps down, the leader announces the commit index and asks
+    /// a voter to start an election.
     fn leave_removed(&mut self, out: &mut Vec<Effect>) {
         self.send_commit_to_all(out);
         if let Some(to) = self.best_transferee(|_| true) {
@@ -244,21 +245,22 @@ impl Node {
         }
     }
 
-    /// Truncates a configuration that this member appended as the leader but could not commit before it lost its quorum. This can
-    /// happen if a voter fails just after acknowledging the barrier entry. The previous configuration may still have a quorum, so
-    /// restoring it can let the cluster elect a leader.
+    /// Truncates a configuration that this member appended as the leader but could not commit before it lost its
+    /// quorum. This can happen if a voter fails just after acknowledging the barrier entry. The previous configuration
+    /// may still have a quorum, so restoring it can let the cluster elect a leader.
     ///
-    /// The truncation is safe because the entries are from this member's own term, and this member has neither committed them nor
-    /// acknowledged them to a later leader. The other members cannot distinguish the truncation from a crash before the entries reached
-    /// this member's disk.
+    /// The truncation is safe because the entries are from this member's own term, and this member has neither
+    /// committed them nor acknowledged them to a later leader. The other members cannot distinguish the truncation from
+    /// a crash before the entries reached this member's disk.
     pub(super) fn withdraw_uncommitted_config(&mut self, out: &mut Vec<Effect>) {
         if self.can_withdraw_config() {
             self.truncate_to(self.history.newest().at.index - 1, out);
         }
     }
 
-    /// Whether this leader should step down so that it can truncate a membership change that has not committed by its deadline.
-    /// Check-quorum is not enough for this, because it does not detect a voter that answers heartbeats but has stopped writing entries.
+    /// Whether this leader should step down so that it can truncate a membership change that has not committed by its
+    /// deadline. Check-quorum is not enough for this, because it does not detect a voter that answers heartbeats but
+    /// has stopped writing entries.
     pub(super) fn is_change_stuck(&self, leader: &Leader) -> bool {
         leader.change.as_ref().is_some_and(|change| self.now >= change.deadline) && self.can_withdraw_config()
     }
@@ -268,8 +270,8 @@ impl Node {
         if at.index <= self.commit || at.term != self.hard.term {
             return false;
         }
-        // If `is_stricter` is true, every quorum of `next` is also a quorum of `previous`. Reverting to `previous` then cannot make an
-        // election harder to win.
+        // If `is_stricter` is true, every quorum of `next` is also a quorum of `previous`. Reverting to `previous` then
+        // cannot make an election harder to win.
         let previous = &self.history.at(at.index - 1).config;
         let is_stricter = next.is_joint() || (!previous.is_joint() && previous.voters.len() % 2 == 1);
         is_stricter && !has_same_voters(previous, next)

@@ -1,8 +1,8 @@
 //! Pre-votes and elections.
 //!
-//! A voter refuses to vote while it is in contact with a leader, and for a short time after the voter starts. A read lease may rely on
-//! that refusal. At other times the vote depends on the candidate's log. It never depends on the voter's own configuration, which may
-//! be stale.
+//! A voter refuses to vote while it is in contact with a leader, and for a short time after the voter starts. A read
+//! lease may rely on that refusal. At other times the vote depends on the candidate's log. It never depends on the
+//! voter's own configuration, which may be stale.
 //!
 //! Source: Ongaro, thesis §4.2.3 (disruptive servers) and §9.6 (pre-vote).
 //!
@@ -21,19 +21,20 @@ use super::{Node, Role};
 impl Node {
     pub(super) fn schedule_election(&mut self) {
         let (min, max) = self.settings.election_us;
-        // A member refuses votes for some time after a restart. That includes its own vote, so the election must not start before this
-        // period ends.
+        // A member refuses votes for some time after a restart. That includes its own vote, so the election must not
+        // start before this period ends.
         let from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
         self.election_due = from.after(self.rng.between(min, max) + self.timeout_margin_us);
     }
 
-    /// Whether this member may start an election. A voter of the active configuration may start one. So may a voter that an uncommitted
-    /// configuration removes, because that voter may be the only member with the configuration entry (thesis §4.2.2). Only the newest
-    /// configuration can be uncommitted, because a leader appends a configuration only after the previous one has committed. This holds
-    /// even if this member has restarted and no longer knows the commit index.
+    /// Whether this member may start an election. A voter of the active configuration may start one. So may a voter
+    /// that an uncommitted configuration removes, because that voter may be the only member with the configuration
+    /// entry (thesis §4.2.2). Only the newest configuration can be uncommitted, because a leader appends a
+    /// configuration only after the previous one has committed. This holds even if this member has restarted and no
+    /// longer knows the commit index.
     ///
-    /// A member campaigns only while its term and vote are durable. Its vote requests would have to wait for that write anyway, and a
-    /// member with a hung disk must not start a new term at every election timeout.
+    /// A member campaigns only while its term and vote are durable. Its vote requests would have to wait for that write
+    /// anyway, and a member with a hung disk must not start a new term at every election timeout.
     pub fn may_campaign(&self) -> bool {
         let newest_at = self.history.newest().at.index;
         let before = (newest_at > self.commit).then(|| self.history.at(newest_at - 1));
@@ -47,8 +48,8 @@ impl Node {
         self.durable.is_hard_state_written()
     }
 
-    /// Restarts the election timer when the term and vote become durable. The messages that waited for that write are sent only now, so
-    /// their recipients need a full election timeout from now to respond.
+    /// Restarts the election timer when the term and vote become durable. The messages that waited for that write are
+    /// sent only now, so their recipients need a full election timeout from now to respond.
     pub(super) fn restart_election_timer(&mut self) {
         let is_candidate = matches!(self.role, Role::Candidate { .. });
         if !self.is_leader() && (is_candidate || self.now >= self.election_due) {
@@ -61,9 +62,9 @@ impl Node {
         self.schedule_election();
         self.leader = None;
         let votes = BTreeMap::from([(self.settings.id, true)]);
-        // Keep the votes received in the current term, because this member can still win the term once the votes that a slow disk or
-        // link has delayed arrive. If the votes were discarded, no election could succeed while a vote takes longer than the election
-        // timeout.
+        // Keep the votes received in the current term, because this member can still win the term once the votes that a
+        // slow disk or link has delayed arrive. If the votes were discarded, no election could succeed while a vote
+        // takes longer than the election timeout.
         let term_votes = self.term_votes().map(std::mem::take);
         self.role = Role::PreCandidate { votes, term_votes };
         out.push(Effect::Event(RaftEvent::BecamePreCandidate { term: self.hard.term }));
@@ -72,8 +73,8 @@ impl Node {
         self.count_pre_votes(out);
     }
 
-    /// Starts an election. `is_forced` means that the leader requested the election, so voters may grant their votes even if they have
-    /// recently heard from the leader.
+    /// Starts an election. `is_forced` means that the leader requested the election, so voters may grant their votes
+    /// even if they have recently heard from the leader.
     pub(crate) fn campaign(&mut self, is_forced: bool, out: &mut Vec<Effect>) {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.schedule_election();
@@ -84,8 +85,8 @@ impl Node {
         let seq = self.persist_hard(out);
         out.push(Effect::Event(RaftEvent::BecameCandidate { term: self.hard.term }));
         let msg = Msg::Vote { term: self.hard.term, last: self.log.last(), forced: is_forced };
-        // Vote requests are sent only after the candidate's own vote is durable. Otherwise the candidate could forget this term in a
-        // crash, and then win the same term a second time.
+        // Vote requests are sent only after the candidate's own vote is durable. Otherwise the candidate could forget
+        // this term in a crash, and then win the same term a second time.
         self.ask_voters(&msg, Some(seq), out);
     }
 
@@ -103,8 +104,9 @@ impl Node {
         // Refuse the pre-vote while this voter's term is not durable, because it could not send a real vote either.
         let is_able = !self.refuses_votes() && self.is_term_safe();
         let is_granted = term > self.hard.term && self.is_up_to_date(last) && is_able;
-        // Two pre-candidates that grant each other's requests would both campaign and split the vote. The pre-candidate with the older
-        // log therefore becomes a follower. If both logs end at the same position, the pre-candidate with the lower ID does.
+        // Two pre-candidates that grant each other's requests would both campaign and split the vote. The pre-candidate
+        // with the older log therefore becomes a follower. If both logs end at the same position, the pre-candidate
+        // with the lower ID does.
         let is_outranked = (last, from) > (self.log.last(), self.settings.id);
         if is_granted && is_outranked && matches!(self.role, Role::PreCandidate { .. }) {
             self.role = Role::Follower;
@@ -123,7 +125,8 @@ impl Node {
     ) {
         let is_refused = self.refuses_votes() && !is_forced;
         if term < self.hard.term || is_refused {
-            // Reject the vote without adopting the candidate's term, so that the candidate cannot depose a working leader.
+            // Reject the vote without adopting the candidate's term, so that the candidate cannot depose a working
+            // leader.
             return self.answer_vote(from, false, out);
         }
         let is_up_to_date = self.is_up_to_date(last);
@@ -160,8 +163,8 @@ impl Node {
         hears_leader || is_fresh
     }
 
-    /// Checks whether a committed configuration has removed the sender of a request. If so, notifies the sender of its removal and
-    /// returns true.
+    /// Checks whether a committed configuration has removed the sender of a request. If so, notifies the sender of its
+    /// removal and returns true.
     pub(super) fn reject_removed_sender(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let asks = matches!(msg, Msg::PreVote { .. } | Msg::Vote { .. } | Msg::ReadIndex { .. });
         let committed = self.committed_config();
@@ -177,7 +180,8 @@ impl Node {
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool, out: &mut Vec<Effect>) {
         if !granted && term > self.hard.term {
-            // The response has a higher term. The pre-candidate must adopt it, or it would keep requesting votes for an old term.
+            // The response has a higher term. The pre-candidate must adopt it, or it would keep requesting votes for an
+            // old term.
             return self.enter_term(term, None, out);
         }
         let is_mine = if granted { term == self.hard.term + 1 } else { true };
@@ -191,8 +195,8 @@ impl Node {
 
     fn count_pre_votes(&mut self, out: &mut Vec<Effect>) {
         let Role::PreCandidate { votes, .. } = &self.role else { return };
-        // During the pre-vote, this member may have granted a vote that is not durable yet. In that case it does not campaign now, and
-        // tries again at the next election timeout.
+        // During the pre-vote, this member may have granted a vote that is not durable yet. In that case it does not
+        // campaign now, and tries again at the next election timeout.
         if tally(self.config(), votes) == Tally::Won && self.is_term_safe() {
             self.campaign(false, out);
         }
@@ -241,10 +245,12 @@ impl Node {
 
     // Early elections after the connection to the leader is lost.
 
-    /// If the replication connection to the leader broke, a follower campaigns early. It wins only if a majority has also lost contact
-    /// with the leader. A random delay prevents a split vote among followers that noticed the failure at the same time.
+    /// If the replication connection to the leader broke, a follower campaigns early. It wins only if a majority has
+    /// also lost contact with the leader. A random delay prevents a split vote among followers that noticed the failure
+    /// at the same time.
     ///
-    /// With lease reads enabled, a broken connection is ignored, because it does not prove that the lease holder is down.
+    /// With lease reads enabled, a broken connection is ignored, because it does not prove that the lease holder is
+    /// down.
     pub(super) fn on_peer_gone(&mut self, peer: MemberId) {
         if self.is_leader() {
             return self.suspect_loss(peer);

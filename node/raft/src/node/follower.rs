@@ -1,7 +1,7 @@
 //! The follower: appends, heartbeats, commit indexes and snapshots from the leader.
 //!
-//! The response to an append waits until the entries are durable. The response to a heartbeat never waits for the disk, so it reports
-//! only the index up to which an append in this term has matched the leader's log.
+//! The response to an append waits until the entries are durable. The response to a heartbeat never waits for the disk,
+//! so it reports only the index up to which an append in this term has matched the leader's log.
 
 use crate::io::{Effect, RaftEvent};
 use crate::log::Log;
@@ -11,14 +11,15 @@ use crate::wire::Msg;
 
 use super::{INDEX_MAX, Node, Role};
 
-/// The heartbeat round or append index in the response to a request from an earlier term. Such a response carries the current term,
-/// and its receiver may have become the leader of that term. If the response named the old request's round, the leader would count it
-/// toward a read lease or a read index. A leader never waits for a response with this value.
+/// The heartbeat round or append index in the response to a request from an earlier term. Such a response carries the
+/// current term, and its receiver may have become the leader of that term. If the response named the old request's
+/// round, the leader would count it toward a read lease or a read index. A leader never waits for a response with this
+/// value.
 const NO_REQUEST: u64 = 0;
 
 impl Node {
-    /// Records a message from the leader of `term`. Returns false if that term is over, in which case the caller responds with the
-    /// current term.
+    /// Records a message from the leader of `term`. Returns false if that term is over, in which case the caller
+    /// responds with the current term.
     fn hear_leader(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) -> bool {
         if term < self.hard.term {
             return false;
@@ -86,15 +87,16 @@ impl Node {
         self.send(to, Msg::AppendReject { term: self.hard.term, prev_index, hint }, out);
     }
 
-    /// Whether an entry conflicts with one that the checkpoint covers. A checkpoint can be durable before the term in which its entries
-    /// were committed. A member that restarts with it can therefore hear from a deposed leader that lacks those entries.
+    /// Whether an entry conflicts with one that the checkpoint covers. A checkpoint can be durable before the term in
+    /// which its entries were committed. A member that restarts with it can therefore hear from a deposed leader that
+    /// lacks those entries.
     fn contradicts_checkpoint(&self, entries: &[Entry]) -> bool {
         let mut covered = entries.iter().take_while(|entry| entry.index <= self.persisted);
         covered.any(|entry| self.log.term_at(entry.index).is_some_and(|term| term != entry.term))
     }
 
-    /// Drops the already committed entries from an append, and returns the position that precedes the remaining entries. Committed
-    /// entries match every later leader's log, and this member may already have compacted them.
+    /// Drops the already committed entries from an append, and returns the position that precedes the remaining
+    /// entries. Committed entries match every later leader's log, and this member may already have compacted them.
     fn skip_committed(&self, prev: LogPosition, entries: &mut Vec<Entry>) -> LogPosition {
         if prev.index >= self.commit {
             return prev;
@@ -107,8 +109,9 @@ impl Node {
         self.log.position_at(self.commit).expect("the commit index is not below the compaction point")
     }
 
-    /// Truncates conflicting entries and appends new entries. New entries are dropped if too much data is already waiting for the disk,
-    /// and the function returns how many were dropped. The leader treats them as lost and resends them after a heartbeat.
+    /// Truncates conflicting entries and appends new entries. New entries are dropped if too much data is already
+    /// waiting for the disk, and the function returns how many were dropped. The leader treats them as lost and resends
+    /// them after a heartbeat.
     fn merge(&mut self, mut entries: Vec<Entry>, out: &mut Vec<Effect>) -> u64 {
         let held = entries.iter().take_while(|entry| self.log.holds(entry.position())).count();
         entries.drain(..held);
@@ -124,7 +127,8 @@ impl Node {
         left_out as u64
     }
 
-    /// Returns how many of these entries fit within the limit on unflushed bytes. If nothing is unflushed, at least one entry fits.
+    /// Returns how many of these entries fit within the limit on unflushed bytes. If nothing is unflushed, at least one
+    /// entry fits.
     fn fitting(&self, entries: &[Entry]) -> usize {
         let limit = self.settings.unflushed_bytes_max();
         let mut bytes = self.durable.pending_bytes();
@@ -197,8 +201,8 @@ impl Node {
 
     // Handling of snapshots from the leader.
 
-    /// Handles a received snapshot. A snapshot at or below the commit index is ignored. If the log contains the snapshot's position,
-    /// only the commit index advances. Otherwise the snapshot replaces both the state and the log.
+    /// Handles a received snapshot. A snapshot at or below the commit index is ignored. If the log contains the
+    /// snapshot's position, only the commit index advances. Otherwise the snapshot replaces both the state and the log.
     pub(super) fn on_snapshot_ready(&mut self, from: MemberId, term: Term, meta: SnapshotMeta, out: &mut Vec<Effect>) {
         if !self.hear_leader(from, term, out) {
             return self.reject_earlier_term(from, out);
@@ -222,8 +226,8 @@ impl Node {
         self.send(to, Msg::SnapshotReply { term: self.hard.term, index }, out);
     }
 
-    /// Drops the old log once the snapshot is durable, and writes a `SnapshotMark` record to the log. If the member crashes before that
-    /// record is written, recovery derives the record from the checkpoint.
+    /// Drops the old log once the snapshot is durable, and writes a `SnapshotMark` record to the log. If the member
+    /// crashes before that record is written, recovery derives the record from the checkpoint.
     pub(super) fn on_installed(&mut self, index: Index, out: &mut Vec<Effect>) {
         let Some(meta) = self.installing.take_if(|meta| meta.index == index) else { return };
         self.log = Log::behind(meta.position());
@@ -246,7 +250,8 @@ impl Node {
     }
 }
 
-/// Whether the entry indexes of an append are contiguous and its terms are in order. Appends that fail this check are dropped.
+/// Whether the entry indexes of an append are contiguous and its terms are in order. Appends that fail this check are
+/// dropped.
 fn is_well_formed(term: Term, prev: LogPosition, entries: &[Entry]) -> bool {
     let LogPosition { mut index, term: mut last_term } = prev;
     index <= INDEX_MAX

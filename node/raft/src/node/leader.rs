@@ -1,7 +1,8 @@
 //! The leader: proposals, replication, commit, heartbeats and check-quorum.
 //!
-//! The leader's own disk counts toward the majority like a follower's, so the leader can commit an entry that it has not flushed
-//! itself. Only entries of its own term are committed by counting acknowledgements, and earlier entries are committed with them.
+//! The leader's own disk counts toward the majority like a follower's, so the leader can commit an entry that it has
+//! not flushed itself. Only entries of its own term are committed by counting acknowledgements, and earlier entries are
+//! committed with them.
 //!
 //! Source: Ongaro, thesis §3.5, §3.6.2 and §6.2.
 
@@ -20,17 +21,18 @@ use super::reads::ReadOrigin;
 use super::transfer::LeadershipTransfer;
 use super::{NEVER, Node, Role};
 
-/// If the entries in flight make no progress for this many heartbeat intervals, the leader sends an empty append to detect lost
-/// messages.
+/// If the entries in flight make no progress for this many heartbeat intervals, the leader sends an empty append to
+/// detect lost messages.
 const QUIET_HEARTBEATS: u64 = 2;
-/// The number of heartbeat rounds whose send time is kept. A response to an older round does not extend the leader's read lease.
+/// The number of heartbeat rounds whose send time is kept. A response to an older round does not extend the leader's
+/// read lease.
 const ROUNDS_REMEMBERED_MAX: usize = 1_024;
-/// A term's heartbeat rounds are numbered from `term << ROUND_BITS`. A term would need more than a year at the highest read rate to
-/// reach the numbers of the next one.
+/// A term's heartbeat rounds are numbered from `term << ROUND_BITS`. A term would need more than a year at the highest
+/// read rate to reach the numbers of the next one.
 const ROUND_BITS: u32 = 40;
 
-/// The number before the first heartbeat round of `term`. A follower of release 0.3 answers a heartbeat of an earlier term with that
-/// heartbeat's round and its own current term, so the rounds of different terms must not overlap.
+/// The number before the first heartbeat round of `term`. A follower of release 0.3 answers a heartbeat of an earlier
+/// term with that heartbeat's round and its own current term, so the rounds of different terms must not overlap.
 fn round_base(term: Term) -> u64 {
     (term << ROUND_BITS) & (u64::MAX >> 1)
 }
@@ -134,7 +136,8 @@ impl Node {
         self.sealed.retain(|id, _| newest.contains(*id));
     }
 
-    /// Steps down and resolves all waiting requests. The next leader may still commit the entries that this leader has appended.
+    /// Steps down and resolves all waiting requests. The next leader may still commit the entries that this leader has
+    /// appended.
     pub(super) fn step_down(&mut self, why: StepDown, out: &mut Vec<Effect>) {
         let Role::Leader(mut leader) = std::mem::replace(&mut self.role, Role::Follower) else { return };
         self.leader = None;
@@ -177,8 +180,8 @@ impl Node {
         self.replicate_all(out);
     }
 
-    /// Decides whether to accept a command, and counts it against the size limits. This runs before an index is assigned, so a refused
-    /// command never takes effect.
+    /// Decides whether to accept a command, and counts it against the size limits. This runs before an index is
+    /// assigned, so a refused command never takes effect.
     fn admit(&mut self, _token: Token, data: &Bytes) -> Result<Admission, Refusal> {
         let has_disk_backlog = self.has_disk_backlog();
         let Role::Leader(leader) = &mut self.role else {
@@ -200,8 +203,8 @@ impl Node {
             (self.unapplied_bytes, self.settings.unapplied_bytes_max),
         ];
         for (used, limit_bytes) in budgets {
-            // If nothing counts against the limit yet, accept the command whatever its size. Otherwise a command that is larger than
-            // the limit could never be accepted.
+            // If nothing counts against the limit yet, accept the command whatever its size. Otherwise a command that
+            // is larger than the limit could never be accepted.
             if used > 0 && used + bytes > limit_bytes {
                 return Err(Refusal::Overloaded { uncommitted_bytes: used, limit_bytes });
             }
@@ -268,7 +271,8 @@ impl Node {
         }
     }
 
-    /// Reports committed proposals to their callers. These proposals then no longer count against the limit on uncommitted bytes.
+    /// Reports committed proposals to their callers. These proposals then no longer count against the limit on
+    /// uncommitted bytes.
     pub(super) fn resolve_committed(&mut self, bytes: usize, out: &mut Vec<Effect>) {
         let (commit, log) = (self.commit, &self.log);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -389,8 +393,8 @@ impl Node {
         }
     }
 
-    /// Sends the commit index in an empty append. Unlike `Msg::Commit`, an append is checked against the peer's log, so its commit
-    /// index can cover entries that the peer has not flushed yet.
+    /// Sends the commit index in an empty append. Unlike `Msg::Commit`, an append is checked against the peer's log, so
+    /// its commit index can cover entries that the peer has not flushed yet.
     pub(super) fn announce_commit(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let commit = self.commit;
         let Some(peer) = self.peer_mut(to).filter(|peer| peer.state == ReplicationState::Pipeline) else { return };
@@ -415,15 +419,16 @@ impl Node {
     pub(super) fn replicate(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit, window) = (self.hard.term, self.commit, self.settings.inflight_bytes_max);
         let (now, et_us) = (self.now, self.settings.et_us());
-        // A learner receives only committed entries. Otherwise it could have the newest log and block an election. It would never
-        // campaign itself, and it would refuse to vote for a candidate in whose configuration it is already a voter.
+        // A learner receives only committed entries. Otherwise it could have the newest log and block an election. It
+        // would never campaign itself, and it would refuse to vote for a candidate in whose configuration it is already
+        // a voter.
         let limit = if self.config().is_voter(to) { self.log.last_index() } else { commit };
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.reverted.is_none()) else { return };
         while peer.is_ready(window) {
             let Some(prev) = self.log.position_at(peer.next - 1) else {
-                // The peer needs compacted entries, so send it a snapshot, but only if it is responsive. If the next snapshot is not
-                // due yet, a later heartbeat response triggers it.
+                // The peer needs compacted entries, so send it a snapshot, but only if it is responsive. If the next
+                // snapshot is not due yet, a later heartbeat response triggers it.
                 if now >= peer.snapshot_due && peer.is_active(now, et_us) {
                     peer.snapshot(self.log.base_index());
                     out.push(Effect::SendSnapshot { to, term });
@@ -445,7 +450,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a peer's response belongs to this leader's current term. Steps down if the response has a higher term.
+    /// Returns whether a peer's response belongs to this leader's current term. Steps down if the response has a higher
+    /// term.
     fn accepts_response(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         if !leader.peers.contains_key(&from) || term < self.hard.term {
@@ -465,8 +471,8 @@ impl Node {
         }
     }
 
-    /// Handles a peer's acknowledgement of entries. An acknowledgement counts only in the term in which it was sent, because a later
-    /// leader may have truncated the entries.
+    /// Handles a peer's acknowledgement of entries. An acknowledgement counts only in the term in which it was sent,
+    /// because a later leader may have truncated the entries.
     pub(super) fn on_append_reply(&mut self, from: MemberId, term: Term, matched: Index, out: &mut Vec<Effect>) {
         if self.accepts_response(from, term, out) && matched <= self.log.last_index() {
             self.note_matched(from, matched, out);
@@ -516,8 +522,8 @@ impl Node {
         self.now.after(QUIET_HEARTBEATS * self.settings.heartbeat_us)
     }
 
-    /// Sends an empty append to detect lost messages. The append follows the last entry that was sent, so the peer either acknowledges
-    /// all entries or reports where its log ends.
+    /// Sends an empty append to detect lost messages. The append follows the last entry that was sent, so the peer
+    /// either acknowledges all entries or reports where its log ends.
     fn send_loss_check(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit) = (self.hard.term, self.commit);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -579,8 +585,8 @@ impl Node {
         self.confirm_reads(out);
     }
 
-    /// Notifies a member that it has lost acknowledged entries and must not vote. The notification can be lost, so it is resent after
-    /// every heartbeat response.
+    /// Notifies a member that it has lost acknowledged entries and must not vote. The notification can be lost, so it
+    /// is resent after every heartbeat response.
     fn notify_reverted(&self, to: MemberId, held: Index, out: &mut Vec<Effect>) {
         self.send(to, Msg::YourLogReverted { term: self.hard.term, held }, out);
     }
@@ -616,8 +622,8 @@ impl Node {
         self.replicate(to, out);
     }
 
-    /// Handles a peer's report that it installed a snapshot or did not need it. The peer's log reaches `index`, but the entries up to
-    /// `index` may not all be durable yet.
+    /// Handles a peer's report that it installed a snapshot or did not need it. The peer's log reaches `index`, but the
+    /// entries up to `index` may not all be durable yet.
     pub(super) fn on_snapshot_reply(&mut self, from: MemberId, term: Term, index: Index, out: &mut Vec<Effect>) {
         if !self.accepts_response(from, term, out) || index > self.log.last_index() {
             return;

@@ -32,8 +32,8 @@ use leader::{HeartbeatResponse, Leader};
 use reads::ForwardedReads;
 use transfer::PendingTransfer;
 
-/// Messages with a larger term or index are dropped, so that arithmetic cannot overflow. Reaching these values would take a century at
-/// a billion increments per second.
+/// Messages with a larger term or index are dropped, so that arithmetic cannot overflow. Reaching these values would
+/// take a century at a billion increments per second.
 const TERM_MAX: Term = 1 << 62;
 const INDEX_MAX: Index = 1 << 62;
 /// A deadline that is never reached.
@@ -59,14 +59,14 @@ pub struct Node {
     applied: Index,
     /// The index of the newest durable checkpoint.
     persisted: Index,
-    /// Whether the last log compaction stopped because it reached [`Settings::cut_bytes_max`]. If so, the compaction continues after
-    /// the next write.
+    /// Whether the last log compaction stopped because it reached [`Settings::cut_bytes_max`]. If so, the compaction
+    /// continues after the next write.
     is_cut_unfinished: bool,
     unapplied_bytes: usize,
     role: Role,
     leader: Option<MemberId>,
-    /// The time of the last message from a leader of any term. This member refuses votes for one election timeout after that time.
-    /// Setting the field to `None` ends the refusal.
+    /// The time of the last message from a leader of any term. This member refuses votes for one election timeout after
+    /// that time. Setting the field to `None` ends the refusal.
     contact: Option<Time>,
     /// Like `contact`, but never cleared. It is used to measure failover time.
     last_contact: Time,
@@ -81,10 +81,11 @@ pub struct Node {
     heartbeat_margin_us: u64,
     /// The time that is added to the timeouts that wait for the disks of peers; see [`Node::set_flush_margin`].
     flush_margin_us: u64,
-    /// The highest index up to which this log is known to match the leader's log, based on the appends and snapshots of the current
-    /// term.
+    /// The highest index up to which this log is known to match the leader's log, based on the appends and snapshots of
+    /// the current term.
     matched_in_term: Index,
-    /// The highest commit index in a heartbeat of the current term. The leader sends only an index that this member has acknowledged.
+    /// The highest commit index in a heartbeat of the current term. The leader sends only an index that this member has
+    /// acknowledged.
     acknowledged_in_term: Index,
     /// The snapshot that is being installed.
     installing: Option<SnapshotMeta>,
@@ -100,8 +101,8 @@ pub struct Node {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Role {
     Follower,
-    /// A member that is running a pre-vote. `term_votes` holds the votes of the current term, if this member was a candidate in that
-    /// term and timed out.
+    /// A member that is running a pre-vote. `term_votes` holds the votes of the current term, if this member was a
+    /// candidate in that term and timed out.
     PreCandidate {
         votes: BTreeMap<MemberId, bool>,
         term_votes: Option<BTreeMap<MemberId, bool>>,
@@ -131,8 +132,8 @@ pub struct PeerStatus {
     /// Whether the peer has responded within the election timeout.
     pub is_active: bool,
     pub is_snapshotting: bool,
-    /// Whether the peer has lost acknowledged entries. Such a peer counts toward no quorum, and has to be replaced by a member with a
-    /// new ID.
+    /// Whether the peer has lost acknowledged entries. Such a peer counts toward no quorum, and has to be replaced by a
+    /// member with a new ID.
     pub is_reverted: bool,
     /// The size of the entries that the peer lacks, estimated from the average entry size.
     pub behind_bytes: u64,
@@ -177,8 +178,8 @@ pub struct Status {
 }
 
 impl Node {
-    /// Creates a member from its recovered log. If the loaded checkpoint is newer than the log's last `SnapshotMark` record, the first
-    /// input must be `Input::Persisted` with the checkpoint's position.
+    /// Creates a member from its recovered log. If the loaded checkpoint is newer than the log's last `SnapshotMark`
+    /// record, the first input must be `Input::Persisted` with the checkpoint's position.
     ///
     /// # Panics
     /// Panics if `settings` fails [`Settings::validate`], or the recovered entries are not contiguous.
@@ -188,8 +189,8 @@ impl Node {
         }
         let Recovered { mut hard, snapshot, entries, incarnation } = disk;
         if snapshot.term > hard.term {
-            // The member crashed after installing a snapshot but before writing the snapshot's term to its log. It therefore cannot
-            // have sent a vote in that term.
+            // The member crashed after installing a snapshot but before writing the snapshot's term to its log. It
+            // therefore cannot have sent a vote in that term.
             hard = HardState { term: snapshot.term, vote: None };
         }
         let mut log = Log::behind(snapshot.position());
@@ -251,13 +252,14 @@ impl Node {
         self.settings.set_buffer_limits(limits);
     }
 
-    /// Lengthens the time for which this member waits for its leader or its followers, because the whole cluster responds slowly. The
-    /// time for which it refuses votes is unchanged, so read leases are not affected.
+    /// Lengthens the time for which this member waits for its leader or its followers, because the whole cluster
+    /// responds slowly. The time for which it refuses votes is unchanged, so read leases are not affected.
     pub fn set_timeout_margin(&mut self, timeout_margin_us: u64) {
         self.timeout_margin_us = timeout_margin_us;
     }
 
-    /// Lengthens the heartbeat interval. The caller must know that the followers have added a timeout margin at least as long.
+    /// Lengthens the heartbeat interval. The caller must know that the followers have added a timeout margin at least
+    /// as long.
     pub fn set_heartbeat_margin(&mut self, margin_us: u64) {
         self.heartbeat_margin_us = margin_us;
     }
@@ -284,7 +286,8 @@ impl Node {
         &self.settings
     }
 
-    /// Handles one input and appends its effects to `out`. If `now` is earlier than in a previous call, the previous time is used.
+    /// Handles one input and appends its effects to `out`. If `now` is earlier than in a previous call, the previous
+    /// time is used.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Effect>) {
         self.now = self.now.max(now);
         if self.has_failed {
@@ -442,12 +445,12 @@ impl Node {
         self.maybe_ready(out);
     }
 
-    /// Handles a new durable checkpoint. A checkpoint contains only committed entries, so at startup this also advances the commit
-    /// index.
+    /// Handles a new durable checkpoint. A checkpoint contains only committed entries, so at startup this also advances
+    /// the commit index.
     fn on_persisted(&mut self, meta: &SnapshotMeta, out: &mut Vec<Effect>) {
         if self.installing.as_ref().is_some_and(|installing| installing.index <= meta.index) {
-            // This `Persisted` input arrived before the `Installed` input for the same snapshot. Ignore it, because `Installed` has the
-            // same effect.
+            // This `Persisted` input arrived before the `Installed` input for the same snapshot. Ignore it, because
+            // `Installed` has the same effect.
             return;
         }
         if meta.index > self.commit {
@@ -465,8 +468,8 @@ impl Node {
         self.maybe_cut(out);
     }
 
-    /// Skips the election timeout if this member is the only member of a committed configuration, because there is no leader that it
-    /// could disturb.
+    /// Skips the election timeout if this member is the only member of a committed configuration, because there is no
+    /// leader that it could disturb.
     fn campaign_now_if_alone(&mut self) {
         let newest = self.history.newest();
         let is_alone = newest.at.index <= self.commit && newest.config.members.keys().eq([&self.settings.id]);

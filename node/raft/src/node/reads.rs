@@ -1,10 +1,11 @@
 //! Linearizable reads. One heartbeat round confirms every read that was queued before the round was sent.
 //!
-//! A lease read needs no heartbeat round. While the leader's lease lasts, a majority refuses to vote, so no other leader can have
-//! committed anything. The read index of a lease read is the commit index at the moment when the lease is checked.
+//! A lease read needs no heartbeat round. While the leader's lease lasts, a majority refuses to vote, so no other
+//! leader can have committed anything. The read index of a lease read is the commit index at the moment when the lease
+//! is checked.
 //!
-//! A follower asks the leader for a read index, and the caller waits until that index is applied. A read that fails has no effect and
-//! can be retried.
+//! A follower asks the leader for a read index, and the caller waits until that index is applied. A read that fails has
+//! no effect and can be retried.
 //!
 //! Source: Ongaro, thesis §6.4.
 
@@ -27,12 +28,12 @@ pub(super) enum ReadOrigin {
 
 /// A follower's reads that are waiting for a read index from the leader.
 ///
-/// Read index requests are numbered. A response resolves every read that arrived before the corresponding request was sent. A late
-/// response is therefore still useful. If a response is lost, the next response resolves its reads too.
+/// Read index requests are numbered. A response resolves every read that arrived before the corresponding request was
+/// sent. A late response is therefore still useful. If a response is lost, the next response resolves its reads too.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ForwardedReads {
-    /// A random offset that is added to request numbers on the wire. A response that was sent to this member before it restarted
-    /// therefore matches no current request.
+    /// A random offset that is added to request numbers on the wire. A response that was sent to this member before it
+    /// restarted therefore matches no current request.
     ctx_base: u64,
     /// The number of read index requests sent so far. `sent_at` is when the last request was sent.
     sent: u64,
@@ -81,8 +82,8 @@ impl Node {
         self.request_read_index_if_idle(out);
     }
 
-    /// Whether a heartbeat round or a read index request is outstanding for earlier reads. If so, a new read waits until it finishes,
-    /// and is then confirmed together with the other waiting reads.
+    /// Whether a heartbeat round or a read index request is outstanding for earlier reads. If so, a new read waits
+    /// until it finishes, and is then confirmed together with the other waiting reads.
     pub fn is_confirming_reads(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.rounds_with_reads.is_empty() && !self.holds_lease(),
@@ -113,8 +114,8 @@ impl Node {
         }
     }
 
-    /// Attaches the waiting reads to the heartbeat round that is being sent. The current commit index is their read index, because it
-    /// covers every write that was acknowledged before the reads arrived.
+    /// Attaches the waiting reads to the heartbeat round that is being sent. The current commit index is their read
+    /// index, because it covers every write that was acknowledged before the reads arrived.
     pub(super) fn attach_reads(&mut self) {
         let commit = self.commit;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -165,9 +166,10 @@ impl Node {
         leader.is_ready && self.lease_until(leader).is_some_and(|until| self.now < until)
     }
 
-    /// Returns when the read lease expires, which is when a majority may vote again. Each voter refuses to vote for some time after it
-    /// answers a heartbeat. That period is measured from the heartbeat's send time, and is shortened to allow for clock drift. Returns
-    /// `None` if lease reads are disabled, or if a leadership transfer was started in this term.
+    /// Returns when the read lease expires, which is when a majority may vote again. Each voter refuses to vote for
+    /// some time after it answers a heartbeat. That period is measured from the heartbeat's send time, and is shortened
+    /// to allow for clock drift. Returns `None` if lease reads are disabled, or if a leadership transfer was started in
+    /// this term.
     pub(super) fn lease_until(&self, leader: &Leader) -> Option<Time> {
         let leases = self.settings.leases?;
         if leader.has_transferred {
@@ -242,24 +244,24 @@ impl Node {
         self.send(leader, Msg::ReadIndex { term: self.hard.term, ctx, lease }, out);
     }
 
-    /// Requests a read index unless a request is already outstanding. Reads that arrive while a request is outstanding share the next
-    /// request.
+    /// Requests a read index unless a request is already outstanding. Reads that arrive while a request is outstanding
+    /// share the next request.
     fn request_read_index_if_idle(&mut self, out: &mut Vec<Effect>) {
         if !self.forwarded.awaits_response() {
             self.request_read_index(out);
         }
     }
 
-    /// Sends another read index request after a heartbeat interval without a response, in case a message was lost. On a slow link, the
-    /// extra request also keeps new reads from waiting for two round trips.
+    /// Sends another read index request after a heartbeat interval without a response, in case a message was lost. On a
+    /// slow link, the extra request also keeps new reads from waiting for two round trips.
     pub(super) fn repeat_read_index(&mut self, out: &mut Vec<Effect>) {
         if self.now.since(self.forwarded.sent_at) >= self.settings.heartbeat_us {
             self.request_read_index(out);
         }
     }
 
-    /// Called when this member becomes the leader. The reads that were waiting for the previous leader's read index are now confirmed
-    /// by this member itself.
+    /// Called when this member becomes the leader. The reads that were waiting for the previous leader's read index are
+    /// now confirmed by this member itself.
     pub(super) fn adopt_forwarded(&mut self, out: &mut Vec<Effect>) {
         for read in std::mem::take(&mut self.forwarded.reads) {
             self.queue_read(ReadOrigin::Local(read.token), read.mode, out);
@@ -275,15 +277,15 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let request = ctx.wrapping_sub(self.forwarded.ctx_base);
-        // Accept a read index even if this member has since lost contact with its leader. Only the leader of the term sends a read
-        // index, so the index is valid.
+        // Accept a read index even if this member has since lost contact with its leader. Only the leader of the term
+        // sends a read index, so the index is valid.
         let is_from_leader = index.is_some() || self.leader == Some(from);
         if term != self.hard.term || !is_from_leader || self.is_leader() || request > self.forwarded.sent {
             return;
         }
         if let Some(index) = index {
-            // The entries up to the read index are committed, so advance the commit index now. Waiting for the leader to announce the
-            // commit index could take another round trip.
+            // The entries up to the read index are committed, so advance the commit index now. Waiting for the leader
+            // to announce the commit index could take another round trip.
             self.follow_matched_commit(index, out);
         }
         while let Some(read) = self.forwarded.reads.pop_front_if(|read| read.first_request <= request) {

@@ -1,12 +1,12 @@
 //! Detects a member whose log has lost acknowledged entries, for example because it runs on an older copy of its disk.
 //!
-//! A member's *sealed index* is the highest index that is both committed and known to be durable on that member. Committed entries are
-//! never truncated, so a member whose log ends below its sealed index has lost data. Such a member must not vote, because it could help
-//! to elect a leader that lacks a committed entry.
+//! A member's *sealed index* is the highest index that is both committed and known to be durable on that member.
+//! Committed entries are never truncated, so a member whose log ends below its sealed index has lost data. Such a
+//! member must not vote, because it could help to elect a leader that lacks a committed entry.
 //!
-//! The leader tracks the sealed indexes. The core's caller sends them to the other members, so that they remain known after the leader
-//! fails. The leader checks each heartbeat response against them, and candidates and voters check them in an election. Sealed indexes
-//! are kept only in memory.
+//! The leader tracks the sealed indexes. The core's caller sends them to the other members, so that they remain known
+//! after the leader fails. The leader checks each heartbeat response against them, and candidates and voters check them
+//! in an election. Sealed indexes are kept only in memory.
 //!
 //! Storing them would take a flush for each heartbeat. It would help only if a member had heard of
 //! a write without receiving it, and had then restarted.
@@ -18,8 +18,8 @@ use crate::wire::Msg;
 use super::{Node, Role};
 
 impl Node {
-    /// The sealed index of each member, to be passed to the other members as [`crate::io::Input::SealedIndexes`]. Empty unless this
-    /// member is the leader.
+    /// The sealed index of each member, to be passed to the other members as [`crate::io::Input::SealedIndexes`]. Empty
+    /// unless this member is the leader.
     pub fn sealed_indexes(&self) -> Vec<(MemberId, Index)> {
         let Role::Leader(leader) = &self.role else { return Vec::new() };
         let durable = leader.peers.iter().map(|(id, peer)| (*id, peer.matched));
@@ -27,8 +27,8 @@ impl Node {
         durable.map(|(id, index)| (id, index.min(self.commit).max(self.sealed_index(id)))).collect()
     }
 
-    /// Merges the sealed indexes that a leader reported. A sealed index never decreases, so a report is valid regardless of its age or
-    /// term.
+    /// Merges the sealed indexes that a leader reported. A sealed index never decreases, so a report is valid
+    /// regardless of its age or term.
     pub(super) fn on_sealed_indexes(&mut self, indexes: &[(MemberId, Index)]) {
         for (id, index) in indexes {
             let sealed = self.sealed.entry(*id).or_default();
@@ -40,15 +40,15 @@ impl Node {
         self.sealed.get(&id).copied().unwrap_or(0)
     }
 
-    /// Raises a peer's sealed index (the highest committed index that it has stored) after an acknowledgement. Uncommitted entries do
-    /// not count, because they may still be truncated.
+    /// Raises a peer's sealed index (the highest committed index that it has stored) after an acknowledgement.
+    /// Uncommitted entries do not count, because they may still be truncated.
     pub(super) fn seal(&mut self, id: MemberId) {
         let Some(matched) = self.peer_mut(id).map(|peer| peer.matched) else { return };
         self.on_sealed_indexes(&[(id, matched.min(self.commit))]);
     }
 
-    /// Sends a member its sealed index (the highest committed index that it has stored), so that the member halts if its log is
-    /// shorter. A candidate sends this before each vote request.
+    /// Sends a member its sealed index (the highest committed index that it has stored), so that the member halts if
+    /// its log is shorter. A candidate sends this before each vote request.
     pub(super) fn send_sealed_index(&self, to: MemberId, after: Option<WriteSeq>, out: &mut Vec<Effect>) {
         let held = self.sealed_index(to);
         if held > 0 {
@@ -56,8 +56,8 @@ impl Node {
         }
     }
 
-    /// Rejects a vote request if the candidate has lost committed entries, which is the case if its log ends below its sealed index.
-    /// Returns whether the request was rejected.
+    /// Rejects a vote request if the candidate has lost committed entries, which is the case if its log ends below its
+    /// sealed index. Returns whether the request was rejected.
     pub(super) fn reject_reverted_candidate(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let (Msg::PreVote { last, .. } | Msg::Vote { last, .. }) = msg else { return false };
         let is_reverted = last.index < self.sealed_index(from);
@@ -67,8 +67,8 @@ impl Node {
         is_reverted
     }
 
-    /// Halts this member if its log ends below `held`, an index that it has acknowledged. The member checks its log itself, because the
-    /// sender's report may be based on a delayed message.
+    /// Halts this member if its log ends below `held`, an index that it has acknowledged. The member checks its log
+    /// itself, because the sender's report may be based on a delayed message.
     pub(super) fn on_log_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
         let last_index = self.log.last_index();
         if last_index < held {
@@ -76,8 +76,9 @@ impl Node {
         }
     }
 
-    /// Whether this log has other entries in place of acknowledged ones, given that it matches the leader's at most up to `common`. The
-    /// leader compares only lengths, so it cannot detect an older copy that ends with a long uncommitted tail.
+    /// Whether this log has other entries in place of acknowledged ones, given that it matches the leader's at most up
+    /// to `common`. The leader compares only lengths, so it cannot detect an older copy that ends with a long
+    /// uncommitted tail.
     pub(super) fn has_replaced_entries(&self, common: Index) -> bool {
         common < self.acknowledged_in_term && self.acknowledged_in_term <= self.log.last_index()
     }

@@ -1,5 +1,5 @@
-//! Leadership transfer. The leader queues new proposals, lets the target catch up, and asks it to start an election. The transfer is
-//! aborted after one election timeout and two round trips to the target.
+//! Leadership transfer. The leader queues new proposals, lets the target catch up, and asks it to start an election.
+//! The transfer is aborted after one election timeout and two round trips to the target.
 //!
 //! Source: Ongaro, thesis §3.10.
 
@@ -51,16 +51,16 @@ impl Node {
         if is_able { Ok(()) } else { Err(Refusal::BadTransferee { to }) }
     }
 
-    /// Whether a peer is a suitable target for a leadership transfer. A voter whose round-trip time exceeds the check-quorum timeout is
-    /// not suitable, because it would depose this leader and then fail to keep the leadership.
+    /// Whether a peer is a suitable target for a leadership transfer. A voter whose round-trip time exceeds the
+    /// check-quorum timeout is not suitable, because it would depose this leader and then fail to keep the leadership.
     fn could_lead(&self, id: MemberId, peer: &Progress) -> bool {
         self.config().is_voter(id)
             && peer.is_active(self.now, self.active_us())
             && peer.round_trip_us() <= self.settings.quorum_us()
     }
 
-    /// The best target for a leadership transfer, even if that member must catch up first. Returns `None` on a member that is not the
-    /// leader.
+    /// The best target for a leadership transfer, even if that member must catch up first. Returns `None` on a member
+    /// that is not the leader.
     pub fn successor(&self) -> Option<MemberId> {
         self.best_peer(|id, _| self.config().voters.contains(&id))
     }
@@ -73,8 +73,8 @@ impl Node {
         let transfer =
             LeadershipTransfer { to, token, deadline, is_timeout_now_sent: false, held: Vec::new(), held_bytes: 0 };
         leader.transfer = Some(transfer);
-        // Disable lease reads for the rest of the term. `TimeoutNow` can arrive at any later time, and voters grant votes in the
-        // resulting election even during the leader's lease.
+        // Disable lease reads for the rest of the term. `TimeoutNow` can arrive at any later time, and voters grant
+        // votes in the resulting election even during the leader's lease.
         leader.has_transferred = true;
         out.push(Effect::Event(RaftEvent::TransferStarted { to }));
         self.maybe_send_timeout_now(to, out);
@@ -110,8 +110,8 @@ impl Node {
         self.maybe_leave_joint(out);
     }
 
-    /// Starts a transfer that no caller waits for. The target's round-trip time is not checked, because a slow leader sees every peer
-    /// as slow.
+    /// Starts a transfer that no caller waits for. The target's round-trip time is not checked, because a slow leader
+    /// sees every peer as slow.
     pub(super) fn yield_to(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let is_intact = leader.peers.get(&to).is_some_and(|peer| peer.reverted.is_none());
@@ -120,8 +120,8 @@ impl Node {
         }
     }
 
-    /// Transfers leadership if this leader's stalled disk stops it from accepting proposals. Until then the other voters commit without
-    /// it. If their disks are slow too, no backlog builds up, and a transfer would not help.
+    /// Transfers leadership if this leader's stalled disk stops it from accepting proposals. Until then the other
+    /// voters commit without it. If their disks are slow too, no backlog builds up, and a transfer would not help.
     pub(super) fn leave_stalled(&mut self, out: &mut Vec<Effect>) {
         if self.has_disk_backlog()
             && let Some(to) = self.best_transferee(|_| true)
@@ -130,13 +130,14 @@ impl Node {
         }
     }
 
-    /// Returns the best target for a leadership transfer among the voters that satisfy `is_allowed` and have every committed entry.
+    /// Returns the best target for a leadership transfer among the voters that satisfy `is_allowed` and have every
+    /// committed entry.
     pub(super) fn best_transferee(&self, is_allowed: impl Fn(MemberId) -> bool) -> Option<MemberId> {
         self.best_peer(|id, peer| is_allowed(id) && peer.matched >= self.commit)
     }
 
-    /// Selects the best transfer target. Peers that can finish an election within the election timeout are preferred. Among equally
-    /// preferred peers, the peer with the longest log is selected.
+    /// Selects the best transfer target. Peers that can finish an election within the election timeout are preferred.
+    /// Among equally preferred peers, the peer with the longest log is selected.
     fn best_peer(&self, is_allowed: impl Fn(MemberId, &Progress) -> bool) -> Option<MemberId> {
         let Role::Leader(leader) = &self.role else { return None };
         let able = leader.peers.iter().filter(|(id, peer)| self.could_lead(**id, peer) && is_allowed(**id, peer));
@@ -144,8 +145,8 @@ impl Node {
         best.map(|(id, _)| *id)
     }
 
-    /// Ends a leadership transfer after stepping down. The proposals that were queued during the transfer were never appended, so they
-    /// are refused.
+    /// Ends a leadership transfer after stepping down. The proposals that were queued during the transfer were never
+    /// appended, so they are refused.
     pub(super) fn end_transfer(&mut self, transfer: LeadershipTransfer, out: &mut Vec<Effect>) {
         for (token, _) in transfer.held {
             let outcome = RequestOutcome::Refused(Refusal::NotLeader { leader: None });

@@ -1,4 +1,5 @@
-//! Checks that every value survives encoding and decoding, and that no input makes a decoder panic or accept a non-canonical encoding.
+//! Checks that every value survives encoding and decoding, and that no input makes a decoder panic or accept a
+//! non-canonical encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -200,14 +201,15 @@ fn configurations_that_break_an_invariant_are_refused() {
     }
 }
 
-/// The format allows future releases to add kinds of members. This release must not decode such a member as an ordinary voter or
-/// learner.
+/// The format allows future releases to add kinds of members. This release must not decode such a member as an ordinary
+/// voter or learner.
 #[test]
 fn an_unknown_member_kind_is_rejected_with_a_specific_error() {
     let members = BTreeMap::from([(MemberId(5), MemberInfo::default())]);
     let config = Membership { voters: BTreeSet::from([MemberId(5)]), members, ..Membership::default() };
     let mut bytes = bytes_of(|buf| wire::encode_config(&config, buf)).to_vec();
-    // Compute the offset of the member kind. It follows three empty sets, a set with one ID, the member count and the member's ID.
+    // Compute the offset of the member kind. It follows three empty sets, a set with one ID, the member count and the
+    // member's ID.
     let at = 4 * 4 + 8 + 4 + 8;
     assert_eq!(bytes[at], 0);
     bytes[at] = 1;

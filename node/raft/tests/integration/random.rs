@@ -1,5 +1,5 @@
-//! Checks safety and liveness under random schedules. `RAFT_SEED=n` replays the schedule with seed n, and `RAFT_SEEDS=n` runs n
-//! schedules.
+//! Checks safety and liveness under random schedules. `RAFT_SEED=n` replays the schedule with seed n, and
+//! `RAFT_SEEDS=n` runs n schedules.
 
 use std::collections::BTreeMap;
 

@@ -6,8 +6,8 @@ use quorate_raft::types::{Index, MemberId};
 
 use crate::net::{Net, bootstrap, id};
 
-/// Builds a group whose leader has committed and checkpointed ten entries of 100 bytes while one follower was unreachable. Returns the
-/// group, the leader, and the index that this follower had reached.
+/// Builds a group whose leader has committed and checkpointed ten entries of 100 bytes while one follower was
+/// unreachable. Returns the group, the leader, and the index that this follower had reached.
 fn checkpoint_without_a_follower(retain_bytes_max: usize, cut_bytes_max: usize) -> (Net, MemberId, Index) {
     let mut net = Net::new(1);
     for number in 1..=3 {

@@ -1,4 +1,5 @@
-//! Checks that acknowledged state survives a power loss at any point, and that a copy that has lost state refuses to serve.
+//! Checks that acknowledged state survives a power loss at any point, and that a copy that has lost state refuses to
+//! serve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +26,8 @@ fn store(epoch: u64, key: &str, counter: u64, bytes: usize) -> Asked {
     Asked { epoch, question: RegisterQuestion::Store { key: Bytes::copy_from_slice(key.as_bytes()), stamped } }
 }
 
-/// Returns batches of small and large writes across several epochs, enough to trigger a file rewrite. `life` is the number of restarts
-/// so far. The tags and epochs increase with each restart.
+/// Returns batches of small and large writes across several epochs, enough to trigger a file rewrite. `life` is the
+/// number of restarts so far. The tags and epochs increase with each restart.
 fn questions(life: u64) -> Vec<Vec<Asked>> {
     let store = |epoch, key, counter, bytes| store(10 * life + epoch, key, 20 * life + counter, bytes);
     let large = (1..=11).map(|counter| vec![store(counter / 4, "large", counter, 220 << 10)]);
@@ -108,7 +109,8 @@ fn a_register_file_is_rejected_if_it_is_missing_or_damaged_or_belongs_to_another
         DurableCopy::open(disk.clone(), other_owner, BYTES_MAX, false),
         Err(RegisterError::Foreign { member_id: 2, .. })
     ));
-    // Corrupt only the first two batches, because a damaged last batch is indistinguishable from a batch that was never flushed.
+    // Corrupt only the first two batches, because a damaged last batch is indistinguishable from a batch that was never
+    // flushed.
     let bytes = disk.medium(FILE).expect("a file");
     let last = bytes.windows(100).rposition(|window| window == [3; 100]).expect("the third value") - 80;
     for at in (0..last).step_by(3) {

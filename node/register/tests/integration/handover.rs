@@ -11,8 +11,8 @@ fn members(ids: &[u64]) -> BTreeSet<MemberId> {
     ids.iter().copied().map(MemberId).collect()
 }
 
-/// A write that three of five members acknowledged may remain on only one of the three survivors, so the registers must be read from
-/// all three.
+/// A write that three of five members acknowledged may remain on only one of the three survivors, so the registers must
+/// be read from all three.
 #[test]
 fn all_survivors_must_answer_when_two_of_five_are_lost() {
     let epoch = Epoch { number: 1, old: members(&[1, 2, 3, 4, 5]), new: members(&[1, 2, 3]), ..Epoch::default() };

@@ -61,8 +61,8 @@ impl Call<MaintenanceApi> {
         Ok(vec![alarm_of(member, kind)])
     }
 
-    /// Disarms an alarm, and returns it if it was active. This also works for the alarm of a member that has been removed. An automatic
-    /// alarm is raised again if its cause remains.
+    /// Disarms an alarm, and returns it if it was active. This also works for the alarm of a member that has been
+    /// removed. An automatic alarm is raised again if its cause remains.
     pub(super) async fn disarm_alarm(&self, member: u64, kind: AlarmType) -> Result<Vec<AlarmMember>, Status> {
         let member = self.member_or_self(member);
         let kind = if kind == AlarmType::None { AlarmType::Nospace } else { kind };

@@ -27,8 +27,8 @@ pub(crate) struct AuthApi {
 
 impl Call<AuthApi> {
     fn admit_auth<T: Message>(&self, request: Request<T>) -> Result<T, Status> {
-        // Skip the admission check for the system caller, because the operator enables authentication before it activates a new
-        // cluster.
+        // Skip the admission check for the system caller, because the operator enables authentication before it
+        // activates a new cluster.
         if *self.caller() != Caller::System {
             self.admit(request.metadata(), ForLearner::Refused)?;
         }

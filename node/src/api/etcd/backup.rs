@@ -28,11 +28,12 @@ use crate::system::threads;
 const PIECE_BYTES: usize = 64 << 10;
 /// The number of backup chunks that are buffered for the client.
 const PIECES_AHEAD: usize = 16;
-/// The initial time allowance for a client that reads a backup. Beyond this allowance, the client must read at least `PACE_BYTES` per
-/// second, because the state that is being backed up stays in memory until the backup ends.
+/// The initial time allowance for a client that reads a backup. Beyond this allowance, the client must read at least
+/// `PACE_BYTES` per second, because the state that is being backed up stays in memory until the backup ends.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PACE_BYTES: u64 = 256 << 10;
-/// While clients are writing, a backup sends at most this many bytes per `BURST_INTERVAL`, which limits it to 256 MiB/s.
+/// While clients are writing, a backup sends at most this many bytes per `BURST_INTERVAL`, which limits it to 256
+/// MiB/s.
 const BURST_BYTES: usize = 256 << 10;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
@@ -42,9 +43,9 @@ const HASH_SPEEDUP: usize = 8;
 pub type Pieces = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl Call<MaintenanceApi> {
-    /// Streams a backup that includes every write acknowledged before the call. Without a quorum, the backup is taken from this
-    /// member's log instead, unless the `quorate-consistency` header forbids that. This fallback is the default, because etcd clients
-    /// cannot send the header.
+    /// Streams a backup that includes every write acknowledged before the call. Without a quorum, the backup is taken
+    /// from this member's log instead, unless the `quorate-consistency` header forbids that. This fallback is the
+    /// default, because etcd clients cannot send the header.
     pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         // Check the token against the local state only, because a backup must not depend on a quorum.
@@ -64,8 +65,8 @@ impl Call<MaintenanceApi> {
                 (Arc::new(salvaged.view), self.registers.export_local().await, warnings)
             }
         };
-        // Authorize again, because the state recovered from the log can be newer than the state against which the call was first
-        // authorized.
+        // Authorize again, because the state recovered from the log can be newer than the state against which the call
+        // was first authorized.
         view.rights(self.caller()).and_then(|rights| rights.root()).map_err(status::of_auth)?;
         let registers = registers.inspect_err(|why| warnings.push(format!("registers are not included: {why}")));
         warnings.iter().for_each(|warning| tracing::warn!("backup: {warning}"));
@@ -79,7 +80,8 @@ impl Call<MaintenanceApi> {
             let hash = wants_hash.then(|| KeyHash::of(&view, |bytes| pacer.advance(bytes / HASH_SPEEDUP)));
             let extension = BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings);
             let backup = Backup::of(&view, extension.taken_at(time_us, members));
-            // Drop the view of the store early. While the view exists, writes must copy the parts of the index that they change.
+            // Drop the view of the store early. While the view exists, writes must copy the parts of the index that
+            // they change.
             drop(view);
             if ready.send(hash).is_ok() {
                 runtime.block_on(send(&backup, &sender, pacer));
@@ -94,7 +96,8 @@ impl Call<MaintenanceApi> {
         Ok(response)
     }
 
-    /// Returns a linearizable view of the store. Returns `None` if there is no quorum and the request permits a backup without one.
+    /// Returns a linearizable view of the store. Returns `None` if there is no quorum and the request permits a backup
+    /// without one.
     async fn confirmed_view(&self, metadata: &MetadataMap) -> Result<Option<Arc<View>>, Status> {
         let has_leader = || self.handle().status().raft.leader.is_some();
         let level = headers::text(metadata, CONSISTENCY)?.map(consistency::parse);
@@ -108,8 +111,8 @@ impl Call<MaintenanceApi> {
         if !is_confirmed {
             return Ok(None);
         }
-        // The first backup assigns the cluster's dataset ID. The backup retention policy uses this ID to recognize the cluster's backup
-        // files.
+        // The first backup assigns the cluster's dataset ID. The backup retention policy uses this ID to recognize the
+        // cluster's backup files.
         let overview = self.handle().overview();
         if overview.catalog().dataset_id().is_none()
             && overview.require(Feature::Restore).is_ok()
@@ -125,8 +128,8 @@ impl Call<MaintenanceApi> {
         Ok(Some(self.handle().view()))
     }
 
-    /// Recovers the state from this member's log. The applied state could lack committed writes, because after a restart without a
-    /// quorum it contains only the last checkpoint.
+    /// Recovers the state from this member's log. The applied state could lack committed writes, because after a
+    /// restart without a quorum it contains only the last checkpoint.
     async fn salvage(&self) -> Result<Salvaged, Status> {
         let (data_dir, applied) = (self.options().data_dir.clone(), self.handle().view());
         blocking(move || survivor::salvage_running(&data_dir, &applied)).await?.map_err(|why| {
@@ -160,8 +163,8 @@ async fn send(backup: &Backup, sender: &mpsc::Sender<Result<SnapshotResponse, St
     }
 }
 
-/// Limits the rate of a backup while clients are writing. A low priority for the backup thread is not enough, because the backup is
-/// sent by the same threads that serve clients.
+/// Limits the rate of a backup while clients are writing. A low priority for the backup thread is not enough, because
+/// the backup is sent by the same threads that serve clients.
 pub(crate) struct BackupPacer {
     handle: Handle,
     burst_bytes: usize,

@@ -21,14 +21,16 @@ use crate::features::registers::change_members;
 const PROMOTE_LAG_MAX: u64 = 1_000;
 /// Retry interval for membership changes that are temporarily rejected.
 const AGAIN_EVERY: Duration = Duration::from_millis(50);
-/// A member that was added as a voter starts as a learner. It requests its promotion at this interval until it has caught up.
+/// A member that was added as a voter starts as a learner. It requests its promotion at this interval until it has
+/// caught up.
 const VOTE_ASKED_EVERY: Duration = Duration::from_millis(200);
 
 /// The mask for the random half of a member ID.
 const DRAWN: u64 = !0 << 32;
 
-/// Returns an ID for a learner that is to be promoted automatically. The lower half of the ID is a hash of the upper half. Every
-/// member, including the new member, can therefore determine from the ID alone that the learner is to be promoted.
+/// Returns an ID for a learner that is to be promoted automatically. The lower half of the ID is a hash of the upper
+/// half. Every member, including the new member, can therefore determine from the ID alone that the learner is to be
+/// promoted.
 fn voting_id(drawn: u64) -> u64 {
     let drawn = drawn & DRAWN;
     drawn | (crate::hash(&[&drawn.to_string(), "votes"]) >> 32)
@@ -38,8 +40,8 @@ fn was_added_to_vote(id: MemberId) -> bool {
     voting_id(id.0) == id.0
 }
 
-/// Promotes this member if it was added as a voter. Such a member first joins as a learner, because a voter that has not caught
-/// up would reduce the cluster's failure tolerance.
+/// Promotes this member if it was added as a voter. Such a member first joins as a learner, because a voter that has
+/// not caught up would reduce the cluster's failure tolerance.
 pub(crate) async fn ask_for_vote(handle: Handle) {
     let config = || handle.status().raft.committed_config.config.clone();
     let id = handle.identity().member_id;
@@ -55,8 +57,8 @@ pub(crate) async fn ask_for_vote(handle: Handle) {
     }
 }
 
-/// Generates the ID of a new member. The ID is a hash that includes a random number instead of the time, so a wrong clock cannot cause
-/// an ID to be reused.
+/// Generates the ID of a new member. The ID is a hash that includes a random number instead of the time, so a wrong
+/// clock cannot cause an ID to be reused.
 fn new_member_id(handle: &Handle, peer_urls: &[String]) -> Result<u64, Status> {
     let chance = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
     let (cluster, chance) = (handle.identity().cluster_id.to_string(), chance.to_string());
@@ -90,8 +92,8 @@ impl Call<ClusterApi> {
         members(&self.config())
     }
 
-    /// Applies a membership change, and retries it after a temporary rejection until the request timeout. Retrying is safe, because a
-    /// rejected change has no effect.
+    /// Applies a membership change, and retries it after a temporary rejection until the request timeout. Retrying is
+    /// safe, because a rejected change has no effect.
     async fn change(&self, change: Change) -> Result<(), Status> {
         let began = Instant::now();
         let due = began + self.handle().request_timeout();
@@ -125,7 +127,8 @@ impl Call<ClusterApi> {
     }
 }
 
-/// Waits until this member's status has the new configuration, so that the response and the caller's next request see the change.
+/// Waits until this member's status has the new configuration, so that the response and the caller's next request see
+/// the change.
 pub(crate) async fn await_config(handle: &Handle, at: ConfigId, due: Instant) {
     while handle.status().raft.committed_config.at.index < at.index && Instant::now() < due {
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -144,7 +147,8 @@ pub(crate) fn members(config: &Membership) -> Vec<pb::Member> {
     config.members.iter().map(member).collect()
 }
 
-/// Whether `url` is a member URL that etcd would accept. It must have a supported scheme, a host and a port, and no path.
+/// Whether `url` is a member URL that etcd would accept. It must have a supported scheme, a host and a port, and no
+/// path.
 fn is_member_url(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let Some((host, port)) = rest.rsplit_once(':') else { return false };

@@ -31,8 +31,8 @@ impl Call<LockApi> {
         self.reads.view_at(self.caller(), ReadLevel::LINEARIZABLE, ReadQuery::Range(&candidates), metadata).await
     }
 
-    /// Waits until the election's leader key differs from the key that was last sent to the client. `last_sent` holds the create and
-    /// mod revisions of that key.
+    /// Waits until the election's leader key differs from the key that was last sent to the client. `last_sent` holds
+    /// the create and mod revisions of that key.
     async fn next_leader(
         &self,
         name: &[u8],
@@ -91,8 +91,8 @@ impl Election for Call<LockApi> {
 
     type ObserveStream = Leaders;
 
-    /// Streams the current leader and each later leader or proclamation. A slow client skips intermediate changes and receives the
-    /// latest state.
+    /// Streams the current leader and each later leader or proclamation. A slow client skips intermediate changes and
+    /// receives the latest state.
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Leaders>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let (api, name) = (self.clone(), request.into_inner().name);

@@ -29,7 +29,8 @@ pub(crate) use pages::PageCounts;
 const FORGOTTEN_POLL: Duration = Duration::from_millis(5);
 /// The number of keys in the first chunk of a streamed range.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// If a result has more key versions than this, its size is computed on a thread for long scans instead of a service thread.
+/// If a result has more key versions than this, its size is computed on a thread for long scans instead of a service
+/// thread.
 const BRIEF_VERSIONS_MAX: usize = 1_024;
 
 /// An empty stream that only satisfies the handler's signature. The real body is a [`StreamedResponse`].
@@ -59,8 +60,8 @@ pub(crate) struct KvApi {
 }
 
 impl Call<KvApi> {
-    /// Waits until this member has freed the compacted revisions. A large compaction can take a long time, so the timeout restarts
-    /// whenever an entry is applied. Every applied entry advances the compaction.
+    /// Waits until this member has freed the compacted revisions. A large compaction can take a long time, so the
+    /// timeout restarts whenever an entry is applied. Every applied entry advances the compaction.
     async fn await_forgotten(&self) -> Result<(), Status> {
         let mut progress = ApplyProgress { index: 0, since: Instant::now() };
         loop {
@@ -169,12 +170,13 @@ impl Kv for Call<KvApi> {
         let (metadata, _, request) = request.into_parts();
         let (txn, is_serializable) = convert::txn(request)?;
         let guard = guards::guard(self.handle(), &metadata).await?;
-        // A fence or request ID in the headers is checked only when an entry is applied. A read-only transaction that has one must
-        // therefore go through the log too.
+        // A fence or request ID in the headers is checked only when an entry is applied. A read-only transaction that
+        // has one must therefore go through the log too.
         if txn.is_read_only() && guard.is_none() {
             replication::check_reads_only(&metadata)?;
             txn.validate(self.options().limits).map_err(status::of_state)?;
-            // Only a range operation can request a serializable read, so a transaction without operations is not serializable.
+            // Only a range operation can request a serializable read, so a transaction without operations is not
+            // serializable.
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
             let is_serializable = is_serializable && has_ranges;
             let view = self.reads.view(self.caller(), &metadata, is_serializable, ReadQuery::Txn(&txn)).await?;
@@ -193,8 +195,8 @@ impl Kv for Call<KvApi> {
         self.respond_to_write(written, responder).await
     }
 
-    /// Compacted revisions become unreadable at once on every member. If `physical` is set, the call also waits until this member has
-    /// freed them.
+    /// Compacted revisions become unreadable at once on every member. If `physical` is set, the call also waits until
+    /// this member has freed them.
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         reads::confirm_seen(self.handle(), request.metadata()).await?;
@@ -220,8 +222,8 @@ fn stream_messages(header: ResponseHeader, result: RangeResult, bytes_max: usize
     parts.into_iter().enumerate().map(message).collect()
 }
 
-/// Splits a range result into parts. Each part may hold twice as many keys as the previous part. A part exceeds `bytes_max` only if it
-/// has a single key. Only the last part has `more` and `count`.
+/// Splits a range result into parts. Each part may hold twice as many keys as the previous part. A part exceeds
+/// `bytes_max` only if it has a single key. Only the last part has `more` and `count`.
 fn split(result: RangeResult, bytes_max: usize) -> Vec<RangeResult> {
     let RangeResult { revision, kvs, more, count } = result;
     let (mut rest, mut keys_max, mut parts) = (kvs.into_iter(), FIRST_CHUNK_KEYS, Vec::new());

@@ -21,8 +21,8 @@ use crate::api::request::{Call, WritePath, status};
 use crate::features::leases::{LeaseQuestion, LeaseService};
 use crate::system::memory::budget::BudgetKind;
 
-/// The number of keep-alives of one stream that are processed concurrently. Concurrent keep-alives share one confirmation of the
-/// leadership.
+/// The number of keep-alives of one stream that are processed concurrently. Concurrent keep-alives share one
+/// confirmation of the leadership.
 const KEPT_ALIVE_AT_ONCE: usize = 512;
 /// The memory of one keep-alive while it waits for the leader.
 const KEEP_ALIVE_BYTES: usize = 2 << 10;
@@ -53,15 +53,16 @@ pub(crate) struct LeaseApi {
 impl Call<LeaseApi> {
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         self.authorize(&*recent_overview(self.handle()).await, |rights| rights.renew_lease(id)).await?;
-        // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the header.
+        // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the
+        // header.
         let header = Some(self.header(self.handle().overview().revision()));
         let renewed = self.leases.ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: renewed.map_or(0, |time| time.remaining) })
     }
 }
 
-/// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than an election is increased to the minimum
-/// TTL, because otherwise the lease would expire at every leader change.
+/// Grants a lease. If `id` is 0, this member chooses the ID. A TTL that is shorter than an election is increased to the
+/// minimum TTL, because otherwise the lease would expire at every leader change.
 pub(crate) async fn grant<A>(call: &Call<A>, writes: &WritePath, id: i64, ttl: i64) -> Result<Granted, Status> {
     await_leases(call.handle()).await?;
     let ttl = ttl.max(shortest_ttl(call.options().election_timeout));

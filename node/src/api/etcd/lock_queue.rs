@@ -1,8 +1,9 @@
 //! The wait queue behind locks and elections.
 //!
-//! Each contender creates a key `name/LEASE` that is attached to its lease. The key with the lowest create revision holds the lock.
-//! etcd's client libraries use the same keys, so their contenders can share a queue with the contenders that use this service. The keys
-//! of shared locks and semaphores have a suffix that allows more than one holder; see [`HolderLimit`].
+//! Each contender creates a key `name/LEASE` that is attached to its lease. The key with the lowest create revision
+//! holds the lock. etcd's client libraries use the same keys, so their contenders can share a queue with the contenders
+//! that use this service. The keys of shared locks and semaphores have a suffix that allows more than one holder; see
+//! [`HolderLimit`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,8 @@ use crate::system::tasks;
 const TTL_WITHOUT_LEASE: i64 = 60;
 /// Retry interval for removing a key from the queue while there is no leader.
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
-/// A waiter that is blocked by more keys than this watches the whole queue instead of each key. This limits the number of watchers.
+/// A waiter that is blocked by more keys than this watches the whole queue instead of each key. This limits the number
+/// of watchers.
 const WATCHED_KEYS_MAX: usize = 8;
 /// How often a waiter checks that its user still exists and may use the lock.
 const RIGHTS_POLL: Duration = Duration::from_secs(2);
@@ -98,7 +100,8 @@ impl Call<LockApi> {
     ) -> Result<Vec<KeyValue>, Status> {
         let older = Range {
             range: line_of(name),
-            // Read only one key for an exclusive contender, because it waits only for its immediate predecessor in the queue.
+            // Read only one key for an exclusive contender, because it waits only for its immediate predecessor in the
+            // queue.
             limit: i64::from(limit == HolderLimit::EXCLUSIVE),
             sort_target: SortTarget::CreateRevision,
             sort_order: SortOrder::Descend,
@@ -123,27 +126,28 @@ impl Call<LockApi> {
     }
 }
 
-/// One call's ownership of a key in a lock queue. If the call is cancelled before it acquires the lock, dropping this value deletes the
-/// key, so that the key does not block later waiters.
+/// One call's ownership of a key in a lock queue. If the call is cancelled before it acquires the lock, dropping this
+/// value deletes the key, so that the key does not block later waiters.
 ///
-/// Two calls with the same lease share a key, for example when a client retries on another member. The call that wrote the key last
-/// owns it. The lock is granted only if no other call can still delete the key.
+/// Two calls with the same lease share a key, for example when a client retries on another member. The call that wrote
+/// the key last owns it. The lock is granted only if no other call can still delete the key.
 struct Place {
     api: Call<LockApi>,
     contender: Contender,
-    /// The revision at which this call wrote the key. `None` if the key already existed. In that case this call must not delete the
-    /// key, because the client that owns the key's lease may already hold the lock.
+    /// The revision at which this call wrote the key. `None` if the key already existed. In that case this call must
+    /// not delete the key, because the client that owns the key's lease may already hold the lock.
     written: Option<i64>,
 }
 
 impl Place {
-    /// Returns the command that deletes the queue key, and the API through which to propose the command. The command has no effect if
-    /// another call has written the key after this call did.
+    /// Returns the command that deletes the queue key, and the API through which to propose the command. The command
+    /// has no effect if another call has written the key after this call did.
     fn departure(&self) -> Option<(Call<LockApi>, Command)> {
         let compares = vec![is_changed_last_at(&self.contender.key, self.written?)];
         let delete = DeleteRange { range: KeyRange::one(self.contender.key.clone()), prev_kv: false };
         let txn = Txn { compares, success: vec![TxnOp::DeleteRange(delete)], failure: Vec::new() };
-        // Act as the system caller, because the key must be deleted even if the client has lost the permission to delete it.
+        // Act as the system caller, because the key must be deleted even if the client has lost the permission to
+        // delete it.
         Some((self.api.acting_as(Caller::System), txn.into()))
     }
 
@@ -161,8 +165,8 @@ impl Drop for Place {
     fn drop(&mut self) {
         let Some((api, deletion)) = self.departure() else { return };
         tasks::spawn(async move {
-            // Stop retrying if the cluster has been demoted. The new primary cluster now owns the key, and removes it when the key's
-            // lease expires or the client repeats the call.
+            // Stop retrying if the cluster has been demoted. The new primary cluster now owns the key, and removes it
+            // when the key's lease expires or the client repeats the call.
             let may_retry =
                 || !api.handle().shared.is_ending() && api.handle().overview().catalog().site().is_primary();
             while api.writes.propose(&api.requester, &deletion).await.is_err() && may_retry() {
@@ -199,7 +203,8 @@ impl Call<LockApi> {
         }
         let lease = if lease == 0 { lease::grant(self, &self.writes, 0, TTL_WITHOUT_LEASE).await?.id } else { lease };
         loop {
-            // Write the key in a separate task. If this call is cancelled, the task still completes the write and then deletes the key.
+            // Write the key in a separate task. If this call is cancelled, the task still completes the write and then
+            // deletes the key.
             let (api, owned_name, value) = (self.clone(), name.to_vec(), value.clone());
             let entering = tasks::spawn(async move { api.enter(&owned_name, lease, limit, value).await });
             let mut place = entering.await.map_err(|_| status::of_call(CallError::Stopped))??;
@@ -210,8 +215,8 @@ impl Call<LockApi> {
         }
     }
 
-    /// Fails unless all members support shared locks. Older members would treat only the oldest key as a holder, and would reject the
-    /// fenced writes of all other holders.
+    /// Fails unless all members support shared locks. Older members would treat only the oldest key as a holder, and
+    /// would reject the fenced writes of all other holders.
     async fn require_shared_locks(&self) -> Result<(), Status> {
         if self.handle().overview().require(Feature::SharedLocks).is_ok() {
             return Ok(());
@@ -219,8 +224,8 @@ impl Call<LockApi> {
         self.require_feature("a shared lock or semaphore", Feature::SharedLocks).await.map(drop)
     }
 
-    /// Fails a call that does not wait if the lock is busy. The check runs before the call writes its queue key, because that key could
-    /// make a free lock appear busy to other clients.
+    /// Fails a call that does not wait if the lock is busy. The check runs before the call writes its queue key,
+    /// because that key could make a free lock appear busy to other clients.
     async fn refuse_if_busy(&self, name: &[u8], lease: i64, limit: HolderLimit) -> Result<(), Status> {
         let view = self.reads.primary_view().await?;
         self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
@@ -263,8 +268,8 @@ impl Call<LockApi> {
         self.put_if(vec![is_created_at(key, revision)], put).await
     }
 
-    /// Takes ownership of a queue key by rewriting it unchanged, and returns the new revision. Returns `None` if another call has
-    /// written the key in the meantime, or if the blocking key `before` has left the queue.
+    /// Takes ownership of a queue key by rewriting it unchanged, and returns the new revision. Returns `None` if
+    /// another call has written the key in the meantime, or if the blocking key `before` has left the queue.
     async fn take_over(&self, own: &KeyValue, before: Option<&KeyValue>) -> Result<Option<i64>, Status> {
         let put = Put { key: own.copy_key(), ignore_value: true, ignore_lease: true, ..Put::default() };
         let still_queued = before.map(|before| is_created_at(&before.copy_key(), before.create_revision()));
@@ -272,8 +277,9 @@ impl Call<LockApi> {
         self.put_if(compares, put).await
     }
 
-    /// Proposes a change to a key in a lock queue. Such a change waits only for a majority, regardless of the replication policy.
-    /// However, the client can name any key, so an enforced replication policy still applies if the key is not a queue key.
+    /// Proposes a change to a key in a lock queue. Such a change waits only for a majority, regardless of the
+    /// replication policy. However, the client can name any key, so an enforced replication policy still applies if the
+    /// key is not a queue key.
     pub(crate) async fn change_contender(&self, key: &[u8], command: Command) -> Result<Response, Status> {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
@@ -295,8 +301,9 @@ impl Call<LockApi> {
         }
     }
 
-    /// Waits until the contender holds the lock, and returns the revision at which that was observed. Returns `None` if the call that
-    /// created the contender's key has deleted the key while the lease is still alive. The caller must then rejoin the queue.
+    /// Waits until the contender holds the lock, and returns the revision at which that was observed. Returns `None` if
+    /// the call that created the contender's key has deleted the key while the lease is still alive. The caller must
+    /// then rejoin the queue.
     async fn wait_in_line(
         &self,
         name: &[u8],
@@ -306,8 +313,8 @@ impl Call<LockApi> {
         let (contender, line) = (place.contender.clone(), line_of(name));
         let mut slot = None;
         loop {
-            // Check in one view that the key still exists and is not blocked, so that a contender with an expired lease never
-            // gets the lock.
+            // Check in one view that the key still exists and is not blocked, so that a contender with an expired lease
+            // never gets the lock.
             let view = self.reads.primary_view().await?;
             self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
@@ -330,11 +337,11 @@ impl Call<LockApi> {
                 }
             }
             if let (None, [before]) = (place.written, &blockers[..]) {
-                // Another call wrote this key, and the key does not hold the lock yet, so this call may take ownership of it. That is
-                // safe only while the blocking key exists, because afterwards the other call may have been granted the lock. As in
-                // `await_turn`, a separate task performs the write, so the key is removed even if this call is cancelled. A key that is
-                // blocked by several keys of a semaphore is taken over only once it holds a permit, because the compares for those keys
-                // may not fit in one Txn.
+                // Another call wrote this key, and the key does not hold the lock yet, so this call may take ownership
+                // of it. That is safe only while the blocking key exists, because afterwards the other call may have
+                // been granted the lock. As in `await_turn`, a separate task performs the write, so the key is removed
+                // even if this call is cancelled. A key that is blocked by several keys of a semaphore is taken over
+                // only once it holds a permit, because the compares for those keys may not fit in one Txn.
                 let (api, contender, before) = (self.clone(), contender.clone(), before.clone());
                 let taking = tasks::spawn(async move {
                     let written = api.take_over(&own, Some(&before)).await;
@@ -379,9 +386,9 @@ impl Call<LockApi> {
         }
     }
 
-    /// Waits until a watched key may have been deleted after `revision`, or the caller may have lost its access to the queue. The
-    /// second condition ends the waits of a deleted user, which would otherwise keep their memory and their queue keys for as long as
-    /// the lock is held.
+    /// Waits until a watched key may have been deleted after `revision`, or the caller may have lost its access to the
+    /// queue. The second condition ends the waits of a deleted user, which would otherwise keep their memory and their
+    /// queue keys for as long as the lock is held.
     async fn await_deletion(&self, revision: i64, watched: &[KeyRange], line: &KeyRange) -> Result<(), Status> {
         let has_access = || {
             let overview = self.handle().overview();
@@ -414,8 +421,8 @@ impl Call<LockApi> {
         }
         tokio::select! {
             () = sink.pushed() => Ok(()),
-            // If the cluster is demoted, return so that the caller reads the queue again. That read then fails, because the cluster is
-            // no longer the primary.
+            // If the cluster is demoted, return so that the caller reads the queue again. That read then fails, because
+            // the cluster is no longer the primary.
             () = self.hub.demoted() => Ok(()),
             () = self.handle().shared.left() => Err(status::of_call(CallError::Stopped)),
         }

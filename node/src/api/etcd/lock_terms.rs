@@ -9,10 +9,11 @@ use tonic::metadata::MetadataMap;
 use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::headers::{self, BLOCKING_KEY, LOCK_LIMIT, LOCK_WAIT};
 
-/// The maximum length of the blocking key that an error reports in its trailers. gRPC libraries reject a whole response if its trailers
-/// exceed a few kilobytes.
+/// The maximum length of the blocking key that an error reports in its trailers. gRPC libraries reject a whole response
+/// if its trailers exceed a few kilobytes.
 const BLOCKING_KEY_BYTES_MAX: usize = 4 << 10;
-/// The maximum length of a key in the error message. A longer key is truncated, because the message is also sent as a trailer.
+/// The maximum length of a key in the error message. A longer key is truncated, because the message is also sent as a
+/// trailer.
 const SHOWN_KEY_BYTES_MAX: usize = 256;
 
 /// How a contender wants to hold a lock, and how long it will wait.
@@ -39,7 +40,8 @@ impl LockTerms {
     }
 }
 
-/// The error for a contender whose wait limit has passed. `oldest` is the first key of the queue, and `owner` is the user of its lease.
+/// The error for a contender whose wait limit has passed. `oldest` is the first key of the queue, and `owner` is the
+/// user of its lease.
 pub(crate) fn busy(oldest: &[u8], owner: Option<&[u8]>) -> Status {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"%,;".contains(&byte);
     let encode = |byte: &u8| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") };

@@ -28,8 +28,8 @@ pub(crate) struct MaintenanceApi {
 
 #[tonic::async_trait]
 impl Maintenance for Call<MaintenanceApi> {
-    /// The automatic NOSPACE alarm depends on this member's usage and clears itself when space is available. Alarms that an
-    /// administrator raises apply to the whole cluster until they are disarmed.
+    /// The automatic NOSPACE alarm depends on this member's usage and clears itself when space is available. Alarms
+    /// that an administrator raises apply to the whole cluster until they are disarmed.
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         let for_learner =
             if request.get_ref().action() == AlarmAction::Get { ForLearner::Allowed } else { ForLearner::Refused };
@@ -103,8 +103,8 @@ impl Maintenance for Call<MaintenanceApi> {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         let view = self.handle().view();
         let revision = request.get_ref().revision;
-        // Below cluster version 0.3, report the hash of an empty store as 0. Older members report 0, and all members must report the
-        // same hash.
+        // Below cluster version 0.3, report the hash of an empty store as 0. Older members report 0, and all members
+        // must report the same hash.
         let empty_hash = if view.cluster_version() >= ClusterVersion::new(0, 3) { EMPTY_STORE_HASH } else { 0 };
         // Hashing scans every version, so keep it off the request threads.
         let hashing = tokio::task::spawn_blocking(move || (view.hash_kv(revision), view.revision()));

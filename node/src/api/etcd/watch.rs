@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`: one stream with many watchers.
 //!
-//! The connection polls the stream, and responses are built only when they can be sent. If a client stops reading, only its event queue
-//! uses memory.
+//! The connection polls the stream, and responses are built only when they can be sent. If a client stops reading, only
+//! its event queue uses memory.
 //!
 //! A response joins the events that are already queued for a watcher, but never waits for more.
 //! Pausing would add latency, and does not reduce the CPU time of etcd's Go client.
@@ -49,12 +49,15 @@ use permissions::WatchPermissions;
 const NO_WATCH_ID: i64 = -1;
 /// The maximum number of events that are read from history at a time, or combined into one response.
 const EVENTS_AT_ONCE: usize = 1_000;
-/// No more events are added to a response after it reaches this size. A revision is split only if the client allows fragments.
+/// No more events are added to a response after it reaches this size. A revision is split only if the client allows
+/// fragments.
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// The maximum total size of the values that are read from history at a time. They stay in memory until the client reads them.
+/// The maximum total size of the values that are read from history at a time. They stay in memory until the client
+/// reads them.
 const HISTORY_BYTES: usize = 4 << 20;
-/// The memory that one watcher uses in its stream and in the event dispatcher (the hub), excluding the keys of its range.
+/// The memory that one watcher uses in its stream and in the event dispatcher (the hub), excluding the keys of its
+/// range.
 const WATCHER_BYTES: usize = 896;
 /// Responses of these sizes are compressed if the client asks for it.
 const COMPRESSED_BYTES: Range<usize> = 256..64 << 10;
@@ -118,8 +121,8 @@ impl Call<WatchApi> {
         check_founding(seen, &latest).map_err(|why| status::invalid_header(headers::RESUME_FOUNDING, &why))
     }
 
-    /// Fails if new writes no longer reach this cluster. A client that requires a leader then gets an error instead of a stream that
-    /// never delivers events.
+    /// Fails if new writes no longer reach this cluster. A client that requires a leader then gets an error instead of
+    /// a stream that never delivers events.
     fn check_updates_arrive(&self) -> Result<(), Status> {
         self.handle().overview().catalog().site().require_updates(unix_us()).map_err(status::of_role)
     }
@@ -188,8 +191,8 @@ struct Session {
     moves: watch::Receiver<i64>,
     resume_points: watch::Receiver<i64>,
     ticks: Interval,
-    /// Whether a progress response for the whole stream is queued. New requests wait until that response is sent, because its revision
-    /// would be wrong for a newly created watcher.
+    /// Whether a progress response for the whole stream is queued. New requests wait until that response is sent,
+    /// because its revision would be wrong for a newly created watcher.
     is_progress_queued: bool,
     permissions: WatchPermissions,
 }
@@ -373,8 +376,8 @@ impl Session {
             Ok(slot) => slot,
             Err(refused) => {
                 self.api.requester.record_watcher(&range, Err(&refused));
-                // Report the error code in the cancel reason, in etcd's format. Returning an error status would end the stream and its
-                // other watchers.
+                // Report the error code in the cancel reason, in etcd's format. Returning an error status would end the
+                // stream and its other watchers.
                 return self.refuse(&format!("rpc error: code = ResourceExhausted desc = {}", refused.message()));
             }
         };
@@ -437,8 +440,8 @@ impl Session {
             self.notified_watchers -= usize::from(watcher.last_response.is_some());
             self.watcher_memory.release(watcher_bytes(&watcher.range));
         }
-        // Remove cancelled watchers from `behind` in bulk. Their entries are harmless, and removing each entry on its own would make
-        // cancelling many watchers take quadratic time.
+        // Remove cancelled watchers from `behind` in bulk. Their entries are harmless, and removing each entry on its
+        // own would make cancelling many watchers take quadratic time.
         if self.behind.len() > 2 * self.watchers.len() {
             self.behind.retain(|(behind, _)| self.watchers.contains_key(behind));
         }
@@ -474,7 +477,8 @@ impl Session {
         }
     }
 
-    /// Notifies the watchers that asked for progress notifications and would resume before the hub's latest resume point.
+    /// Notifies the watchers that asked for progress notifications and would resume before the hub's latest resume
+    /// point.
     fn notify_outdated(&self) {
         let revision = *self.resume_points.borrow();
         for (key, watcher) in &self.watchers {
@@ -554,8 +558,8 @@ impl Session {
         }
         watcher.reported = events.last().map_or(watcher.reported, Event::revision);
         let (id, fragment, prev_kv) = (watcher.id, watcher.fragment, watcher.prev_kv);
-        // Obtain a view only if an event lacks its previous value, because holding a view makes writes more expensive. Recent events
-        // already carry their previous values.
+        // Obtain a view only if an event lacks its previous value, because holding a view makes writes more expensive.
+        // Recent events already carry their previous values.
         let has_previous = |event: &Event| event.replaced.is_some() || event.is_create();
         let view = (prev_kv && !events.iter().all(has_previous)).then(|| self.api.handle().view());
         let bytes_max = if fragment { self.api.options().max_request_bytes } else { usize::MAX };

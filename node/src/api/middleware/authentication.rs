@@ -25,8 +25,8 @@ use crate::tls::CallRights;
 static TOKEN: HeaderName = HeaderName::from_static("token");
 const BEARER: &[u8] = b"Bearer ";
 
-/// Marks a request that arrived as JSON or WebSocket. As in etcd, its client certificate does not identify a user: browsers and
-/// proxies present certificates on behalf of others.
+/// Marks a request that arrived as JSON or WebSocket. As in etcd, its client certificate does not identify a user:
+/// browsers and proxies present certificates on behalf of others.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PlainHttp {
     /// `json` or `websocket`, for the audit log.
@@ -41,8 +41,8 @@ fn token(headers: &HeaderMap) -> Option<&[u8]> {
     }
 }
 
-/// Returns the name under which the cluster that sent a request is configured as a transaction participant, if the sender is such a
-/// cluster.
+/// Returns the name under which the cluster that sent a request is configured as a transaction participant, if the
+/// sender is such a cluster.
 pub(crate) fn calling_cluster(overview: &Overview, headers: &HeaderMap, extensions: &Extensions) -> Option<String> {
     if let Some(CallRights::Participant(name)) = extensions.get() {
         return name.upgrade().map(|name| name.to_string());
@@ -101,8 +101,8 @@ fn admission<A>(
     rule.admit(&credentials, state, freshness, has_outdated_users(call.handle(), credentials.authenticator))
 }
 
-/// Returns a copy of `call` for the request's caller if the local state is enough to admit the call. If this returns `None`, use
-/// [`admit_caller`].
+/// Returns a copy of `call` for the request's caller if the local state is enough to admit the call. If this returns
+/// `None`, use [`admit_caller`].
 pub(super) fn admit_caller_now<A>(call: &Call<A>, rule: AccessRule, request: &Parts) -> Option<Call<A>> {
     if *call.caller() == Caller::System {
         return request.extensions.get::<PlainHttp>().is_none().then(|| call.clone());

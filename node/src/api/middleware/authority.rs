@@ -1,9 +1,9 @@
 //! Accepts HTTP/2 requests with an invalid `:authority` header.
 //!
-//! Version 3.5.0 of etcd's Go client, which many programs still use, sends `#initially=[http://…]` as the authority. etcd ignores the
-//! header, but `h2` rejects the request before a handler sees it. Quorate does not use the header either, so this module replaces an
-//! invalid value with filler. The filler has the same length, which keeps the HPACK tables of both sides in sync. If a connection's
-//! first request is valid, later requests are not inspected.
+//! Version 3.5.0 of etcd's Go client, which many programs still use, sends `#initially=[http://…]` as the authority.
+//! etcd ignores the header, but `h2` rejects the request before a handler sees it. Quorate does not use the header
+//! either, so this module replaces an invalid value with filler. The filler has the same length, which keeps the HPACK
+//! tables of both sides in sync. If a connection's first request is valid, later requests are not inspected.
 
 use std::io;
 use std::ops::Range;
@@ -27,7 +27,8 @@ use crate::tls::Served;
 /// The HTTP/2 connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(super) const FRAME_HEADER_BYTES: usize = 9;
-/// The largest frame that a client may send. This is the HTTP/2 default, and the server does not advertise a larger limit.
+/// The largest frame that a client may send. This is the HTTP/2 default, and the server does not advertise a larger
+/// limit.
 pub(super) const FRAME_BYTES_MAX: usize = 16 << 10;
 pub(super) const HEADERS: u8 = 1;
 const PADDED: u8 = 0x8;
@@ -216,8 +217,8 @@ impl Inbound {
     }
 }
 
-/// Passes `bytes` through the rewriter in chunks of `part_bytes`. Returns the bytes that the server would read, and whether any were
-/// rewritten.
+/// Passes `bytes` through the rewriter in chunks of `part_bytes`. Returns the bytes that the server would read, and
+/// whether any were rewritten.
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) fn rewrite(bytes: &[u8], part_bytes: usize) -> (Vec<u8>, bool) {
     let mut inbound = Inbound::default();

@@ -31,8 +31,8 @@ use crate::tls::{CallRights, ConnectionOrigin};
 /// A call that reads the whole store is charged this fraction of the member's memory.
 const WHOLE_STORE_MEMORY_PART: usize = 64;
 
-/// The request extension that describes the client. It is created for the connection, and the later middleware layers fill in the
-/// remaining fields.
+/// The request extension that describes the client. It is created for the connection, and the later middleware layers
+/// fill in the remaining fields.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientContext {
     pub rights: CallRights,
@@ -92,7 +92,8 @@ fn metered(
 /// Serves the API `A` through the generated server `S`.
 #[derive(Clone)]
 pub(crate) struct Budgeted<A, S> {
-    /// Builds the server for the caller of one RPC. The server needs no readiness check, because generated servers are always ready.
+    /// Builds the server for the caller of one RPC. The server needs no readiness check, because generated servers are
+    /// always ready.
     service: Arc<dyn Fn(Call<A>) -> S + Send + Sync>,
     /// The call from which each RPC's call is derived. Its caller is anonymous, or the system on the admin port.
     port: Call<A>,
@@ -146,7 +147,8 @@ where
             Some(with_record_of(admit_caller_now(&self.port, method.rule, &parts)?, method.rule, &parts))
         });
         let (Some(method), Some(client)) = (method, parts.extensions.get_mut::<ClientContext>()) else {
-            // The message is left empty, because the `gate` middleware adds the name of the unknown method to the error.
+            // The message is left empty, because the `gate` middleware adds the name of the unknown method to the
+            // error.
             return refuse(Status::unimplemented(""));
         };
         if let Some(Err(refused)) = admitted.as_ref().map(|api| charge_user(api, method.rule, client)) {

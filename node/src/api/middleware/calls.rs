@@ -44,8 +44,8 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The codes that etcd's dashboard and alerts count as failures. Their series exist from the start for etcd's methods, because `rate()`
-/// misses the failures that a series already has when it appears.
+/// The codes that etcd's dashboard and alerts count as failures. Their series exist from the start for etcd's methods,
+/// because `rate()` misses the failures that a series already has when it appears.
 const FAILURES: [&str; 7] =
     ["Unknown", "FailedPrecondition", "ResourceExhausted", "Internal", "Unavailable", "DataLoss", "DeadlineExceeded"];
 
@@ -53,7 +53,8 @@ pub(crate) fn code_name(code: Code) -> &'static str {
     CODES[code as usize]
 }
 
-/// Upper bounds of the latency histogram's buckets, in milliseconds. They match the buckets that common gRPC dashboards expect.
+/// Upper bounds of the latency histogram's buckets, in milliseconds. They match the buckets that common gRPC dashboards
+/// expect.
 const BUCKETS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
 
 #[derive(Debug)]
@@ -78,8 +79,8 @@ pub(crate) struct CallCounts {
 }
 
 impl Default for CallCounts {
-    /// Creates counters for a fixed set of methods, those of the client port. Labels that were taken from requests would have unbounded
-    /// cardinality.
+    /// Creates counters for a fixed set of methods, those of the client port. Labels that were taken from requests
+    /// would have unbounded cardinality.
     fn default() -> CallCounts {
         let is_counted =
             |rpc: &&Rpc| rpc.ports.contains(&PortKind::Client) && !rpc.operation.starts_with("grpc.reflection.");

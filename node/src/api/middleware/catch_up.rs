@@ -1,4 +1,5 @@
-//! Delays calls until a member that has just started has caught up, so that it never serves an older state than it served before.
+//! Delays calls until a member that has just started has caught up, so that it never serves an older state than it
+//! served before.
 
 use http::HeaderMap;
 use quorate_member::ReadLevel;
@@ -31,7 +32,8 @@ pub(super) async fn complete(handle: &Handle, read: ReadLevel, rpc: &Rpc, header
     }
     let Err(error) = handle.overview_at(read).await else { return Ok(()) };
     admit(handle, &metadata, ForLearner::Allowed)?;
-    // etcd's client gives up a watch after the error "no leader". The gate sends that error only if the watch requires a leader.
+    // etcd's client gives up a watch after the error "no leader". The gate sends that error only if the watch requires
+    // a leader.
     if error == CallError::NoLeader && rpc.without_leader != WithoutLeader::Watch {
         return Err(status::no_leader());
     }

@@ -1,7 +1,7 @@
 //! Calls the most frequent methods without tonic's codec.
 //!
-//! [`MessageReader`] has already assembled the request, so the codec is not needed. It would only copy the request again and allocate
-//! two 8 KiB buffers per call.
+//! [`MessageReader`] has already assembled the request, so the codec is not needed. It would only copy the request
+//! again and allocate two 8 KiB buffers per call.
 
 use std::convert::Infallible;
 

@@ -1,7 +1,7 @@
 //! The first layer of every service. It admits only well-formed gRPC calls, and counts and records them.
 //!
-//! A gRPC call that a proxy forwards as HTTP/1.1 is refused before it has any effect. Such a proxy cannot return the status trailers,
-//! so the client would see a successful call as failed and retry it.
+//! A gRPC call that a proxy forwards as HTTP/1.1 is refused before it has any effect. Such a proxy cannot return the
+//! status trailers, so the client would see a successful call as failed and retry it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -82,8 +82,8 @@ fn judge<B>(request: &Request<B>) -> GateVerdict {
 #[derive(Clone)]
 pub(crate) struct Gated {
     pub routes: Routes,
-    /// The KV service of `routes`, if it is known. KV calls are the most frequent, so they go directly to this service and avoid the
-    /// router's allocations.
+    /// The KV service of `routes`, if it is known. KV calls are the most frequent, so they go directly to this service
+    /// and avoid the router's allocations.
     pub kv: Option<Budgeted<KvApi, KvServer<Call<KvApi>>>>,
     pub calls: Arc<CallCounts>,
     pub handle: Handle,
@@ -142,14 +142,15 @@ impl Gated {
     }
 }
 
-/// Returns a session token for the latest state of this member. The token covers any response that is sent now, because each state is
-/// published before a response is built from it.
+/// Returns a session token for the latest state of this member. The token covers any response that is sent now, because
+/// each state is published before a response is built from it.
 fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
     let overview = shared.state.overview();
     let token = SessionToken::of_state(shared.identity.cluster_id, shared.incarnation_of(&overview), &overview);
     let token = sent.map_or(token, |sent| token.at_least(sent));
     let mut value = HeaderValue::from_maybe_shared(Bytes::from(token.to_string())).ok()?;
-    // Marking the value as sensitive keeps it out of the HPACK table. Tokens rarely repeat, so they would only evict useful entries.
+    // Marking the value as sensitive keeps it out of the HPACK table. Tokens rarely repeat, so they would only evict
+    // useful entries.
     value.set_sensitive(true);
     Some(value)
 }
@@ -251,8 +252,8 @@ impl Gated {
         if let Some(refusal) = outdated_login::revocation(&self.handle.shared.state, &request) {
             return self.refuse(request, refusal);
         }
-        // As in etcd, a response is compressed only if the request is compressed. `grpc-accept-encoding` does not show that the client
-        // wants compression, because most libraries advertise every encoding that they support.
+        // As in etcd, a response is compressed only if the request is compressed. `grpc-accept-encoding` does not show
+        // that the client wants compression, because most libraries advertise every encoding that they support.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }

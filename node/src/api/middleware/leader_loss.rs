@@ -1,7 +1,7 @@
 //! Ends calls early on a member that has lost its leader, so that their clients move to another member.
 //!
-//! A call is ended early if it requires a leader, or if it is a write with a request ID, which is safe to send again. Any other call
-//! waits for the request timeout, because its client may prefer a late result to an unknown outcome.
+//! A call is ended early if it requires a leader, or if it is a write with a request ID, which is safe to send again.
+//! Any other call waits for the request timeout, because its client may prefer a late result to an unknown outcome.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,14 +24,15 @@ fn short_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3 / 4).max(Duration::from_millis(400))
 }
 
-/// How long streams and other calls that are costly to repeat wait for a new leader. This period is longer than several failed
-/// elections.
+/// How long streams and other calls that are costly to repeat wait for a new leader. This period is longer than several
+/// failed elections.
 fn long_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3).max(Duration::from_secs(1))
 }
 
 /// How long a watch waits for a new leader, or `None` if it does not require one. etcd's Go client, which sends
-/// `client-api-version`, never resumes a watch after the error "no leader". Its watches therefore last as long as they would on etcd.
+/// `client-api-version`, never resumes a watch after the error "no leader". Its watches therefore last as long as they
+/// would on etcd.
 pub(crate) fn watch_grace(metadata: &HeaderMap, election_timeout: Duration) -> Option<Duration> {
     let is_final = metadata.contains_key("client-api-version");
     let grace = if is_final { 4 * election_timeout.max(Duration::from_secs(1)) } else { long_grace(election_timeout) };
@@ -87,7 +88,8 @@ impl LeaderLoss {
         Ok(if is_open { response.map(|body| self.guard_stream(shared.clone(), body)) } else { response })
     }
 
-    /// Completes when a call that has not begun must be refused. Never completes for a call that keeps waiting for a leader.
+    /// Completes when a call that has not begun must be refused. Never completes for a call that keeps waiting for a
+    /// leader.
     pub(super) async fn expires(loss: Option<LeaderLoss>, shared: &Shared) {
         match loss.filter(|_| shared.status.load().can_have_leader()) {
             Some(loss) => shared.leader.lost_for(loss.grace).await,

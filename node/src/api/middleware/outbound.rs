@@ -30,7 +30,8 @@ const ALWAYS_SENT_BYTES: usize = 48 << 10;
 
 impl From<BudgetExhausted> for Status {
     fn from(exhausted: BudgetExhausted) -> Status {
-        // Report the outcome as unknown. The budget can also run out after a write was executed, while its response is being converted.
+        // Report the outcome as unknown. The budget can also run out after a write was executed, while its response is
+        // being converted.
         Status::resource_exhausted(exhausted.to_string()).outcome_unknown("OVERLOADED")
     }
 }
@@ -42,8 +43,8 @@ pub(super) enum OverBudget {
     Send,
     /// Refuse the call, which is safe because it changes nothing.
     Refuse,
-    /// Fail the call with an error that says that it was executed. The call may have changed the store, so the client must not mistake
-    /// the error for a refusal.
+    /// Fail the call with an error that says that it was executed. The call may have changed the store, so the client
+    /// must not mistake the error for a refusal.
     ReportExecuted,
 }
 
@@ -71,9 +72,9 @@ impl CallMemory {
         self.request.account()
     }
 
-    /// Charges the call for a request message. Buffers keep their capacity, so a call is charged for its largest message. Small
-    /// messages need no extra memory, because the fixed charge for each call covers them. An open stream can therefore still cancel
-    /// watches while the budget is exhausted.
+    /// Charges the call for a request message. Buffers keep their capacity, so a call is charged for its largest
+    /// message. Small messages need no extra memory, because the fixed charge for each call covers them. An open stream
+    /// can therefore still cancel watches while the budget is exhausted.
     pub(super) fn hold_request(&self, bytes: usize) -> Result<(), Status> {
         if bytes > SMALL_MESSAGE_BYTES {
             self.request.grow_to(self.base_bytes + bytes)?;
@@ -87,8 +88,9 @@ impl CallMemory {
         Bytes::from_owner(UnsentData { data, call: self.clone() })
     }
 
-    /// Charges every frame of `body` to the call. While the budget is exhausted, a call has only one frame in flight at a time. A
-    /// client that keeps reading therefore still makes progress, and a client that stops reading uses no additional memory.
+    /// Charges every frame of `body` to the call. While the budget is exhausted, a call has only one frame in flight at
+    /// a time. A client that keeps reading therefore still makes progress, and a client that stops reading uses no
+    /// additional memory.
     pub(super) fn meter(self: Arc<Self>, body: Body, policy: OverBudget) -> Body {
         let frames = futures::stream::unfold((self, body, 0), move |(call, mut body, mut unyielded)| async move {
             if unyielded >= YIELD_BYTES {

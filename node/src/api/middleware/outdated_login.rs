@@ -1,7 +1,7 @@
 //! Decides when a client must reconnect because the user in its certificate is being replaced or was deleted.
 //!
-//! Clients such as kube-apiserver read their certificate only when they connect. An open connection would keep the old user until
-//! every call is denied.
+//! Clients such as kube-apiserver read their certificate only when they connect. An open connection would keep the old
+//! user until every call is denied.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,7 +21,8 @@ use crate::system::tasks;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection with a replaced login is drained at this age, so that it picks up a new certificate before the login is deleted.
+/// A connection with a replaced login is drained at this age, so that it picks up a new certificate before the login is
+/// deleted.
 const REPLACED_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Follows the changes of users for all connections of a listener.
@@ -64,8 +65,8 @@ pub(super) struct ConnectionLogin {
 #[derive(Clone, Copy)]
 struct DeletedLogin;
 
-/// A client resumes its watchers before its connection is drained. A denial would end them permanently, so they get an error that
-/// clients retry.
+/// A client resumes its watchers before its connection is drained. A denial would end them permanently, so they get an
+/// error that clients retry.
 pub(super) fn refusal<B>(request: &Request<B>) -> Option<Status> {
     request.extensions().get::<DeletedLogin>().map(|_| status::deleted_login())
 }
@@ -90,8 +91,8 @@ impl ConnectionLogin {
         }
     }
 
-    /// A login that never existed on the connection does not count, so a client with a revoked certificate gets its errors without
-    /// reconnecting.
+    /// A login that never existed on the connection does not count, so a client with a revoked certificate gets its
+    /// errors without reconnecting.
     fn was_deleted(&self) -> bool {
         let exists = self.logins.state.overview().catalog().auth().user(&self.login).is_some();
         self.has_existed.fetch_or(exists, Ordering::Relaxed) && !exists

@@ -1,7 +1,7 @@
 //! Refuses an oversized request before it is decoded.
 //!
-//! An operation can take two bytes on the wire and a hundred times as much memory once it is decoded. The handlers enforce the same
-//! limits with the same errors, but they can do so only after the request has been decoded.
+//! An operation can take two bytes on the wire and a hundred times as much memory once it is decoded. The handlers
+//! enforce the same limits with the same errors, but they can do so only after the request has been decoded.
 
 use quorate_state::StateError;
 use quorate_state::transaction::PARTICIPANTS_MAX;
@@ -25,8 +25,8 @@ impl RequestLimits {
         RequestLimits { bytes_max: options.max_request_bytes, ops_max: options.limits.txn_ops_max }
     }
 
-    /// Checks an encoded request against the limits. `decoded_bytes` must come from [`super::schema::decoded_bytes`], because that
-    /// function also checks the nesting depth.
+    /// Checks an encoded request against the limits. `decoded_bytes` must come from [`super::schema::decoded_bytes`],
+    /// because that function also checks the nesting depth.
     pub(super) fn check(self, kind: &str, message: &[u8], decoded_bytes: usize) -> Result<(), Status> {
         match kind {
             _ if decoded_bytes < CHECKED_FROM_BYTES => Ok(()),
@@ -41,8 +41,8 @@ impl RequestLimits {
 
     fn check_shares(self, execute: &[u8]) -> Result<(), StateError> {
         let shares = || byte_fields(execute).filter(|(number, _)| *number == 2);
-        // A `Share` holds one participant's operations. A valid request can have more shares than participants, because the shares
-        // without a participant name are merged. It can have up to one share for each compare or operation.
+        // A `Share` holds one participant's operations. A valid request can have more shares than participants, because
+        // the shares without a participant name are merged. It can have up to one share for each compare or operation.
         if shares().count() > self.ops_max.saturating_mul(2).saturating_add(PARTICIPANTS_MAX) {
             return Err(StateError::TooManyOps);
         }
@@ -50,8 +50,8 @@ impl RequestLimits {
     }
 }
 
-/// Checks the operation count of an encoded `TxnRequest` or `Share`. `compares` is the field number of the compares. The fields after
-/// it, up to field 3, contain operations.
+/// Checks the operation count of an encoded `TxnRequest` or `Share`. `compares` is the field number of the compares.
+/// The fields after it, up to field 3, contain operations.
 fn check_operations(message: &[u8], compares: u32, ops_max: usize) -> Result<(), StateError> {
     let parts = || byte_fields(message).filter(|(number, _)| (compares..=3).contains(number));
     let mut counts = [0; 4];

@@ -1,4 +1,5 @@
-//! Prevents a member from serving data after the consistency check has found that its data differs from that of the majority.
+//! Prevents a member from serving data after the consistency check has found that its data differs from that of the
+//! majority.
 
 use std::sync::Arc;
 

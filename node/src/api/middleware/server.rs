@@ -39,8 +39,8 @@ use crate::system::memory::budget::BudgetKind;
 use crate::system::tasks;
 use crate::tls::{AcceptedConnections, SILENCE_MAX};
 
-/// The limit on concurrent streams per connection. It is far above the number of streams that clients normally open. Without a limit,
-/// the memory for a burst of streams would stay allocated afterwards.
+/// The limit on concurrent streams per connection. It is far above the number of streams that clients normally open.
+/// Without a limit, the memory for a burst of streams would stay allocated afterwards.
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 /// The maximum size of all metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
@@ -48,21 +48,21 @@ const METADATA_BYTES_MAX: u32 = 1 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The maximum number of calls per connection that the client has cancelled before the member accepted them. The connection is closed
-/// above this limit. With the default of 20, a one-second stall of the member would close a busy connection, with all its watches and
-/// lease keep-alives.
+/// The maximum number of calls per connection that the client has cancelled before the member accepted them. The
+/// connection is closed above this limit. With the default of 20, a one-second stall of the member would close a busy
+/// connection, with all its watches and lease keep-alives.
 const PENDING_RESETS_MAX: usize = 4_096;
 
 /// While connections are scarce, a connection is closed if it makes no authenticated call within this time.
 const LOGIN_WITHIN: Duration = Duration::from_secs(5);
 /// The time that an evicted connection gets to receive its last responses.
 const EVICTED_WITHIN: Duration = Duration::from_secs(2);
-/// The time that a connection gets to send its last responses before the process exits. It begins when the connection's task runs, so
-/// a thread that waits for a CPU loses none of it.
+/// The time that a connection gets to send its last responses before the process exits. It begins when the connection's
+/// task runs, so a thread that waits for a CPU loses none of it.
 const LAST_RESPONSES: Duration = Duration::from_millis(50);
 
-/// The listener's shutdown and the exit of the process wait until every clone of this value is dropped. Each HTTP/1 request carries a
-/// clone, so that they also wait for connections that were upgraded to WebSocket.
+/// The listener's shutdown and the exit of the process wait until every clone of this value is dropped. Each HTTP/1
+/// request carries a clone, so that they also wait for connections that were upgraded to WebSocket.
 #[derive(Clone, Debug)]
 pub(super) struct ShutdownGuard {
     listener: watch::Receiver<()>,
@@ -173,8 +173,8 @@ async fn serve_connection(
 
 fn builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
-    // The header read timeout also closes idle connections. With the default of 30 s, a connection could be closed just as a client
-    // that polls every 30 s sends its request.
+    // The header read timeout also closes idle connections. With the default of 30 s, a connection could be closed just
+    // as a client that polls every 30 s sends its request.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
     // Otherwise, the library copies each response to a buffer that no budget covers.
     builder.http1().writev(true);

@@ -1,8 +1,8 @@
 //! Coalesces responses that become ready at about the same time into one write to the connection.
 //!
-//! A commit completes many requests at once, and each response wakes the connection's writer task. If that task wrote each response
-//! immediately, every response would cost a system call and a packet on both server and client. The writer task therefore yields once
-//! before a small write, so that the other ready tasks can add their responses.
+//! A commit completes many requests at once, and each response wakes the connection's writer task. If that task wrote
+//! each response immediately, every response would cost a system call and a packet on both server and client. The
+//! writer task therefore yields once before a small write, so that the other ready tasks can add their responses.
 
 use std::io;
 use std::pin::Pin;
@@ -11,14 +11,14 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The writer task yields once before it flushes fewer bytes than this. It does not yield for larger writes, because `h2` writes a
-/// large response frame by frame, which would cause one yield per frame.
+/// The writer task yields once before it flushes fewer bytes than this. It does not yield for larger writes, because
+/// `h2` writes a large response frame by frame, which would cause one yield per frame.
 const LITTLE: usize = 1 << 10;
 /// At this size and above, copying data into the buffer costs more than a separate write.
 const LARGE: usize = 4 << 10;
 
-/// A connection that buffers small writes. It reports that it does not support vectored writes, so that `h2` combines small frames
-/// itself.
+/// A connection that buffers small writes. It reports that it does not support vectored writes, so that `h2` combines
+/// small frames itself.
 #[derive(Debug)]
 pub(crate) struct Gathered<S> {
     stream: S,

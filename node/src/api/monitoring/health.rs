@@ -1,6 +1,7 @@
 //! Determines the member's liveness and readiness, which are reported over gRPC and HTTP.
 //!
-//! Liveness never depends on other members: restarting a member because others are down would only make the outage worse.
+//! Liveness never depends on other members: restarting a member because others are down would only make the outage
+//! worse.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,12 +25,12 @@ use crate::api::request::Call;
 use crate::engine::handle::{Handle, NodeStatus};
 use crate::system::clock;
 
-/// The Raft event loop (the driver) publishes its status many times a second. If it publishes nothing for this long, it is considered
-/// hung.
+/// The Raft event loop (the driver) publishes its status many times a second. If it publishes nothing for this long, it
+/// is considered hung.
 const DRIVER_SILENT_MAX_US: u64 = 10_000_000;
 const PROBE_EVERY_NOT_READY: Duration = Duration::from_millis(100);
-/// The member is not ready if the linearizable read of its readiness probe takes longer than this, because clients would wait just as
-/// long.
+/// The member is not ready if the linearizable read of its readiness probe takes longer than this, because clients
+/// would wait just as long.
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
 /// The result of the last readiness probe: `None` if the member is ready, otherwise the reason.
@@ -77,8 +78,8 @@ pub(crate) fn why_not_live(status: &NodeStatus, now_us: u64) -> Option<String> {
         .then(|| format!("the Raft event loop has not reported its status for {} ms", silent_us / 1_000))
 }
 
-/// Returns the readiness checks that depend only on this member's own status. Each item has the name of a check and, if the check
-/// fails, the reason.
+/// Returns the readiness checks that depend only on this member's own status. Each item has the name of a check and, if
+/// the check fails, the reason.
 pub(crate) fn voter_checks(status: &NodeStatus) -> [(&'static str, Option<&'static str>); 3] {
     [
         ("activated", (!status.is_activated).then_some("waits for the operator to activate it")),
@@ -92,8 +93,9 @@ pub(crate) fn why_no_voter(status: &NodeStatus) -> Option<&'static str> {
     voter_checks(status).into_iter().find_map(|(_, reason)| reason)
 }
 
-/// Returns why load balancers should send new connections to other members. Only `/readyz` reports this: a gRPC client would stop using
-/// its only endpoint if the health service failed. A leader stays ready, because the leader's Service has no other endpoint.
+/// Returns why load balancers should send new connections to other members. Only `/readyz` reports this: a gRPC client
+/// would stop using its only endpoint if the health service failed. A leader stays ready, because the leader's Service
+/// has no other endpoint.
 pub(crate) fn why_avoided(status: &NodeStatus) -> Option<String> {
     let mark = status.slow.filter(|_| status.raft.role != RoleName::Leader)?;
     Some(format!("is slow: {}", mark.finding))
@@ -148,8 +150,8 @@ impl Health for Call<MonitoringApi> {
         if !request.get_ref().service.is_empty() {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             let once = futures::stream::once(std::future::ready(Ok(unknown)));
-            // For an unknown service, the gRPC health protocol requires the stream to stay open, because the service may be registered
-            // later.
+            // For an unknown service, the gRPC health protocol requires the stream to stay open, because the service
+            // may be registered later.
             return Ok(Response::new(Box::pin(futures::StreamExt::chain(once, futures::stream::pending()))));
         }
         let mut changes = self.readiness.reason.subscribe();

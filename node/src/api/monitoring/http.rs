@@ -25,8 +25,8 @@ use crate::system::clock;
 /// Query parameters. A name may be repeated.
 type Parameters = Query<Vec<(String, String)>>;
 
-/// The HTTP methods that the health endpoints accept. HAProxy uses OPTIONS by default, and marks a member as down if it rejects that
-/// method. etcd accepts OPTIONS on every path.
+/// The HTTP methods that the health endpoints accept. HAProxy uses OPTIONS by default, and marks a member as down if it
+/// rejects that method. etcd accepts OPTIONS on every path.
 const PROBED_BY: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
 
 pub(crate) fn router(api: Call<MonitoringApi>) -> Router {
@@ -57,8 +57,8 @@ impl ProbeCounts {
     }
 }
 
-/// Adds etcd's health metrics. Unlike in etcd, the gauges show the state at the time of the scrape, so they do not depend on earlier
-/// health probes.
+/// Adds etcd's health metrics. Unlike in etcd, the gauges show the state at the time of the scrape, so they do not
+/// depend on earlier health probes.
 pub(super) fn add_health_metrics(page: &mut Page, api: &Call<MonitoringApi>) {
     let counts = api.readiness.probes.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let count = |endpoint, name| counts.get(&(endpoint, name)).copied().unwrap_or_default();
@@ -125,12 +125,14 @@ fn driver(api: &Call<MonitoringApi>) -> Option<String> {
     health::why_not_live(&api.handle().status(), clock::now().0)
 }
 
-/// Returns the liveness checks, which never contact other members. `serializable_read` is etcd's name for the equivalent check.
+/// Returns the liveness checks, which never contact other members. `serializable_read` is etcd's name for the
+/// equivalent check.
 fn livez_checks(api: &Call<MonitoringApi>) -> Vec<Check> {
     vec![("driver", driver(api)), ("serializable_read", driver(api))]
 }
 
-/// Returns the readiness checks. They use the result of the last background probe, so a request causes no cluster traffic.
+/// Returns the readiness checks. They use the result of the last background probe, so a request causes no cluster
+/// traffic.
 fn readyz_checks(api: &Call<MonitoringApi>) -> Vec<Check> {
     let status = api.handle().status();
     let reason = api.readiness.reason().map(|reason| reason.to_string());
@@ -165,8 +167,8 @@ async fn one_of_readyz(
     one_of(&api, "readyz", &name, all_readyz_checks(&api), &parameters)
 }
 
-/// Returns the readiness checks and the `data_corruption` check. The latter runs only if it is requested by name. It is not part of
-/// `/readyz`, because damage that peers can repair should not make a member unready.
+/// Returns the readiness checks and the `data_corruption` check. The latter runs only if it is requested by name. It is
+/// not part of `/readyz`, because damage that peers can repair should not make a member unready.
 fn all_readyz_checks(api: &Call<MonitoringApi>) -> Vec<Check> {
     let damaged = api.handle().disk().rot_open();
     let reason = (damaged > 0).then(|| format!("{damaged} files of the Raft log are damaged and not repaired yet"));

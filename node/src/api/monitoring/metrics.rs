@@ -186,7 +186,8 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         "Transactions that are prepared in this cluster and whose outcome it does not know yet.",
         catalog.in_doubt_count(),
     );
-    // Only the leader reports the age of in-doubt transactions, because a partitioned member does not learn their outcomes.
+    // Only the leader reports the age of in-doubt transactions, because a partitioned member does not learn their
+    // outcomes.
     let leads = api.handle().term_led().is_some();
     let in_doubt = catalog.in_doubt(TransactionId::default()).take_while(|_| leads);
     let oldest = in_doubt.map(|(_, prepared)| prepared.since_ms).min();
@@ -206,8 +207,8 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
     let sizes = &status.batch_sizes;
     let family = page.histograms("quorate_batch_size", "Writes that this member, as the leader, proposed together.", 0);
     family.add_buckets(&[], BATCH_SIZE_BUCKETS.into_iter().zip(sizes.buckets), sizes.sum, sizes.count);
-    // The last name in this list is etcd's metric for the flush of its backend. Quorate flushes only the log, and reports that flush
-    // under this name too.
+    // The last name in this list is etcd's metric for the flush of its backend. Quorate flushes only the log, and
+    // reports that flush under this name too.
     for name in [
         "quorate_log_flush_seconds",
         "etcd_disk_wal_fsync_duration_seconds",
@@ -311,8 +312,8 @@ fn replication(page: &mut Page, status: &NodeStatus, now_us: u64) {
     }
 }
 
-/// Adds the committed membership. The web console reads the membership from the metrics, because they need neither a login nor a
-/// quorum.
+/// Adds the committed membership. The web console reads the membership from the metrics, because they need neither a
+/// login nor a quorum.
 fn membership(page: &mut Page, status: &NodeStatus, catalog: &Catalog) {
     let config = &status.raft.committed_config.config;
     let family = page.gauges("quorate_member_info", "1 for each member of the cluster, as this member knows it.");
@@ -325,7 +326,8 @@ fn membership(page: &mut Page, status: &NodeStatus, catalog: &Catalog) {
     }
 }
 
-/// The label for a member: its name, or its ID if the name is empty or ambiguous. Duplicate labels would invalidate the scrape.
+/// The label for a member: its name, or its ID if the name is empty or ambiguous. Duplicate labels would invalidate the
+/// scrape.
 fn member_label(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> String {
     let name = members.get(&id).map_or("", |member| &member.name);
     let is_taken = |other: MemberId, theirs: &str| other != id && (theirs == name || format!("{:x}", other.0) == name);
@@ -529,12 +531,12 @@ fn process(page: &mut Page) {
     page.counter(&["process_cpu_seconds_total"], "User and system CPU time.", used);
 }
 
-/// The process start time in Unix microseconds. On every architecture, the kernel reports the start time in hundredths of a second
-/// since boot.
+/// The process start time in Unix microseconds. On every architecture, the kernel reports the start time in hundredths
+/// of a second since boot.
 fn started_us() -> Option<u64> {
     let process = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The start time is field 22. The command name in field 2 may contain spaces, so count from field 3, which follows the name's
-    // closing parenthesis.
+    // The start time is field 22. The command name in field 2 may contain spaces, so count from field 3, which follows
+    // the name's closing parenthesis.
     let started: u64 = process.rsplit_once(") ")?.1.split(' ').nth(22 - 3)?.parse().ok()?;
     let machine = std::fs::read_to_string("/proc/stat").ok()?;
     let booted: u64 = machine.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;

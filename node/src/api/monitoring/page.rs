@@ -31,8 +31,8 @@ pub(crate) struct PageFamily {
 }
 
 impl Page {
-    /// Adds a gauge without labels under each of `names`. The names after the first are aliases, such as etcd's name or the name in
-    /// earlier releases.
+    /// Adds a gauge without labels under each of `names`. The names after the first are aliases, such as etcd's name or
+    /// the name in earlier releases.
     pub(crate) fn gauge(&mut self, names: &[&str], help: &str, value: impl SampleValue) {
         names.iter().for_each(|name| self.gauges(name, help).add(&[], value));
     }
@@ -50,8 +50,8 @@ impl Page {
         self.family(name, help, MetricType::COUNTER, 0)
     }
 
-    /// Adds a histogram family. `bound_decimals` sets the number of decimal places in `le` labels. The format matters because
-    /// Prometheus 2 treats `0.5` and `0.500` as different series.
+    /// Adds a histogram family. `bound_decimals` sets the number of decimal places in `le` labels. The format matters
+    /// because Prometheus 2 treats `0.5` and `0.500` as different series.
     pub(crate) fn histograms(&mut self, name: &str, help: &str, bound_decimals: usize) -> &mut PageFamily {
         self.family(name, help, MetricType::HISTOGRAM, bound_decimals)
     }
@@ -126,8 +126,8 @@ impl PageFamily {
     fn encode(self) -> String {
         let PageFamily { family, bound_decimals } = self;
         let Some(first) = family.get_metric().first() else {
-            // Every metric name must be listed from the first scrape on. The encoder rejects a metric family without series, so write
-            // the header of such a family directly.
+            // Every metric name must be listed from the first scrape on. The encoder rejects a metric family without
+            // series, so write the header of such a family directly.
             let (name, kind) = (family.name(), format!("{:?}", family.get_field_type()).to_lowercase());
             return format!("# HELP {name} {}\n# TYPE {name} {kind}\n", family.help());
         };

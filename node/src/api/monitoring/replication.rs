@@ -20,16 +20,16 @@ pub(crate) fn policy_status(handle: &Handle, election_timeout: Duration) -> Opti
         return None;
     }
     let (config, demand) = (&raft.committed_config.config, synchronous::demand(overview.catalog()));
-    // Measure how long this member has been the leader, because a new leader may not have received a response from every member
-    // yet.
+    // Measure how long this member has been the leader, because a new leader may not have received a response from
+    // every member yet.
     let led_us = clock::now().0.saturating_sub(status.led_since_us);
     let is_early = u128::from(led_us) < election_timeout.as_micros();
     let allowed_us = synchronous::set_timeout(overview.catalog()).as_micros();
     let state_of = |id: MemberId| {
         let is_available =
             id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_available(peer, is_early));
-        // Also treat a member as unavailable if it lags by more than the replication timeout. A member with a stalled disk still
-        // responds, but makes writes time out.
+        // Also treat a member as unavailable if it lags by more than the replication timeout. A member with a stalled
+        // disk still responds, but makes writes time out.
         let is_late = |lag: &MemberLag| u128::from(lag.behind_us) > allowed_us;
         let has_it = is_available && !status.monitored.lags.get(&id).is_some_and(is_late);
         TargetState { has_it, is_available, after_us: None }

@@ -71,8 +71,8 @@ const POLL_RECORDED_EVERY: Duration = Duration::from_secs(60);
 struct RecordedPolls(Mutex<BTreeMap<(Bytes, Option<IpAddr>), Instant>>);
 
 impl RecordedPolls {
-    /// Whether to omit an audit record because a recent record already shows that this caller is polling the Raft log. Errors are never
-    /// omitted.
+    /// Whether to omit an audit record because a recent record already shows that this caller is polling the Raft log.
+    /// Errors are never omitted.
     fn covers(&self, record: &RequestRecord, now: impl FnOnce() -> Instant) -> bool {
         if record.method.operation != POLLED_METHOD || !matches!(record.code, Code::Ok | Code::Cancelled) {
             return false;
@@ -96,7 +96,8 @@ struct RequestLogPolicy {
 }
 
 fn is_denied(record: &RequestRecord) -> bool {
-    // Also check the reason, because missing credentials and wrong passwords have the code `InvalidArgument`, as in etcd.
+    // Also check the reason, because missing credentials and wrong passwords have the code `InvalidArgument`, as in
+    // etcd.
     matches!(record.code, Code::PermissionDenied | Code::Unauthenticated) || record.has_reason("UNAUTHENTICATED")
 }
 
@@ -116,11 +117,11 @@ impl RequestLogPolicy {
         let level = match record.class() {
             RequestClass::Admin if record.code == Code::Ok || record.is_privileged => return Some(RecordQueue::Admin),
             RequestClass::Login if record.code == Code::Ok => return Some(RecordQueue::Login),
-            // Any client can cause a failed login or a failed administrative call. Their records therefore go to the queue for denials,
-            // where they cannot displace the records of successful calls.
+            // Any client can cause a failed login or a failed administrative call. Their records therefore go to the
+            // queue for denials, where they cannot displace the records of successful calls.
             RequestClass::Admin | RequestClass::Login => return Some(RecordQueue::Denial),
-            // Writes through the admin port are recorded at every audit level. That port needs no login, so its writes count as
-            // administrative actions.
+            // Writes through the admin port are recorded at every audit level. That port needs no login, so its writes
+            // count as administrative actions.
             RequestClass::Write if record.is_admin_port => return Some(RecordQueue::Data),
             RequestClass::Write => AuditLogLevel::Writes,
             RequestClass::Read | RequestClass::Status => AuditLogLevel::All,

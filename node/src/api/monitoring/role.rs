@@ -1,5 +1,5 @@
-//! Metrics of the cluster's role and of a replica cluster's progress. The progress metrics have "source" in their names, because other
-//! metrics already use "replica" for the members of one cluster.
+//! Metrics of the cluster's role and of a replica cluster's progress. The progress metrics have "source" in their
+//! names, because other metrics already use "replica" for the members of one cluster.
 
 use quorate_state::View;
 use quorate_state::replica::{ClusterRole, ReplicaHalt};

@@ -1,7 +1,7 @@
 //! Exports sampled requests as OpenTelemetry spans.
 //!
-//! Spans are built from the record of a completed request. The stages of a write run on other threads, in batches with other writes, and
-//! are known only afterward. A request that is not sampled costs one header lookup.
+//! Spans are built from the record of a completed request. The stages of a write run on other threads, in batches with
+//! other writes, and are known only afterward. A request that is not sampled costs one header lookup.
 
 use std::time::{Duration, SystemTime};
 
@@ -79,7 +79,8 @@ fn is_server_error(code: Code) -> bool {
 }
 
 impl SpanWriter {
-    /// Must be called in the async runtime. The collector does not have to be reachable, and spans are dropped while it is not.
+    /// Must be called in the async runtime. The collector does not have to be reachable, and spans are dropped while it
+    /// is not.
     pub(crate) fn start(flags: &TracingArgs, member: &str) -> Result<Option<SpanWriter>> {
         if !flags.enable_distributed_tracing {
             return Ok(None);

@@ -375,8 +375,8 @@ impl Admin for Call<AdminApi> {
             let set = overview.catalog().settings(REGISTER_QUORUM).map(|(name, _)| name);
             crate::config::settings::check_quorum_count(set, &settings).map_err(Status::invalid_argument)?;
         }
-        // These settings are accepted only once all members are upgraded. An older member would reveal a participant's secret in its
-        // status, and would let requests weaken the replication policy although the setting forbids that.
+        // These settings are accepted only once all members are upgraded. An older member would reveal a participant's
+        // secret in its status, and would let requests weaken the replication policy although the setting forbids that.
         let is_new = |name: &str| name.starts_with(PARTICIPANT_SECRET) || name == OVERRIDES;
         if let Some((name, _)) = settings.iter().find(|(name, value)| is_new(name) && !value.is_empty()) {
             let overview = self.require_feature(name, Feature::Authentication).await?;
@@ -385,8 +385,8 @@ impl Admin for Call<AdminApi> {
         }
         let overview = self.current_overview().await?;
         overview.require(Feature::Settings).map_err(status::of_state)?;
-        // A restore marks the addresses of transaction participants as unconfirmed. Setting or clearing a participant removes its
-        // unconfirmed address.
+        // A restore marks the addresses of transaction participants as unconfirmed. Setting or clearing a participant
+        // removes its unconfirmed address.
         let participants = settings.keys().filter_map(|name| name.strip_prefix(PARTICIPANT));
         let unconfirmed = participants.map(|participant| format!("{UNCONFIRMED_PARTICIPANT}{participant}"));
         let replaced = unconfirmed.filter(|name| overview.catalog().setting(name).is_some());

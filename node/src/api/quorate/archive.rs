@@ -33,8 +33,8 @@ use crate::system::clock;
 const MESSAGE_BYTES: usize = 256 << 10;
 const MESSAGE_ENTRIES: u64 = 512;
 const CHUNK_BYTES: usize = 64 << 10;
-/// The minimum rate at which a client must read a snapshot, after an initial time allowance. The limit exists because the snapshot's
-/// state stays in memory until it is read.
+/// The minimum rate at which a client must read a snapshot, after an initial time allowance. The limit exists because
+/// the snapshot's state stays in memory until it is read.
 const PACE_BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -124,8 +124,8 @@ impl Archive for Call<ArchiveApi> {
 }
 
 impl Call<ArchiveApi> {
-    /// Returns a linearizable view and its log position. Also assigns the cluster's dataset ID if it has none. That ID distinguishes
-    /// the cluster from a later cluster that replaces it.
+    /// Returns a linearizable view and its log position. Also assigns the cluster's dataset ID if it has none. That ID
+    /// distinguishes the cluster from a later cluster that replaces it.
     async fn archive_position(&self, metadata: &MetadataMap) -> Result<(LogHistory, LogMark, Arc<View>), Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         let (handle, complete_us) = (self.handle(), unix_us());
@@ -153,14 +153,14 @@ impl Call<ArchiveApi> {
         Ok((LogHistory { cluster_id, incarnation: source.incarnation, dataset_id: source.dataset_id }, mark, view))
     }
 
-    /// Checks that this cluster's log contains the position that the client has read up to. This detects a cluster that kept its
-    /// identity but lost entries, for example because all volumes were rolled back.
+    /// Checks that this cluster's log contains the position that the client has read up to. This detects a cluster that
+    /// kept its identity but lost entries, for example because all volumes were rolled back.
     async fn check_continues(&self, after: LogMark, end: LogMark) -> Result<(), Status> {
         let recorded = self.handle().shared.journal.lock().marks(after.index, after.index).pop();
         let agrees = match recorded.or((end.index == after.index).then_some(end)) {
             _ if after.index > end.index => false,
-            // Accept a state hash of 0, because a replica cluster sends only the term of its position. The replica verifies its data
-            // against the state hashes of later log positions instead.
+            // Accept a state hash of 0, because a replica cluster sends only the term of its position. The replica
+            // verifies its data against the state hashes of later log positions instead.
             Some(own) => own.term == after.term && [0, own.state_hash].contains(&after.state_hash),
             None => self.committed_entries(after.index, after.index).await?[0].term == after.term,
         };
@@ -197,7 +197,8 @@ impl Call<ArchiveApi> {
         Ok(ReadLogResponse { history: Some(history), entries, marks, is_leader, now_us: unix_us(), step_us })
     }
 
-    /// Returns at least one committed entry, starting at index `first`. The entry at index `last` must already be applied.
+    /// Returns at least one committed entry, starting at index `first`. The entry at index `last` must already be
+    /// applied.
     async fn committed_entries(&self, first: Index, last: Index) -> Result<Vec<Entry>, Status> {
         let mut entries = self.handle().shared.journal.lock().entries(first, last);
         if entries.is_empty() {

@@ -1,6 +1,7 @@
 //! The admin service of a member that cannot start. It reports the reason and rejects all other calls.
 //!
-//! Without this service, a member that is blocked by a fault would be indistinguishable from a member that is starting slowly.
+//! Without this service, a member that is blocked by a fault would be indistinguishable from a member that is starting
+//! slowly.
 
 use std::sync::Arc;
 
@@ -22,8 +23,8 @@ use crate::tls::{self, Listener, ListenerGroup, Mode};
 /// Maximum connections per address: enough for the operator and a few administrators.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Serves the admin sockets from the first startup fault until this value is dropped. Dropping it leaves the sockets open, so that the
-/// regular admin service can take them over.
+/// Serves the admin sockets from the first startup fault until this value is dropped. Dropping it leaves the sockets
+/// open, so that the regular admin service can take them over.
 #[derive(Debug)]
 pub(crate) struct FaultAdmin {
     /// Dropping these senders stops the servers.
@@ -55,8 +56,8 @@ async fn answer(
     (group, mode): (Arc<ListenerGroup>, Mode),
     mut ended: oneshot::Receiver<()>,
 ) {
-    // Accept connections only after a fault. During a normal start, incoming connections wait until the regular admin service accepts
-    // them.
+    // Accept connections only after a fault. During a normal start, incoming connections wait until the regular admin
+    // service accepts them.
     tokio::select! {
         fault_text = fault.fault_text.wait_for(|fault_text| !fault_text.is_empty()) => if fault_text.is_err() { return },
         _ = &mut ended => return,

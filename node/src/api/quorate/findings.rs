@@ -1,8 +1,9 @@
 //! The definition of health. It decides what is wrong with a cluster, and what to do about it. No I/O.
 //!
-//! A cluster is healthy if it serves its role, keeps the fault tolerance that its size and replication policy allow, and
-//! knows of nothing that will end this within a day. Each member judges its [own facts](OwnFacts), and [`of_cluster`]
-//! compares the members' states. The command line, the operator, the console and the alerts all use that result.
+//! A cluster is healthy if it serves its role, keeps the fault tolerance that its size and replication policy allow,
+//! and knows of nothing that will end this within a day. Each member judges its [own facts](OwnFacts), and
+//! [`of_cluster`] compares the members' states. The command line, the operator, the console and the alerts all use that
+//! result.
 
 mod certificates;
 mod clocks;

@@ -1,4 +1,5 @@
-//! `quorate.v1.History`: lists past changes of keys. It includes the time and the user of each change if this member still has them.
+//! `quorate.v1.History`: lists past changes of keys. It includes the time and the user of each change if this member
+//! still has them.
 
 use bytes::Bytes;
 use quorate_proto::mvccpb::{self, event::EventType};
@@ -54,7 +55,8 @@ impl Call<HistoryApi> {
         let (source, cluster_id) = (view.image_source(), self.handle().identity().cluster_id);
         page.history = Some(LogHistory { cluster_id, incarnation: source.incarnation, dataset_id: source.dataset_id });
         (page.revision, page.compact_revision) = (view.revision(), view.compact_revision());
-        // Each lookup locks the journal of change times and authors only briefly, because the apply thread needs that lock too.
+        // Each lookup locks the journal of change times and authors only briefly, because the apply thread needs that
+        // lock too.
         let journal = &self.handle().shared.journal;
         page.timed_revision = journal.lock().timeline.first_known_revision().unwrap_or(view.revision() + 1);
         let at_time = if time_us > 0 { journal.lock().timeline.resolve(time_us) } else { None };
@@ -80,8 +82,8 @@ fn locked_keys(view: &View, keys: &KeyRange) -> Vec<Bytes> {
     page.map(Bytes::copy_from_slice).collect()
 }
 
-/// Returns one page of events. The compaction revision itself is excluded, because the values that were overwritten at that revision
-/// are no longer stored.
+/// Returns one page of events. The compaction revision itself is excluded, because the values that were overwritten at
+/// that revision are no longer stored.
 fn page_of(view: &View, keys: &KeyRange, request: &ChangesRequest) -> Result<ChangesResponse, Status> {
     let start = request.start_revision.max(view.compact_revision() + 1);
     let end = if request.end_revision > 0 { request.end_revision } else { view.revision() };
@@ -116,7 +118,8 @@ fn wire_event(view: &View, event: &Event, with_values: bool) -> mvccpb::Event {
     let mut kv = convert::kv(&event.kv);
     let mut previous = None;
     if with_values {
-        // Read the previous version directly. `View::prev_kv` omits it if one transaction deleted the key and created it again.
+        // Read the previous version directly. `View::prev_kv` omits it if one transaction deleted the key and created
+        // it again.
         previous = view.get_at(&kv.key, kv.mod_revision - 1).ok().flatten();
     } else {
         kv.value = Bytes::new();

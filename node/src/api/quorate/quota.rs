@@ -53,8 +53,9 @@ fn to_wire(quota: &Quota) -> pb::Quota {
     }
 }
 
-/// Returns the part of a quota that slows writes to the `writable` ranges: its rate limits, and the prefixes that overlap those ranges.
-/// A refusal would report the same limits, but a bulk writer such as `quoratectl undo` needs them before its first write.
+/// Returns the part of a quota that slows writes to the `writable` ranges: its rate limits, and the prefixes that
+/// overlap those ranges. A refusal would report the same limits, but a bulk writer such as `quoratectl undo` needs them
+/// before its first write.
 fn rates_on(quota: &Quota, writable: &[KeyRange]) -> Option<Quota> {
     let overlaps =
         |prefix: &&bytes::Bytes| writable.iter().any(|range| range.key.starts_with(prefix) || range.contains(prefix));
@@ -89,8 +90,8 @@ pub(crate) struct QuotasApi {
 }
 
 impl Call<QuotasApi> {
-    /// Admits a quota call. The system caller is admitted even before a new cluster is activated, because the operator manages users
-    /// and their quotas through the admin port before the activation.
+    /// Admits a quota call. The system caller is admitted even before a new cluster is activated, because the operator
+    /// manages users and their quotas through the admin port before the activation.
     fn admit_quota_call(&self, metadata: &MetadataMap) -> Result<(), Status> {
         if *self.caller() == Caller::System { Ok(()) } else { self.admit(metadata, ForLearner::Refused) }
     }

@@ -71,8 +71,8 @@ pub(crate) fn register_status(handle: &Handle, registers: &Registers) -> Registe
     }
 }
 
-/// Checks the caller's access to a register. The check does not require a linearizable read, because registers must work without a
-/// leader.
+/// Checks the caller's access to a register. The check does not require a linearizable read, because registers must
+/// work without a leader.
 async fn authorize<A>(call: &Call<A>, access: KeyAccess, key: &[u8]) -> Result<(), Status> {
     call.authorize(&*recent_overview(call.handle()).await, |rights| rights.key(access, key)).await
 }
@@ -107,8 +107,8 @@ pub(crate) struct RegisterApi {
 }
 
 impl RegisterApi {
-    /// Runs a register call. The call first waits for one of its user's concurrency permits. Each user has fewer permits than the
-    /// member has in total, so one user cannot block the calls of all others.
+    /// Runs a register call. The call first waits for one of its user's concurrency permits. Each user has fewer
+    /// permits than the member has in total, so one user cannot block the calls of all others.
     async fn run(&self, caller: &Caller, task: Task) -> Result<(Done, u64), Status> {
         let account = self.tenants.account(&self.handle.overview(), caller);
         let _permit = match &account {
@@ -124,8 +124,8 @@ impl RegisterApi {
             return Err(fenced());
         }
         match self.registers.call(task).await.map_err(|error| of_error(&error))? {
-            // The write ended in a closed epoch, so its outcome is unknown. The value is stored in this cluster, and becomes visible if
-            // the cluster becomes the primary again.
+            // The write ended in a closed epoch, so its outcome is unknown. The value is stored in this cluster, and
+            // becomes visible if the cluster becomes the primary again.
             (Done::Written { .. }, epoch) if epoch.is_closed => Err(fenced().outcome_unknown("REPLICA")),
             (_, epoch) if epoch.is_closed => Err(fenced()),
             (done, epoch) => Ok((done, epoch.number)),

@@ -37,8 +37,8 @@ pub(crate) struct RestoreApi {
 }
 
 impl Call<RestoreApi> {
-    /// Admits a restore call, and returns the current state. Below cluster version 0.2 the call fails with UNIMPLEMENTED, as it does on
-    /// members of older releases.
+    /// Admits a restore call, and returns the current state. Below cluster version 0.2 the call fails with
+    /// UNIMPLEMENTED, as it does on members of older releases.
     async fn admit_restore(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         self.admit(metadata, ForLearner::Refused)?;
         let overview = self.await_feature(Feature::Restore).await?;
@@ -50,9 +50,9 @@ impl Call<RestoreApi> {
         Err(Status::unimplemented(refused.message()))
     }
 
-    /// Refuses a restore until every voter has started. A cluster that is bootstrapped again with the same flags gets the same member
-    /// IDs as before. A voter that has not yet started in the new cluster could therefore join with the previous cluster's log, and
-    /// that log would be indistinguishable from the new cluster's log.
+    /// Refuses a restore until every voter has started. A cluster that is bootstrapped again with the same flags gets
+    /// the same member IDs as before. A voter that has not yet started in the new cluster could therefore join with the
+    /// previous cluster's log, and that log would be indistinguishable from the new cluster's log.
     fn check_voters_started(&self) -> Result<(), Status> {
         let raft = &self.handle().status().raft;
         let config = &raft.committed_config.config;
@@ -66,8 +66,8 @@ impl Call<RestoreApi> {
         }
     }
 
-    /// Grants the lease of an upload. Clients cannot always use `LeaseGrant` for this, because that call is refused while the CORRUPT
-    /// alarm is raised.
+    /// Grants the lease of an upload. Clients cannot always use `LeaseGrant` for this, because that call is refused
+    /// while the CORRUPT alarm is raised.
     async fn open_upload(&self, overview: &Overview, upload: i64, ttl: i64) -> Result<(), Status> {
         if upload == 0 || ttl > TTL_MAX {
             return Err(Status::invalid_argument(format!(
@@ -126,8 +126,9 @@ fn key_value(saved: mvccpb::KeyValue) -> KeyValue {
     })
 }
 
-/// Fails if installing the backup would exceed the member's memory. During the installation, both the uploaded parts and the new keys
-/// are in memory. A member that ran out of memory while applying the entry would run out again after every restart.
+/// Fails if installing the backup would exceed the member's memory. During the installation, both the uploaded parts
+/// and the new keys are in memory. A member that ran out of memory while applying the entry would run out again after
+/// every restart.
 fn check_install_memory(state_bytes: u64, growth_bytes: u64, sizing: &Sizing) -> Result<(), Status> {
     let needed_bytes = sizing.install_bytes(0, state_bytes, state_bytes.saturating_add(growth_bytes));
     let memory_bytes = sizing.limits.memory_bytes;
@@ -241,8 +242,8 @@ impl Restore for Call<RestoreApi> {
             overwrite,
             dry_run,
         } = request.into_inner();
-        // If this upload is already installed, the call is a retry. Answer it before checking the quota, because the first attempt may
-        // have filled the quota.
+        // If this upload is already installed, the call is a retry. Answer it before checking the quota, because the
+        // first attempt may have filled the quota.
         if overview.catalog().has_installed(upload) {
             let (revision, incarnation) = (overview.revision(), overview.catalog().incarnation());
             return Ok(Response::new(InstallResponse { revision, incarnation }));

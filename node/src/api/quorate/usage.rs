@@ -24,10 +24,11 @@ use crate::features::load::{TopQuery, WINDOW_SECONDS_MAX};
 const NAME_BYTES_MAX: usize = 1_024;
 const SEPARATOR_BYTES_MAX: usize = 16;
 
-/// Limits the computation of size reports to one thread. The threads for long scans are not used, because they are all busy when a
-/// member is overloaded.
+/// Limits the computation of size reports to one thread. The threads for long scans are not used, because they are all
+/// busy when a member is overloaded.
 static REPORTING: Semaphore = Semaphore::const_new(1);
-/// Allows only one call at a time from callers other than root, so that they cannot build up a queue that delays an administrator.
+/// Allows only one call at a time from callers other than root, so that they cannot build up a queue that delays an
+/// administrator.
 static RESTRICTED_CALLS: Semaphore = Semaphore::const_new(1);
 
 #[derive(Clone)]

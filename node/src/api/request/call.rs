@@ -18,19 +18,21 @@ use crate::engine::handle::Handle;
 use crate::features::tenants::Tenants;
 use crate::system::opaque::Opaque;
 
-/// How long a call that needs a newer cluster version waits for that version. The cluster version rises shortly after the last member
-/// starts.
+/// How long a call that needs a newer cluster version waits for that version. The cluster version rises shortly after
+/// the last member starts.
 const VERSION_WAIT: Duration = Duration::from_secs(2);
 const VERSION_POLL: Duration = Duration::from_millis(100);
 
-/// One RPC to the service `A`, such as `KvApi`. It dereferences to that service, which holds the parts of the member that its handlers
-/// use. Each RPC gets its own copy, so the streams and tasks of the RPC retain the caller's identity. Cheap to clone.
+/// One RPC to the service `A`, such as `KvApi`. It dereferences to that service, which holds the parts of the member
+/// that its handlers use. Each RPC gets its own copy, so the streams and tasks of the RPC retain the caller's identity.
+/// Cheap to clone.
 pub(crate) struct Call<A> {
     target: Arc<Opaque<CallTarget<A>>>,
     pub requester: Requester,
 }
 
-/// A service, and the parts that every call needs. They share an allocation, so that a call changes only one reference count.
+/// A service, and the parts that every call needs. They share an allocation, so that a call changes only one reference
+/// count.
 struct CallTarget<A> {
     handle: Handle,
     options: Arc<Options>,
@@ -120,7 +122,8 @@ impl<A> Call<A> {
             && matches!(tokio::time::timeout(handle.probe_every(), handle.linearizable_overview()).await, Ok(Ok(_)))
     }
 
-    /// Waits briefly for the cluster version to enable `feature`, and returns the latest state, which may still lack the feature.
+    /// Waits briefly for the cluster version to enable `feature`, and returns the latest state, which may still lack
+    /// the feature.
     pub(crate) async fn await_feature(&self, feature: Feature) -> Result<Arc<Overview>, Status> {
         let deadline = tokio::time::Instant::now() + VERSION_WAIT;
         loop {
@@ -132,14 +135,15 @@ impl<A> Call<A> {
         }
     }
 
-    /// Like [`Call::await_feature`], but fails if the feature is still disabled. `what` names the operation that needs the feature.
+    /// Like [`Call::await_feature`], but fails if the feature is still disabled. `what` names the operation that needs
+    /// the feature.
     pub(crate) async fn require_feature(&self, what: &str, feature: Feature) -> Result<Arc<Overview>, Status> {
         let overview = self.await_feature(feature).await?;
         status::require(&overview, what, feature).map(|()| overview)
     }
 
-    /// Fails if this cluster is not the primary. Before failing, it checks the latest state, because this member may not have applied a
-    /// promotion yet.
+    /// Fails if this cluster is not the primary. Before failing, it checks the latest state, because this member may
+    /// not have applied a promotion yet.
     pub(crate) async fn require_primary(&self) -> Result<(), Status> {
         if self.handle().overview().catalog().site().is_primary() {
             return Ok(());
@@ -148,8 +152,8 @@ impl<A> Call<A> {
         overview.catalog().site().require_primary().map_err(status::of_role)
     }
 
-    /// Checks the caller's rights in `view`. If they are denied, the check is repeated on the latest state, because `view` may lack a
-    /// recent grant.
+    /// Checks the caller's rights in `view`. If they are denied, the check is repeated on the latest state, because
+    /// `view` may lack a recent grant.
     pub(crate) async fn authorize<S>(
         &self,
         view: &View<S>,

@@ -55,12 +55,12 @@ pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> state::DeleteRang
     state::DeleteRange { range: KeyRange::new(request.key, request.range_end), prev_kv: request.prev_kv }
 }
 
-/// The maximum nesting depth of transactions, which bounds stack use during conversion. The limit on the number of operations is
-/// stricter, but it is checked only after the conversion.
+/// The maximum nesting depth of transactions, which bounds stack use during conversion. The limit on the number of
+/// operations is stricter, but it is checked only after the conversion.
 const NESTING_MAX: usize = 128;
 
-/// Converts a transaction. Also returns whether all of its range operations are serializable, in which case the transaction may be
-/// answered from local state.
+/// Converts a transaction. Also returns whether all of its range operations are serializable, in which case the
+/// transaction may be answered from local state.
 pub(crate) fn txn(request: pb::TxnRequest) -> Result<(state::Txn, bool), Status> {
     let mut serializable = true;
     let txn = nested(request, &mut serializable, NESTING_MAX)?;
@@ -92,8 +92,8 @@ fn txn_op(op: pb::RequestOp, serializable: &mut bool, deeper: usize) -> Result<T
     })
 }
 
-/// Converts a compare. As in etcd, a missing target value is treated as zero. A compare with an unknown `target` or `result` is
-/// rejected, whereas etcd evaluates it as true.
+/// Converts a compare. As in etcd, a missing target value is treated as zero. A compare with an unknown `target` or
+/// `result` is rejected, whereas etcd evaluates it as true.
 fn compare(compare: pb::Compare) -> Result<Compare, Status> {
     use pb::compare as wire;
     let unknown = |field: &str, value: i32| {

@@ -1,7 +1,8 @@
 //! Structured error details: the trailers `quorate-reason` and `quorate-outcome`.
 //!
-//! These trailers are used instead of `google.rpc.Status` details, because grpc-go includes such details when it compares errors. With
-//! such details, etcd's client would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
+//! These trailers are used instead of `google.rpc.Status` details, because grpc-go includes such details when it
+//! compares errors. With such details, etcd's client would stop recognizing errors such as "rpc not supported for
+//! learner", and would not fail over.
 
 use quorate_member::replication::WriteEffect;
 use quorate_raft::io::Refusal;
@@ -18,12 +19,13 @@ const REVISION: &str = "quorate-revision";
 const SUCCEEDED: &str = "quorate-succeeded";
 pub(crate) const TRANSACTION: &str = "quorate-transaction";
 
-/// Adds two details to an error: a reason from `docs/reference/errors.md`, and whether this attempt of the request took effect.
+/// Adds two details to an error: a reason from `docs/reference/errors.md`, and whether this attempt of the request took
+/// effect.
 pub(crate) trait ErrorDetails: Sized {
     fn with_details(self, reason: &'static str, outcome: &'static str) -> Status;
 
-    /// Marks the request as not applied. Use this only if the request certainly had no effect, because clients may then send it again
-    /// without a request ID.
+    /// Marks the request as not applied. Use this only if the request certainly had no effect, because clients may then
+    /// send it again without a request ID.
     fn not_applied(self, reason: &'static str) -> Status {
         self.with_details(reason, "NOT_APPLIED")
     }
@@ -107,14 +109,14 @@ fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut statu
         headers::set_text(status.metadata_mut(), "quorate-limit", limit.to_string());
     }
     status.not_applied(match resource {
-        // This reason makes the client libraries of every release retry the write without a request ID. The retry needs no new session,
-        // so deletes still succeed.
+        // This reason makes the client libraries of every release retry the write without a request ID. The retry needs
+        // no new session, so deletes still succeed.
         Resource::Leases | Resource::Sessions => "TOO_MANY_SESSIONS",
-        // Pending writes and transactions end automatically. A user that exceeds its per-user limit on them therefore gets the same
-        // temporary reason as when the cluster-wide limit is reached.
+        // Pending writes and transactions end automatically. A user that exceeds its per-user limit on them therefore
+        // gets the same temporary reason as when the cluster-wide limit is reached.
         Resource::PendingWrites | Resource::Transactions if quota.is_none() => "OVERLOADED",
-        // A user that has used up its per-user part of the store cannot grant leases either. Like `TOO_MANY_SESSIONS`, this reason
-        // makes the client libraries retry without a request ID.
+        // A user that has used up its per-user part of the store cannot grant leases either. Like `TOO_MANY_SESSIONS`,
+        // this reason makes the client libraries retry without a request ID.
         Resource::Bytes if quota.is_none() => "NO_SPACE",
         _ if resource.is_rate() => "RATE_LIMITED",
         _ => "QUOTA_EXCEEDED",
@@ -123,8 +125,8 @@ fn of_quota(QuotaRefusal { quota, resource, limit, .. }: QuotaRefusal, mut statu
 
 pub(super) fn of_call(error: &CallError, status: Status) -> Status {
     let reason = match error {
-        // The outcome of `Stopped` is unknown too, because that error is also returned if the Raft event loop ends after it has
-        // proposed the write.
+        // The outcome of `Stopped` is unknown too, because that error is also returned if the Raft event loop ends
+        // after it has proposed the write.
         CallError::Unknown | CallError::Timeout | CallError::Stopped => return status.outcome_unknown("UNAVAILABLE"),
         CallError::NoLeader => "NO_LEADER",
         CallError::NotPrimary(_) => "REPLICA",

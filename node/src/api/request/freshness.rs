@@ -35,8 +35,8 @@ async fn overview_after(
     handle.overview()
 }
 
-/// Whether this member's users and roles may be outdated. That is the case after a restart, until the member has applied the last
-/// restore or change to users or roles that its log contains.
+/// Whether this member's users and roles may be outdated. That is the case after a restart, until the member has
+/// applied the last restore or change to users or roles that its log contains.
 pub(crate) fn has_outdated_users(handle: &Handle, authenticator: &Authenticator) -> bool {
     handle.read_needed_after_start().is_some() && handle.overview().applied_index() < authenticator.last_logged_change()
 }

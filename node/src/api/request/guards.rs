@@ -1,5 +1,5 @@
-//! Parses two headers of a write: the fence, which names a lock that must be held, and the request ID. The state machine checks both;
-//! see `quorate_state::guard`.
+//! Parses two headers of a write: the fence, which names a lock that must be held, and the request ID. The state
+//! machine checks both; see `quorate_state::guard`.
 
 use quorate_member::{fence_text, parse_fence, parse_request_id};
 use quorate_state::{Command, Feature, Fence, Guard, Overview};
@@ -10,14 +10,15 @@ use crate::api::request::headers::{self, FENCE, REQUEST_ID};
 use crate::api::request::{reads, status};
 use crate::engine::handle::Handle;
 
-/// The maximum size of the fence header in the response that grants a lock. gRPC libraries reject a whole response if its headers
-/// exceed a few kilobytes. If a long lock name makes the fence exceed this size, the client must build the fence itself.
+/// The maximum size of the fence header in the response that grants a lock. gRPC libraries reject a whole response if
+/// its headers exceed a few kilobytes. If a long lock name makes the fence exceed this size, the client must build the
+/// fence itself.
 const FENCE_BYTES_MAX: usize = 4 << 10;
 
 /// Returns the conditions that the fence and request ID headers put on a write, if there are any.
 pub(crate) async fn guard(handle: &Handle, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
-    // Validate the session token, but do not wait for the state that it names. A write always sees that state, provided that the
-    // token is valid for this cluster and its current incarnation.
+    // Validate the session token, but do not wait for the state that it names. A write always sees that state, provided
+    // that the token is valid for this cluster and its current incarnation.
     reads::confirm_seen(handle, metadata).await?;
     let own = handle.incarnation();
     let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
@@ -36,8 +37,8 @@ pub(crate) fn guarded(overview: &Overview, write: Command, guard: Option<Guard>)
     Ok(Command::Guarded { guard, write: Box::new(write) })
 }
 
-/// Adds the fence header to the response that grants a lock. The client sends the fence with its writes, so that they succeed only
-/// while it holds the lock.
+/// Adds the fence header to the response that grants a lock. The client sends the fence with its writes, so that they
+/// succeed only while it holds the lock.
 pub(crate) fn with_fence<T>(handle: &Handle, answer: T, fence: &Fence) -> Response<T> {
     let mut response = Response::new(answer);
     let text = fence_text(fence, handle.incarnation());

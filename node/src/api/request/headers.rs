@@ -1,7 +1,8 @@
 //! Quorate's request headers, with which any etcd client can use features that etcd's API lacks.
 //!
-//! If a call cannot honor one of these headers, it fails before it has any effect, because the sender relies on the header. For
-//! example, ignoring a fence would admit a write that the fence should have rejected. Quorate's response headers are sent as trailers.
+//! If a call cannot honor one of these headers, it fails before it has any effect, because the sender relies on the
+//! header. For example, ignoring a fence would admit a write that the fence should have rejected. Quorate's response
+//! headers are sent as trailers.
 
 use std::time::Duration;
 
@@ -15,10 +16,11 @@ pub(crate) const PREFIX: &str = "quorate-";
 
 /// The consistency level of a read.
 pub(crate) const CONSISTENCY: &str = "quorate-consistency";
-/// The session token. Every response about keys, leases, locks and elections includes a token. A call that sends the token back sees a
-/// state that is at least as new as that response.
+/// The session token. Every response about keys, leases, locks and elections includes a token. A call that sends the
+/// token back sees a state that is at least as new as that response.
 pub(crate) const SESSION: &str = "quorate-session";
-/// Names the lock that must be held for a write to succeed. The client takes the header's value from the response that grants the lock.
+/// Names the lock that must be held for a write to succeed. The client takes the header's value from the response that
+/// grants the lock.
 pub(crate) const FENCE: &str = "quorate-fence";
 /// Makes a write execute at most once.
 pub(crate) const REQUEST_ID: &str = "quorate-request-id";
@@ -29,27 +31,27 @@ pub(crate) const LOCK_WAIT: &str = "quorate-lock-wait";
 /// Sent with the error for a busy lock. The value is the oldest key of the lock's queue.
 pub(crate) const BLOCKING_KEY: &str = "quorate-blocking-key";
 
-/// These three headers set the replication policy of a write, how long the write waits for that policy, and what happens when that time
-/// expires.
+/// These three headers set the replication policy of a write, how long the write waits for that policy, and what
+/// happens when that time expires.
 pub(crate) const ACK: &str = "quorate-ack";
 pub(crate) const ACK_TIMEOUT: &str = "quorate-ack-timeout";
 pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
 
-/// `ACKED` lists the members that acknowledged a write, each with the time between the leader's append and its acknowledgement.
-/// `DEGRADED` lists the members that the write did not wait for.
+/// `ACKED` lists the members that acknowledged a write, each with the time between the leader's append and its
+/// acknowledgement. `DEGRADED` lists the members that the write did not wait for.
 pub(crate) const ACKED: &str = "quorate-acked";
 pub(crate) const DEGRADED: &str = "quorate-degraded";
 
-/// Sent on a watch stream if the data originated in another cluster. The value is the ID of that cluster. Unlike the other response
-/// headers, this header is sent before the first message.
+/// Sent on a watch stream if the data originated in another cluster. The value is the ID of that cluster. Unlike the
+/// other response headers, this header is sent before the first message.
 pub(crate) const ORIGIN: &str = "quorate-origin";
-/// The founding ID, which is sent on a watch stream like `ORIGIN`. A client returns it in `RESUME_FOUNDING` when it resumes the watch.
-/// That name lacks the `quorate-` prefix so that older members ignore the header.
+/// The founding ID, which is sent on a watch stream like `ORIGIN`. A client returns it in `RESUME_FOUNDING` when it
+/// resumes the watch. That name lacks the `quorate-` prefix so that older members ignore the header.
 pub(crate) const FOUNDING: &str = "quorate-founding";
 pub(crate) const RESUME_FOUNDING: &str = "resume-founding";
 
-/// Lets `Execute` return a commit that a participant has not applied yet. Older members always behave this way. The name lacks the
-/// `quorate-` prefix so that they ignore the header instead of rejecting it.
+/// Lets `Execute` return a commit that a participant has not applied yet. Older members always behave this way. The
+/// name lacks the `quorate-` prefix so that they ignore the header instead of rejecting it.
 pub(crate) const ALLOW_COMMITTING: &str = "allow-committing";
 
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";

@@ -31,7 +31,8 @@ pub(crate) struct LoggedState {
     scope: String,
 }
 
-/// The result of the replay, with the period without a leader to which it applies. The log cannot change in that period.
+/// The result of the replay, with the period without a leader to which it applies. The log cannot change in that
+/// period.
 pub(crate) type ReplayCache = Arc<Mutex<Option<(KnownLeader, Result<Arc<LoggedState>, Status>)>>>;
 
 impl LoggedState {

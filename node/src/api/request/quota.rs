@@ -1,5 +1,5 @@
-//! Applies quotas and per-user limits on shared resources to a caller's requests. `quorate_state::request::quota` decides whether a
-//! request is within the limits. This module reads the state for that decision and delays requests.
+//! Applies quotas and per-user limits on shared resources to a caller's requests. `quorate_state::request::quota`
+//! decides whether a request is within the limits. This module reads the state for that decision and delays requests.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,15 +20,15 @@ use crate::system::clock;
 fn refusal_pause(resource: Resource) -> Duration {
     match resource {
         _ if resource.is_rate() => Duration::from_micros(QUEUE_US),
-        // Keep this pause short. After this refusal, the client libraries retry without a request ID and the write succeeds, so the
-        // pause only delays a valid write.
+        // Keep this pause short. After this refusal, the client libraries retry without a request ID and the write
+        // succeeds, so the pause only delays a valid write.
         Resource::Leases | Resource::Sessions => Duration::from_millis(20),
         _ => Duration::from_millis(100),
     }
 }
 
-/// Returns the quota refusal in the outcome of a log entry, if there is one. If the entry executes a write that was waiting for
-/// replication, the outcome of that write is examined.
+/// Returns the quota refusal in the outcome of a log entry, if there is one. If the entry executes a write that was
+/// waiting for replication, the outcome of that write is examined.
 fn refusal_in(outcome: &Result<Response, StateError>) -> Option<QuotaRefusal> {
     match outcome {
         Err(StateError::Quota(refusal)) => Some(*refusal),
@@ -37,16 +37,17 @@ fn refusal_in(outcome: &Result<Response, StateError>) -> Option<QuotaRefusal> {
     }
 }
 
-/// Waits for the delay that applies to a quota refusal, and then returns the refusal's error. The caller must already have counted
-/// the refusal in the metrics.
+/// Waits for the delay that applies to a quota refusal, and then returns the refusal's error. The caller must already
+/// have counted the refusal in the metrics.
 pub(crate) async fn refuse_slowly(requester: &Requester, refusal: QuotaRefusal) -> Status {
     requester.throttle(refusal_pause(refusal.resource)).await;
     status::of_state(StateError::Quota(refusal))
 }
 
 impl WritePath {
-    /// Delays or refuses a command according to the quotas, before it is proposed. The command must already be authorized and include
-    /// the caller's identity. Otherwise a caller could use up the quota of keys that it may not write.
+    /// Delays or refuses a command according to the quotas, before it is proposed. The command must already be
+    /// authorized and include the caller's identity. Otherwise a caller could use up the quota of keys that it may not
+    /// write.
     pub(super) async fn admit_quotas(
         &self,
         requester: &Requester,
@@ -56,8 +57,8 @@ impl WritePath {
         let assessed = {
             let state = self.handle.overview();
             let has_limits = !state.catalog().quotas().is_empty() || state.catalog().auth().is_enabled();
-            // Skip the limits on a replica cluster. The replica refuses the write with an error that redirects the client to the
-            // primary, and a quota error must not replace that error.
+            // Skip the limits on a replica cluster. The replica refuses the write with an error that redirects the
+            // client to the primary, and a quota error must not replace that error.
             if !has_limits || !state.catalog().site().is_primary() {
                 return Ok(());
             }
@@ -71,8 +72,8 @@ impl WritePath {
         }
     }
 
-    /// Delays a large write until its user has time left on the apply thread. The caller must hold the returned permit until the write
-    /// is applied.
+    /// Delays a large write until its user has time left on the apply thread. The caller must hold the returned permit
+    /// until the write is applied.
     pub(super) async fn await_apply_time(
         &self,
         requester: &Requester,
@@ -124,7 +125,8 @@ impl WritePath {
         let mut verdict = self.check_sizes(self.handle.view(), &check, command).await?;
         if let Some(refusal) = verdict.refusal {
             requester.throttle(refusal_pause(refusal.resource)).await;
-            // Check again on the latest state. The caller may have just freed space, or had its limit raised, through another member.
+            // Check again on the latest state. The caller may have just freed space, or had its limit raised, through
+            // another member.
             let latest = self.handle.linearizable_view().await;
             let latest = latest.map_err(|error| super::details::rejected(status::of_call(error)))?;
             verdict = self.check_sizes(latest, &check, command).await?;

@@ -1,5 +1,5 @@
-//! Obtains the view of the store from which a read is served. [`quorate_member::ReadLevel`] and [`quorate_state::request::validation`]
-//! decide which views are acceptable.
+//! Obtains the view of the store from which a read is served. [`quorate_member::ReadLevel`] and
+//! [`quorate_state::request::validation`] decide which views are acceptable.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ fn level_of(metadata: &MetadataMap) -> Result<Option<Consistency>, Status> {
     level.map_err(|why| Status::invalid_argument(format!("{CONSISTENCY}: {why}")))
 }
 
-/// Selects the view for a read. It applies the consistency level, checks the caller's permissions, and waits for prepared transactions
-/// that the read must not overtake.
+/// Selects the view for a read. It applies the consistency level, checks the caller's permissions, and waits for
+/// prepared transactions that the read must not overtake.
 #[derive(Clone, Debug)]
 pub(crate) struct ReadPath {
     pub handle: Handle,
@@ -34,8 +34,8 @@ pub(crate) struct ReadPath {
 }
 
 impl ReadPath {
-    /// Returns a view at the read's consistency level. The headers, the `serializable` flag and the cluster's settings determine that
-    /// level.
+    /// Returns a view at the read's consistency level. The headers, the `serializable` flag and the cluster's settings
+    /// determine that level.
     pub(crate) async fn view(
         &self,
         caller: &Caller,
@@ -65,7 +65,8 @@ impl ReadPath {
         Ok(view)
     }
 
-    /// Returns a view that meets the consistency level `level` and that the caller may read. `metadata` is used only for its deadline.
+    /// Returns a view that meets the consistency level `level` and that the caller may read. `metadata` is used only
+    /// for its deadline.
     pub(crate) async fn view_at(
         &self,
         caller: &Caller,
@@ -73,9 +74,9 @@ impl ReadPath {
         query: ReadQuery<'_>,
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
-        // Choose the consistency level against which the cluster's role is checked. A backup may be taken from any cluster that has
-        // data, including a replica. Other reads use the level that the client requested, even if `level` is raised below to confirm a
-        // permission denial.
+        // Choose the consistency level against which the cluster's role is checked. A backup may be taken from any
+        // cluster that has data, including a replica. Other reads use the level that the client requested, even if
+        // `level` is raised below to confirm a permission denial.
         let asked = if matches!(query, ReadQuery::Backup) { ReadLevel::From { from: 0 } } else { level };
         loop {
             let view = self.handle.view_at(level).await.map_err(status::of_call)?;
@@ -107,21 +108,22 @@ impl ReadPath {
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
         let limit = self.handle.request_timeout();
-        // Stop waiting before the client's deadline, so that the client receives an error that names the blocking transaction.
+        // Stop waiting before the client's deadline, so that the client receives an error that names the blocking
+        // transaction.
         let deadline = headers::text(metadata, headers::GRPC_TIMEOUT)?.and_then(headers::grpc_timeout);
         let limit = deadline.map_or(limit, |deadline| limit.min(deadline * 9 / 10));
         self.transactions.validate_read(&mut validation, query, caller, limit).await.map_err(status::of_state)
     }
 }
 
-/// Validates the consistency header of a write. A write is linearizable and so meets every level, but an invalid level is still
-/// refused.
+/// Validates the consistency header of a write. A write is linearizable and so meets every level, but an invalid level
+/// is still refused.
 pub(crate) fn check_level(metadata: &MetadataMap) -> Result<(), Status> {
     level_of(metadata).map(drop)
 }
 
-/// Returns the state that the client has already seen according to its session token, or `None` if the request has no token. Fails
-/// if the token is invalid.
+/// Returns the state that the client has already seen according to its session token, or `None` if the request has no
+/// token. Fails if the token is invalid.
 pub(crate) fn seen_by(handle: &Handle, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
     let Some(text) = headers::text(metadata, SESSION)? else { return Ok(None) };
     let (own, overview) = (handle.identity().cluster_id, handle.overview());
@@ -142,7 +144,8 @@ pub(crate) async fn confirm_seen(handle: &Handle, metadata: &MetadataMap) -> Res
     seen_after_waiting(handle, metadata)
 }
 
-/// Like [`seen_by`], for a member that has caught up with the token. If it lacks the token's founding ID, that history is lost.
+/// Like [`seen_by`], for a member that has caught up with the token. If it lacks the token's founding ID, that history
+/// is lost.
 fn seen_after_waiting(handle: &Handle, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
     match seen_by(handle, metadata)? {
         Some(SeenState::UnknownFounding) => Err(status::invalid_header(SESSION, &CarriedError::Recreated)),

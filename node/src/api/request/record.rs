@@ -1,7 +1,7 @@
 //! The record of one request, which feeds the audit log, the slow-request log and load accounting.
 //!
-//! The first middleware layer (`gate`) opens a record for each call, and the other layers and the handler add to it. The record is
-//! completed when the response ends or the call is cancelled.
+//! The first middleware layer (`gate`) opens a record for each call, and the other layers and the handler add to it.
+//! The record is completed when the response ends or the call is cancelled.
 
 mod stages;
 
@@ -24,7 +24,8 @@ use crate::features::load::{LoadSample, LoadService};
 use crate::tls::ConnectionOrigin;
 pub(crate) use stages::RequestStages;
 
-/// What is known about one request. This type does not implement `Debug`, because the request message can contain values and passwords.
+/// What is known about one request. This type does not implement `Debug`, because the request message can contain
+/// values and passwords.
 #[derive(Clone)]
 pub(crate) struct RequestRecord {
     pub method: &'static Rpc,
@@ -34,7 +35,8 @@ pub(crate) struct RequestRecord {
     pub is_admin_port: bool,
     /// The name of the calling user. Empty if the caller has no valid credentials.
     pub user: Bytes,
-    /// The person on whose behalf an administrator's tool made the call, as the tool states it. Only the admin port accepts this.
+    /// The person on whose behalf an administrator's tool made the call, as the tool states it. Only the admin port
+    /// accepts this.
     pub actor: Option<HeaderValue>,
     /// If another cluster made the call, the name under which that cluster is configured as a transaction participant.
     pub cluster: Option<String>,
@@ -110,8 +112,8 @@ impl RequestRecord {
         }
     }
 
-    /// Returns the class of this request, which is usually the class of its method. A `Txn` without writes is classified as a read, and
-    /// listing the alarms is classified as a status request.
+    /// Returns the class of this request, which is usually the class of its method. A `Txn` without writes is
+    /// classified as a read, and listing the alarms is classified as a status request.
     pub(crate) fn class(&self) -> RequestClass {
         match self.method.class {
             RequestClass::Write if self.is_foreign_lease => RequestClass::Admin,
@@ -127,8 +129,8 @@ impl RequestRecord {
         }
     }
 
-    /// Whether `used` is a write that may have been executed. Returns false for a write in a branch that the `Txn` is known to have
-    /// skipped.
+    /// Whether `used` is a write that may have been executed. Returns false for a write in a branch that the `Txn` is
+    /// known to have skipped.
     pub(crate) fn may_write(&self, used: &KeyUse) -> bool {
         let skipped = self.succeeded.map(|succeeded| if succeeded { "failure" } else { "success" });
         used.action.writes() && Some(used.branch) != skipped
@@ -167,7 +169,8 @@ impl RequestRecord {
         self.unaccounted.1 += message.len() as u64;
         match &self.method.input {
             None => self.unaccounted.0 += 1,
-            // Keep only the first message of a unary call, even if it is empty, because the decoder uses only that message.
+            // Keep only the first message of a unary call, even if it is empty, because the decoder uses only that
+            // message.
             Some(_) if self.has_message => {}
             // Copy the message, because a slice would keep the connection's buffer alive for the whole call.
             Some(_) if self.method.is_open_ended() => self.message = Bytes::copy_from_slice(&message),
@@ -191,8 +194,8 @@ impl RequestRecord {
 
     /// Builds a load sample for this request's caller, with all counts at zero.
     fn sample<'a>(&'a self, key: &'a [u8], range_end: &'a [u8]) -> LoadSample<'a> {
-        // Do not attribute an administrator's load to a user name. The name in the administrator's certificate may also be the name of
-        // a user, who would then see that load as their own.
+        // Do not attribute an administrator's load to a user name. The name in the administrator's certificate may also
+        // be the name of a user, who would then see that load as their own.
         let is_administrator = self.is_admin_port && self.origin.certificate.as_ref() == Some(&self.user);
         let user = if is_administrator { &[] } else { &self.user[..] };
         LoadSample { user, address: self.origin.address.ip(), key, range_end, ..LoadSample::default() }
@@ -259,7 +262,8 @@ impl fmt::Debug for OpenRecord {
     }
 }
 
-/// Completes a request record exactly once. If the guard is dropped before the call has a status, the call is recorded as canceled.
+/// Completes a request record exactly once. If the guard is dropped before the call has a status, the call is recorded
+/// as canceled.
 pub(crate) struct RecordGuard {
     pub open: Arc<OpenRecord>,
     is_ended: bool,

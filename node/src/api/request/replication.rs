@@ -1,5 +1,5 @@
-//! Runs a client's write and waits for the members that its replication policy requires. `quorate_member::replication` decides the
-//! outcome.
+//! Runs a client's write and waits for the members that its replication policy requires. `quorate_member::replication`
+//! decides the outcome.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -107,8 +107,8 @@ impl WritePath {
     ) -> Result<Written, Status> {
         let began = Instant::now();
         let (command, terms) = {
-            // This block releases `overview` before the write waits. Otherwise this call could become the last holder of that state and
-            // would have to free its memory.
+            // This block releases `overview` before the write waits. Otherwise this call could become the last holder
+            // of that state and would have to free its memory.
             let overview = self.handle.current_overview().await.map_err(status::of_call)?;
             let has_headers =
                 requested.policy.is_some() || requested.timeout.is_some() || requested.on_timeout.is_some();
@@ -144,8 +144,8 @@ impl WritePath {
         began: Instant,
     ) -> Result<WriteOutcome, Status> {
         let applied = match &terms {
-            // The settings may combine `Rollback` with the MAJORITY policy. Every commit meets that policy, so such a write never needs
-            // a rollback and is proposed normally.
+            // The settings may combine `Rollback` with the MAJORITY policy. Every commit meets that policy, so such a
+            // write never needs a rollback and is proposed normally.
             Some(terms @ WriteTerms { on_timeout: UnmetPolicy::Rollback, demand, .. })
                 if demand.policy != ReplicationPolicy::Majority =>
             {
@@ -166,8 +166,8 @@ impl WritePath {
         })
     }
 
-    /// Proposes a write that is executed only if enough members store it in time. Returns the result of the later log entry that
-    /// executes or discards the write.
+    /// Proposes a write that is executed only if enough members store it in time. Returns the result of the later log
+    /// entry that executes or discards the write.
     async fn write_or_roll_back(
         &self,
         requester: &Requester,
@@ -176,8 +176,8 @@ impl WritePath {
         began: Instant,
     ) -> Result<Applied, Status> {
         command.validate(self.limits).map_err(status::of_state)?;
-        // At this stage, wait only until the members have stored the write. They can apply it only after the decision to execute it,
-        // so the wait for that happens later.
+        // At this stage, wait only until the members have stored the write. They can apply it only after the decision
+        // to execute it, so the wait for that happens later.
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
         loop {
             let write = self.with_caller(requester, command).await?.unwrap_or_else(|| command.clone());
@@ -194,8 +194,8 @@ impl WritePath {
         }
     }
 
-    /// Returns a hint that lists the failure domains that the replication policy requires but that contain no member, because their
-    /// names may be misspelled. Returns an empty string if there are no such domains.
+    /// Returns a hint that lists the failure domains that the replication policy requires but that contain no member,
+    /// because their names may be misspelled. Returns an empty string if there are no such domains.
     fn hint_at_names(&self, report: &ReplicationReport) -> String {
         let (status, overview) = (self.handle.status(), self.handle.overview());
         let config = &status.raft.committed_config.config;

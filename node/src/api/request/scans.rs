@@ -1,7 +1,8 @@
 //! Keeps long scans of the store off the service threads, and serves the scans of different users in turn.
 //!
-//! A scan first takes a permit of its user, and then waits for a thread. A user therefore has few scans in the queue for the threads,
-//! however many it sends. There is one more thread than a user has permits, so one user cannot occupy them all.
+//! A scan first takes a permit of its user, and then waits for a thread. A user therefore has few scans in the queue
+//! for the threads, however many it sends. There is one more thread than a user has permits, so one user cannot occupy
+//! them all.
 //!
 //! Every member applies a writing transaction while later writes wait, so that work is bounded:
 //!
@@ -36,8 +37,8 @@ impl Scans {
         Scans { state, tenants, threads: Arc::default() }
     }
 
-    /// Runs `work` on the current thread if `is_brief` is true, and otherwise on a thread for long scans. `context` is cloned only in
-    /// the second case.
+    /// Runs `work` on the current thread if `is_brief` is true, and otherwise on a thread for long scans. `context` is
+    /// cloned only in the second case.
     pub(crate) async fn run<C: Clone + Send + 'static, T: Send + 'static>(
         &self,
         caller: &Caller,

@@ -1,7 +1,7 @@
 //! Maps errors to the codes and messages that etcd's clients recognize.
 //!
-//! Go clients match on the message and other clients match on the code, so both are part of the interface. Quorate uses its own
-//! messages only for errors that do not exist in etcd.
+//! Go clients match on the message and other clients match on the code, so both are part of the interface. Quorate uses
+//! its own messages only for errors that do not exist in etcd.
 
 use quorate_member::replication::WriteEffect;
 use quorate_member::{CarriedError, ReplicationReport};
@@ -73,8 +73,8 @@ pub(crate) fn of_role(refusal: ReplicaRefusal) -> Status {
     of_state(StateError::Replica(refusal))
 }
 
-/// Returns the status code for a request that is refused because of the cluster's role. If the refusal is temporary, as during a
-/// switchover, the code is `Unavailable`, so that etcd's clients retry their reads and watches.
+/// Returns the status code for a request that is refused because of the cluster's role. If the refusal is temporary, as
+/// during a switchover, the code is `Unavailable`, so that etcd's clients retry their reads and watches.
 fn role_code(refusal: ReplicaRefusal) -> Code {
     match refusal {
         ReplicaRefusal::IsFenced
@@ -208,8 +208,8 @@ pub(crate) fn invalid_header(header: &str, error: &CarriedError) -> Status {
     Status::new(code, format!("{header}: {error}")).not_applied(reason)
 }
 
-/// An error for a request that was executed and must not be repeated. No common client retries `AlreadyExists` or its HTTP status 409,
-/// whereas several retry `Unknown`, `Unavailable`, `DeadlineExceeded` and every status from 500.
+/// An error for a request that was executed and must not be repeated. No common client retries `AlreadyExists` or its
+/// HTTP status 409, whereas several retry `Unknown`, `Unavailable`, `DeadlineExceeded` and every status from 500.
 pub(crate) fn unrepeatable(message: String) -> Status {
     Status::already_exists(message)
 }
@@ -233,8 +233,8 @@ pub(crate) fn branch_note(effect: WriteEffect) -> &'static str {
     if effect.succeeded == Some(false) { " (the compares failed, so only the failure branch ran)" } else { "" }
 }
 
-/// The error for a write that was rolled back because it did not meet its replication policy. The code is `Aborted`, because the write
-/// was certainly not executed and a later attempt may succeed.
+/// The error for a write that was rolled back because it did not meet its replication policy. The code is `Aborted`,
+/// because the write was certainly not executed and a later attempt may succeed.
 pub(crate) fn rolled_back(report: &ReplicationReport, hint: &str) -> Status {
     with_acked(Status::aborted(format!("replication: {report}; the write was rolled back{hint}")), report)
         .not_applied("ROLLED_BACK")

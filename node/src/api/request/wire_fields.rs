@@ -16,7 +16,8 @@ pub(crate) fn fields(message: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>
 /// Like [`fields`], with the whole encoding of each field.
 pub(crate) fn encoded_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, WireValue<'_>, &[u8])> {
     std::iter::from_fn(move || {
-        // Check for the end of the input first, because `decode_key` would allocate an error value at the end of the input.
+        // Check for the end of the input first, because `decode_key` would allocate an error value at the end of the
+        // input.
         message.first()?;
         let whole = message;
         let (number, wire_type) = decode_key(&mut message).ok()?;
@@ -46,8 +47,8 @@ pub(crate) fn byte_fields(message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> 
     })
 }
 
-/// Returns the content of a field, which is empty if the field is absent. If the field occurs more than once, the last occurrence is
-/// used, as in the protobuf decoder.
+/// Returns the content of a field, which is empty if the field is absent. If the field occurs more than once, the last
+/// occurrence is used, as in the protobuf decoder.
 pub(crate) fn bytes_of(message: &[u8], wanted: u32) -> &[u8] {
     byte_fields(message).filter(|(number, _)| *number == wanted).last().map_or(&[], |(_, bytes)| bytes)
 }

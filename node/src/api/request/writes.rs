@@ -14,7 +14,8 @@ use crate::engine::handle::Handle;
 use crate::features::tenants::Tenants;
 use crate::system::clock;
 
-/// Commits commands for a caller. [`WritePath::write`] also applies the caller's fence, request ID and replication policy.
+/// Commits commands for a caller. [`WritePath::write`] also applies the caller's fence, request ID and replication
+/// policy.
 #[derive(Clone, Debug)]
 pub(crate) struct WritePath {
     pub handle: Handle,
@@ -24,13 +25,14 @@ pub(crate) struct WritePath {
 }
 
 impl WritePath {
-    /// Commits a command and returns the state machine's response. Use [`WritePath::write`] for a transaction that reads ranges,
-    /// because this function does not evaluate deferred reads.
+    /// Commits a command and returns the state machine's response. Use [`WritePath::write`] for a transaction that
+    /// reads ranges, because this function does not evaluate deferred reads.
     pub(crate) async fn propose(&self, requester: &Requester, command: &Command) -> Result<Response, Status> {
         self.propose_applied(requester, command).await?.outcome.map_err(status::of_state)
     }
 
-    /// Like [`WritePath::propose`], but returns the whole result of the log entry, even if the state machine rejected the command.
+    /// Like [`WritePath::propose`], but returns the whole result of the log entry, even if the state machine rejected
+    /// the command.
     pub(crate) async fn propose_applied(&self, requester: &Requester, command: &Command) -> Result<Applied, Status> {
         command.validate(self.limits).map_err(status::of_state)?;
         loop {
@@ -49,8 +51,8 @@ impl WritePath {
         }
     }
 
-    /// Returns the command wrapped with the caller's identity, or `None` if the command can be proposed as it is. Fails if the command
-    /// would be denied, so that it never reaches the log.
+    /// Returns the command wrapped with the caller's identity, or `None` if the command can be proposed as it is. Fails
+    /// if the command would be denied, so that it never reaches the log.
     pub(super) async fn with_caller(
         &self,
         requester: &Requester,
@@ -72,8 +74,8 @@ impl WritePath {
         }
     }
 
-    /// Whether a command was rejected only because this member proposed it before learning that authentication is enabled. See
-    /// [`access::lacked_caller`].
+    /// Whether a command was rejected only because this member proposed it before learning that authentication is
+    /// enabled. See [`access::lacked_caller`].
     pub(super) fn lacked_caller(&self, requester: &Requester, proposed: &Command, applied: &Applied) -> bool {
         applied.outcome.is_err()
             && access::lacked_caller(proposed, &applied.outcome, &requester.caller, &self.handle.overview())
@@ -89,8 +91,8 @@ impl WritePath {
         self.scans.run(&requester.caller, is_complete, &(), complete).await
     }
 
-    /// Rebuilds the response of a retried `Txn` whose executed branch contains only reads, by repeating those reads at the original
-    /// revision. Returns `None` if that revision is compacted.
+    /// Rebuilds the response of a retried `Txn` whose executed branch contains only reads, by repeating those reads at
+    /// the original revision. Returns `None` if that revision is compacted.
     ///
     /// This function needs no permission check or memory reservation. The retry was authorized when it was applied, and
     /// the KV service has reserved the memory.

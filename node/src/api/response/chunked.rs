@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 /// A chunk ends once it reaches this size, which is just below one HTTP/2 frame.
 pub(crate) const CHUNK_BYTES: usize = 15 << 10;
-/// Values longer than this are written in slices of this size. The size is a multiple of three, so that Base64 slices need no padding.
+/// Values longer than this are written in slices of this size. The size is a multiple of three, so that Base64 slices
+/// need no padding.
 const SLICE_BYTES: usize = 3 << 10;
 
 /// Writes the next few bytes. Returns false when nothing is left.
@@ -40,8 +41,8 @@ impl ChunkedBody {
         self.rest.push_back((Box::new(writer), Vec::new()));
     }
 
-    /// Writes `bytes` through `encode`. Short values are written immediately. A long value is written only when the reader reaches it,
-    /// so `share` is called to obtain the same bytes as an owned buffer.
+    /// Writes `bytes` through `encode`. Short values are written immediately. A long value is written only when the
+    /// reader reaches it, so `share` is called to obtain the same bytes as an owned buffer.
     pub(crate) fn write_shared(&mut self, bytes: &[u8], share: &dyn Fn() -> Bytes, encode: fn(&mut Vec<u8>, &[u8])) {
         if bytes.len() <= SLICE_BYTES {
             return encode(self.tail(), bytes);

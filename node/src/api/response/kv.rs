@@ -25,13 +25,13 @@ use crate::system::memory::budget::{BudgetKind, Reservation};
 
 /// Results up to this size are encoded by tonic, and are covered by the fixed memory charge for a call.
 const SMALL_BYTES: usize = 16 << 10;
-/// An upper bound on the encoding overhead of one key version, excluding its key and value. The same bound applies to one operation,
-/// excluding its key versions.
+/// An upper bound on the encoding overhead of one key version, excluding its key and value. The same bound applies to
+/// one operation, excluding its key versions.
 const FRAMING_BYTES: usize = 64;
 /// Larger responses are sent uncompressed, because compression needs the whole message in memory.
 const COMPRESSED_BYTES_MAX: usize = 4 << 20;
-/// A result is dropped if the client reads nothing for this long. An unread result keeps its values in memory, even after they are
-/// compacted.
+/// A result is dropped if the client reads nothing for this long. An unread result keeps its values in memory, even
+/// after they are compacted.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response message of a unary KV method.
@@ -80,7 +80,8 @@ fn key_count(result: &StoreResult) -> u64 {
     }
 }
 
-/// Returns the number of bytes of `bytes_left` that remain after encoding `result`, or `None` if the result does not fit.
+/// Returns the number of bytes of `bytes_left` that remain after encoding `result`, or `None` if the result does not
+/// fit.
 fn fit(bytes_left: usize, result: &StoreResult) -> Option<usize> {
     let bytes_left = bytes_left.checked_sub(FRAMING_BYTES)?;
     match result {
@@ -92,8 +93,8 @@ fn fit(bytes_left: usize, result: &StoreResult) -> Option<usize> {
     }
 }
 
-/// Holds the memory reservation for one result. The reservation starts before the result is computed and ends when the result has been
-/// sent.
+/// Holds the memory reservation for one result. The reservation starts before the result is computed and ends when the
+/// result has been sent.
 pub(crate) struct KvResponder {
     client: ClientContext,
     memory: Reservation,
@@ -112,8 +113,8 @@ impl KvResponder {
         Ok(self.memory.grow(bytes.saturating_sub(SMALL_BYTES))?)
     }
 
-    /// The size limit of a response. The whole store is smaller than the member's memory, so only a request that reads the same keys
-    /// repeatedly can reach this limit.
+    /// The size limit of a response. The whole store is smaller than the member's memory, so only a request that reads
+    /// the same keys repeatedly can reach this limit.
     pub(crate) fn bytes_max(&self) -> usize {
         self.client.account.budgets.memory_bytes().min(MESSAGE_BYTES_MAX)
     }
@@ -164,7 +165,8 @@ impl KvResponder {
             if let StoreResult::Txn(txn) = &result {
                 record.succeeded = Some(txn.succeeded);
             }
-            // Count the bytes of a large JSON response here, because it bypasses the middleware that normally counts them.
+            // Count the bytes of a large JSON response here, because it bypasses the middleware that normally counts
+            // them.
             if !is_small && self.client.wants_json {
                 record.add_response_bytes(usize::MAX - fit(usize::MAX, &result).unwrap_or(usize::MAX));
             }
@@ -199,8 +201,8 @@ struct UnreadBody {
     _memory: Reservation,
 }
 
-/// Fails the response if the client stops reading it. A stalled response is not polled, so a separate task releases its memory after
-/// the timeout.
+/// Fails the response if the client stops reading it. A stalled response is not polled, so a separate task releases its
+/// memory after the timeout.
 fn until_stalled(
     body: ChunkedBody,
     memory: Reservation,

@@ -58,8 +58,8 @@ impl LazyMessage {
         message
     }
 
-    /// Builds a watch response that contains `events`. `length` must be the sum of their [`event_bytes`]. [`Event::replaced`] is sent
-    /// as `prev_kv`.
+    /// Builds a watch response that contains `events`. `length` must be the sum of their [`event_bytes`].
+    /// [`Event::replaced`] is sent as `prev_kv`.
     pub(crate) fn of_events(response: &pb::WatchResponse, events: Vec<Event>, length: usize) -> LazyMessage {
         debug_assert_eq!(length, events.iter().map(event_bytes).sum::<usize>());
         let mut message = LazyMessage::default();
@@ -82,7 +82,8 @@ impl LazyMessage {
         LazyMessage { length: field_bytes(self.length), body }
     }
 
-    /// Appends the message with its gRPC prefix. A message that must be compressed is encoded immediately instead of lazily.
+    /// Appends the message with its gRPC prefix. A message that must be compressed is encoded immediately instead of
+    /// lazily.
     pub(crate) fn write(self, out: &mut ChunkedBody, encoding: Option<MessageEncoding>) {
         if let Some(encoding) = encoding {
             let compressed = Bytes::from(encoding.compress(self.body));

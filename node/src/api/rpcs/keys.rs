@@ -1,6 +1,7 @@
 //! Finds the keys that a request names.
 //!
-//! The request is decoded into the type that its handler uses, so no unusual encoding can hide a key from the audit log.
+//! The request is decoded into the type that its handler uses, so no unusual encoding can hide a key from the audit
+//! log.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};

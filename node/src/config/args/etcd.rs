@@ -1,11 +1,13 @@
-//! Every flag of etcd 3.5 to 3.7 and how Quorate handles it. `docs/reference/etcd-flags.md` is generated from this table.
+//! Every flag of etcd 3.5 to 3.7 and how Quorate handles it. `docs/reference/etcd-flags.md` is generated from this
+//! table.
 
 /// How Quorate handles an etcd flag.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FlagSupport {
     /// Supported. The text describes any difference from etcd.
     Same(&'static str),
-    /// The flag is accepted but ignored, because ignoring it is harmless. This is logged once, and the text gives the reason.
+    /// The flag is accepted but ignored, because ignoring it is harmless. This is logged once, and the text gives the
+    /// reason.
     NoEffect(&'static str),
     /// Rejected, because ignoring it would break the user's expectations. The text gives the remedy.
     Refused(&'static str),
@@ -16,7 +18,8 @@ pub(super) struct Flag {
     pub name: &'static str,
     /// Whether the flag is Boolean: given without a value, or with `=true` or `=false`.
     pub is_switch: bool,
-    /// The values of the flag that match Quorate's behavior, separated by `|`. These values are accepted without a warning.
+    /// The values of the flag that match Quorate's behavior, separated by `|`. These values are accepted without a
+    /// warning.
     usual: &'static str,
     pub support: FlagSupport,
 }

@@ -1,8 +1,8 @@
 //! Collects flag values from the command line, environment variables and the configuration file.
 //!
-//! etcd accepts Go's flag syntax, which allows one or two dashes and `=true`. It also accepts lists with spaces and empty environment
-//! variables. This module normalizes all of these forms into one command line for clap. It does no I/O, because the caller passes in
-//! the variables and files.
+//! etcd accepts Go's flag syntax, which allows one or two dashes and `=true`. It also accepts lists with spaces and
+//! empty environment variables. This module normalizes all of these forms into one command line for clap. It does no
+//! I/O, because the caller passes in the variables and files.
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +37,8 @@ const OF_OTHERS: [&str; 12] = [
 /// The prefix of the environment variables that belong to the `quorate-tx` program.
 const OF_TRANSACTIONS: &str = "QUORATE_TX_";
 
-/// A flag's value and its source. The source is the name of an environment variable or the path of a file, and is empty for the command
-/// line.
+/// A flag's value and its source. The source is the name of an environment variable or the path of a file, and is empty
+/// for the command line.
 struct Value {
     text: String,
     place: String,
@@ -83,8 +83,8 @@ fn is_switch(arg: &Arg) -> bool {
 struct DefinedFlags<'a>(BTreeMap<&'a str, &'a Arg>);
 
 impl DefinedFlags<'_> {
-    /// Returns the canonical flag name. A name is accepted with or without the `experimental-` prefix, because etcd drops that prefix
-    /// when a flag becomes stable.
+    /// Returns the canonical flag name. A name is accepted with or without the `experimental-` prefix, because etcd
+    /// drops that prefix when a flag becomes stable.
     fn settled<'n>(&self, name: &'n str) -> &'n str {
         let settled = name.strip_prefix("experimental-").unwrap_or(name);
         if self.0.contains_key(settled) || etcd::flag(settled).is_some() { settled } else { name }
@@ -96,8 +96,8 @@ impl DefinedFlags<'_> {
         defined.or_else(|| etcd::flag(name).map(|flag| flag.is_switch)).or((name == CONFIG_FILE).then_some(false))
     }
 
-    /// Converts a YAML boolean or number to the syntax of the flag. The values of text flags are not converted, because `no`, for
-    /// example, is a valid member name.
+    /// Converts a YAML boolean or number to the syntax of the flag. The values of text flags are not converted, because
+    /// `no`, for example, is a valid member name.
     fn typed(&self, name: &str, value: &serde_json::Value) -> Option<String> {
         if self.is_switch(name)? {
             return yaml::boolean(value).map(|is_on| is_on.to_string());
@@ -112,8 +112,8 @@ impl DefinedFlags<'_> {
         (is_integer || name == "auto-compaction-retention").then_some(number)
     }
 
-    /// Returns the flag for which `name` is probably a typo. To avoid false matches, a short name may differ from the flag by only one
-    /// edit.
+    /// Returns the flag for which `name` is probably a typo. To avoid false matches, a short name may differ from the
+    /// flag by only one edit.
     fn meant_by(&self, name: &str) -> Option<&str> {
         let edits_max = if name.len() < 6 { 1 } else { 2 };
         self.0
@@ -155,8 +155,8 @@ pub(super) fn collect(
     let file = values.remove(CONFIG_FILE).map(|value| value.text).filter(|path| !path.is_empty());
     if let Some(path) = file.or_else(|| Some(variable(CONFIG_FILE, true, environment)?.0)) {
         add_variables(&defined, &mut values, environment);
-        // A configuration file replaces all other flags except `--max-cluster-version`. Ignoring that flag would make an upgrade
-        // irreversible.
+        // A configuration file replaces all other flags except `--max-cluster-version`. Ignoring that flag would make
+        // an upgrade irreversible.
         let limit = values.remove_entry("max-cluster-version");
         if !values.is_empty() {
             let name =
@@ -183,7 +183,8 @@ pub(super) fn collect(
     Ok(given)
 }
 
-/// Checks whether an unsupported flag can be ignored because the other flags already have the same effect. If so, returns the reason.
+/// Checks whether an unsupported flag can be ignored because the other flags already have the same effect. If so,
+/// returns the reason.
 fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str> {
     let given = |name: &str| values.get(name).map(|value| value.text.trim()).filter(|text| !text.is_empty());
     match name {
@@ -194,8 +195,8 @@ fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str>
     }
 }
 
-/// Parses flags as Go does. The value follows `=` or is the next argument, and the last occurrence of a flag is used. On failure, the
-/// error is the first argument that could not be parsed.
+/// Parses flags as Go does. The value follows `=` or is the next argument, and the last occurrence of a flag is used.
+/// On failure, the error is the first argument that could not be parsed.
 fn on_the_line(defined: &DefinedFlags<'_>, mut words: impl Iterator<Item = String>) -> Result<Values, String> {
     let mut values = Values::new();
     while let Some(word) = words.next() {
@@ -228,8 +229,8 @@ fn variable(flag: &str, is_of_etcd: bool, environment: &FlagEnvironment<'_>) -> 
     })
 }
 
-/// Adds values from the environment. Only the variables of known flags are read, because Kubernetes sets unrelated variables such as
-/// `ETCD_PORT` for a Service named `etcd`.
+/// Adds values from the environment. Only the variables of known flags are read, because Kubernetes sets unrelated
+/// variables such as `ETCD_PORT` for a Service named `etcd`.
 fn add_variables(defined: &DefinedFlags<'_>, values: &mut Values, environment: &FlagEnvironment<'_>) {
     let of_etcd = etcd::FLAGS.iter().map(|flag| flag.name);
     let names: BTreeSet<&str> = defined.0.keys().copied().chain(of_etcd).collect();
@@ -260,8 +261,9 @@ fn of_no_flag(defined: &DefinedFlags<'_>, environment: &FlagEnvironment<'_>) -> 
     set.filter(is_odd).map(|variable| format!("{variable} has no effect: no flag has this name")).collect()
 }
 
-/// Reads etcd's configuration file. Its keys are flag names, and the TLS and socket options are in nested groups. Unknown keys are
-/// ignored, as in etcd. However, a likely typo is an error, because the intended key might restrict access to a port.
+/// Reads etcd's configuration file. Its keys are flag names, and the TLS and socket options are in nested groups.
+/// Unknown keys are ignored, as in etcd. However, a likely typo is an error, because the intended key might restrict
+/// access to a port.
 fn in_file(
     defined: &DefinedFlags<'_>,
     path: &str,

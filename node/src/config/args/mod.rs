@@ -1,4 +1,5 @@
-//! Command-line flags. A flag has etcd's name if etcd has an equivalent flag. This is the only module that reads the environment.
+//! Command-line flags. A flag has etcd's name if etcd has an equivalent flag. This is the only module that reads the
+//! environment.
 
 mod etcd;
 mod given;
@@ -71,8 +72,8 @@ pub struct Args {
     /// unixs://PATH are Unix sockets without and with TLS
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2379")]
     pub listen_client_urls: Vec<String>,
-    /// URLs on which this member listens for the operator and for administration: quorate.admin.v1, every gRPC service without a login,
-    /// health and metrics [default: none]
+    /// URLs on which this member listens for the operator and for administration: quorate.admin.v1, every gRPC service
+    /// without a login, health and metrics [default: none]
     #[arg(long, value_delimiter = ',')]
     pub listen_admin_urls: Vec<String>,
     /// Additional URLs that serve only health and metrics
@@ -81,7 +82,8 @@ pub struct Args {
     /// etcd's flag for HTTP-only listeners, treated as --listen-metrics-urls
     #[arg(long, value_delimiter = ',', hide = true)]
     pub listen_client_http_urls: Vec<String>,
-    /// Origins of the web pages that may call the JSON gateway, such as https://app.example.com, or * for all [default: none]
+    /// Origins of the web pages that may call the JSON gateway, such as https://app.example.com, or * for all [default:
+    /// none]
     #[arg(long, value_delimiter = ',', value_name = "ORIGINS")]
     pub cors: Vec<String>,
     /// Peer URLs that other members use for this member [default: its URLs in --initial-cluster, or --listen-peer-urls]
@@ -93,8 +95,8 @@ pub struct Args {
     /// The members of a new cluster as NAME=PEER-URL, separated by commas [default: only this member]
     #[arg(long, default_value = "", hide_default_value = true)]
     pub initial_cluster: String,
-    /// Additional peer URLs through which a joining member can find the cluster, such as a DNS name of all members. Use it when
-    /// the members of --initial-cluster may have been replaced
+    /// Additional peer URLs through which a joining member can find the cluster, such as a DNS name of all members. Use
+    /// it when the members of --initial-cluster may have been replaced
     #[arg(long, value_delimiter = ',')]
     pub join_urls: Vec<String>,
     /// `new` creates a cluster; `existing` joins a cluster to which this member was added before
@@ -104,13 +106,14 @@ pub struct Args {
     /// addresses. The default token matches any cluster
     #[arg(long, default_value = TOKEN_DEFAULT)]
     pub initial_cluster_token: String,
-    /// Keep the cluster version at or below this version, such as 0.3, so that an upgrade can be rolled back. Setting this flag on one
-    /// member is enough. Features of later versions are unavailable until the flag is removed. The flag never lowers the cluster
-    /// version
+    /// Keep the cluster version at or below this version, such as 0.3, so that an upgrade can be rolled back. Setting
+    /// this flag on one member is enough. Features of later versions are unavailable until the flag is removed. The
+    /// flag never lowers the cluster version
     #[arg(long, value_name = "VERSION", value_parser = units::cluster_version)]
     pub max_cluster_version: Option<ClusterVersion>,
-    /// Start a new cluster of one member from a backup, a snapshot of etcd, a directory of backups, a directory into which an etcd
-    /// snapshot was restored, or the data directory of a stopped member. It has no effect once --data-dir has data
+    /// Start a new cluster of one member from a backup, a snapshot of etcd, a directory of backups, a directory into
+    /// which an etcd snapshot was restored, or the data directory of a stopped member. It has no effect once --data-dir
+    /// has data
     #[arg(long, value_name = "PATH")]
     pub restore_from: Option<PathBuf>,
     /// With --restore-from: accept a file without a checksum, such as a copy of etcd's member/snap/db
@@ -119,43 +122,46 @@ pub struct Args {
     /// Exit after --restore-from has written the data directory
     #[arg(long, requires = "restore_from")]
     pub restore_only: bool,
-    /// Recover from a lost quorum: continue as a cluster of one member with everything in this member's log. Writes that
-    /// did not reach this member are lost
+    /// Recover from a lost quorum: continue as a cluster of one member with everything in this member's log. Writes
+    /// that did not reach this member are lost
     #[arg(long, conflicts_with = "restore_from")]
     pub force_new_cluster: bool,
-    /// With --force-new-cluster, or --restore-from a data directory: if the directory is damaged, recover the writes up to the
-    /// damage and report the rest as lost
+    /// With --force-new-cluster, or --restore-from a data directory: if the directory is damaged, recover the writes up
+    /// to the damage and report the rest as lost
     #[arg(long)]
     pub accept_data_loss: bool,
-    /// With --restore-from, or with --force-new-cluster at a new address: confirm that this cluster replaces the cluster that the data
-    /// came from, so that it may write to the same transaction participants. Do not use this flag for a copy of a cluster
+    /// With --restore-from, or with --force-new-cluster at a new address: confirm that this cluster replaces the
+    /// cluster that the data came from, so that it may write to the same transaction participants. Do not use this flag
+    /// for a copy of a cluster
     #[arg(long)]
     pub confirm_participants: bool,
     /// Milliseconds between two heartbeats of the leader; at most a third of --election-timeout
     #[arg(long, default_value_t = 50, value_parser = units::milliseconds)]
     pub heartbeat_interval: u64,
-    /// Milliseconds that a follower waits without a heartbeat before it calls an election. Each wait is random, between this value
-    /// and twice this value. At least 3 heartbeats
+    /// Milliseconds that a follower waits without a heartbeat before it calls an election. Each wait is random, between
+    /// this value and twice this value. At least 3 heartbeats
     #[arg(long, default_value_t = 150, value_parser = units::milliseconds)]
     pub election_timeout: u64,
-    /// Time for which a member that starts a cluster, or is its only voter, waits before it serves. If the member has lost its data, its
-    /// former peers connect during this time and make it halt [default: 2s, or 1s with a loopback peer URL]
+    /// Time for which a member that starts a cluster, or is its only voter, waits before it serves. If the member has
+    /// lost its data, its former peers connect during this time and make it halt [default: 2s, or 1s with a loopback
+    /// peer URL]
     #[arg(long, value_parser = units::duration, value_name = "DURATION")]
     pub objection_timeout: Option<Duration>,
-    /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set this flag on every
-    /// member or on none. Lease reads are safe only if all clocks run at the same speed to within 5 % and do not stop when a machine is
-    /// paused
+    /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set this
+    /// flag on every member or on none. Lease reads are safe only if all clocks run at the same speed to within 5 % and
+    /// do not stop when a machine is paused
     #[arg(long)]
     pub lease_reads: bool,
-    /// Number of log entries between two checkpoints. A larger store is checkpointed less often: for every 64 MiB of data above 1 GiB, 1 MiB
-    /// must have been written since the last checkpoint
+    /// Number of log entries between two checkpoints. A larger store is checkpointed less often: for every 64 MiB of
+    /// data above 1 GiB, 1 MiB must have been written since the last checkpoint
     #[arg(long, default_value_t = SNAPSHOT_COUNT_DEFAULT)]
     pub snapshot_count: u64,
     /// Number of log entries kept after a checkpoint, so that slow followers can catch up without a snapshot
     #[arg(long, default_value_t = CATCHUP_ENTRIES_DEFAULT)]
     pub snapshot_catchup_entries: u64,
-    /// Largest size of the data, in bytes or with a unit, such as 8GiB. When it is reached, writes that add data fail. 0 derives it from the volume and the
-    /// memory: a third of each, or 60% of a container's memory limit of 2 GiB or more. A negative value means that only the memory and the volume limit the size
+    /// Largest size of the data, in bytes or with a unit, such as 8GiB. When it is reached, writes that add data fail.
+    /// 0 derives it from the volume and the memory: a third of each, or 60% of a container's memory limit of 2 GiB or
+    /// more. A negative value means that only the memory and the volume limit the size
     #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_parser = units::size::<i64>)]
     pub quota_backend_bytes: i64,
     #[command(flatten)]
@@ -169,19 +175,19 @@ pub struct Args {
     /// Maximum number of writes per batch; 1 disables batching. Batches form only under load
     #[arg(long, default_value_t = 100)]
     pub max_batch_size: usize,
-    /// Maximum time that a write waits for its batch to fill, on the receiving member and on the leader. Writes do not wait if only one
-    /// client is writing
+    /// Maximum time that a write waits for its batch to fill, on the receiving member and on the leader. Writes do not
+    /// wait if only one client is writing
     #[arg(long, default_value = "10ms", value_parser = units::duration)]
     pub max_batch_delay: Duration,
-    /// Size of each log file in bytes. Files are allocated in full, and two spare files are kept. By default, the size follows the volume
-    /// and the memory, up to 64 MiB
+    /// Size of each log file in bytes. Files are allocated in full, and two spare files are kept. By default, the size
+    /// follows the volume and the memory, up to 64 MiB
     #[arg(long, value_parser = units::size::<u64>)]
     pub log_segment_bytes: Option<u64>,
     /// Seconds between two checks of the log files for damage on disk; 0 turns the checks off
     #[arg(long, default_value_t = 3600, value_parser = units::seconds)]
     pub scrub_interval: u64,
-    /// Time between two audits: the leader sends a probe write through one member, reads it through the others, and compares the
-    /// members' data. 0 turns audits off
+    /// Time between two audits: the leader sends a probe write through one member, reads it through the others, and
+    /// compares the members' data. 0 turns audits off
     #[arg(long, default_value = "5s", value_parser = units::duration)]
     pub audit_interval: Duration,
     /// Refuse clients until the operator has recorded that the cluster exists. The operator sets this flag
@@ -199,7 +205,8 @@ pub struct Args {
     /// Keep leadership and readiness even if this member is much slower than its peers
     #[arg(long)]
     pub disable_slow_member_detection: bool,
-    /// Least severe messages that are logged: trace, debug, info, warn or error; or a filter such as `info,quorate_node=debug`
+    /// Least severe messages that are logged: trace, debug, info, warn or error; or a filter such as
+    /// `info,quorate_node=debug`
     #[arg(long, default_value = "info", value_parser = units::log_filter)]
     pub log_level: String,
     /// Format of log lines
@@ -228,8 +235,8 @@ static VERSION_AS_ETCD: LazyLock<String> =
     LazyLock::new(|| format!("Version: {ETCD_VERSION}\nQuorate Version: {}", env!("CARGO_PKG_VERSION")));
 /// The default value of `--initial-cluster-token`. It is treated as if no token were set.
 pub(crate) const TOKEN_DEFAULT: &str = "quorate-cluster";
-/// The upper limit of `--max-request-bytes`. It is half the maximum size of a log entry, which leaves space for the entry's other
-/// fields.
+/// The upper limit of `--max-request-bytes`. It is half the maximum size of a log entry, which leaves space for the
+/// entry's other fields.
 const REQUEST_BYTES_MAX: usize = quorate_raft::codec::ENTRY_DATA_BYTES_MAX / 2;
 /// The minimum election timeout, in heartbeat intervals.
 const HEARTBEATS_MIN: u64 = 3;
@@ -237,11 +244,12 @@ const SNAPSHOT_COUNT_DEFAULT: u64 = 100_000;
 /// The upper limit of --max-batch-delay. Longer delays would be noticeable to clients.
 const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
 const OBJECTION_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// The minimum interval between progress notifications. With a shorter interval, idle watchers would cost more than busy watchers.
+/// The minimum interval between progress notifications. With a shorter interval, idle watchers would cost more than
+/// busy watchers.
 const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 
-/// Derives the URLs to advertise from the listen URLs. A wildcard address is replaced with `localhost`, because clients cannot connect
-/// to a wildcard address and the external address is unknown.
+/// Derives the URLs to advertise from the listen URLs. A wildcard address is replaced with `localhost`, because clients
+/// cannot connect to a wildcard address and the external address is unknown.
 fn reachable(urls: &[String]) -> Vec<String> {
     urls.iter().map(|url| url.replace("://0.0.0.0:", "://localhost:").replace("://[::]:", "://localhost:")).collect()
 }
@@ -265,8 +273,8 @@ impl Args {
 
     fn read(words: Vec<String>, environment: &FlagEnvironment<'_>) -> Result<Args, Error> {
         let mut command = Args::command();
-        // If the program is run under the name `etcd`, print the version in etcd's format. Installers and test frameworks parse the
-        // output of `etcd --version`.
+        // If the program is run under the name `etcd`, print the version in etcd's format. Installers and test
+        // frameworks parse the output of `etcd --version`.
         let is_named_etcd = words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd"));
         if is_named_etcd {
             command = command.display_name("etcd").version(VERSION_AS_ETCD.as_str());
@@ -371,7 +379,8 @@ impl Args {
 
     pub(crate) fn log_options(&self, boot_nonce: u64) -> quorate_log::Options {
         let derived = || {
-            // Keep the size of an existing reserve file, because a full volume has no space for a larger one. The log raises it later.
+            // Keep the size of an existing reserve file, because a full volume has no space for a larger one. The log
+            // raises it later.
             let reserve = self.data_dir.join(quorate_datadir::layout::LOG).join(quorate_log::RESERVE_NAME);
             let reserve_bytes = reserve.metadata().map_or(u64::MAX, |file| file.len().max(LOG_SEGMENT_BYTES_MIN));
             Memory::open(&self.data_dir, self.quota_backend_bytes).sizing().segment_bytes.min(reserve_bytes)

@@ -56,8 +56,8 @@ fn flags_override_environment_variables_and_empty_variables_are_ignored() {
     assert_eq!((args.name.as_str(), args.tls.client_cert_auth, args.max_txn_ops), ("a", true, 5));
     assert_eq!(by_variables(&[("ETCD_NAME", "a"), ("QUORATE_NAME", "b")]).name, "b");
     assert_eq!(read(&["--name=c"], &[("QUORATE_NAME", "b")], "").expect("valid").name, "c");
-    // The environment contains the variables that Kubernetes sets for a Service named `etcd`, and variables with empty values, as a
-    // deployment template may produce.
+    // The environment contains the variables that Kubernetes sets for a Service named `etcd`, and variables with empty
+    // values, as a deployment template may produce.
     let empty = by_variables(&[
         ("ETCD_PORT", "tcp://10.0.0.1:2379"),
         ("ETCD_SERVICE_HOST", "10.0.0.1"),

@@ -34,8 +34,8 @@ pub(super) fn size<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
     })
 }
 
-/// Parses a cluster version such as `0.1`, or a release name such as `v0.1.3`. An unknown version is rejected, because it would have no
-/// effect as the value of `--max-cluster-version`.
+/// Parses a cluster version such as `0.1`, or a release name such as `v0.1.3`. An unknown version is rejected, because
+/// it would have no effect as the value of `--max-cluster-version`.
 pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
     let numbers: Result<Vec<u16>, _> = text.strip_prefix('v').unwrap_or(text).split('.').map(str::parse).collect();
     let version = match numbers.as_deref() {

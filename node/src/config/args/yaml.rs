@@ -1,4 +1,5 @@
-//! Parses the values in `--config-file`. The Boolean and number forms of YAML 1.1 are accepted too, because etcd reads YAML 1.1.
+//! Parses the values in `--config-file`. The Boolean and number forms of YAML 1.1 are accepted too, because etcd reads
+//! YAML 1.1.
 
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
-//! The member's event loop: it receives inputs, steps [`quorate_member::Member`] and executes the resulting effects. `Member` makes all
-//! decisions about requests and consensus.
+//! The member's event loop: it receives inputs, steps [`quorate_member::Member`] and executes the resulting effects.
+//! `Member` makes all decisions about requests and consensus.
 //!
-//! The driver is one thread and never blocks on a disk, a socket or a long-held lock. The log thread flushes, the apply thread
-//! applies, and each connection has its own task.
+//! The driver is one thread and never blocks on a disk, a socket or a long-held lock. The log thread flushes, the apply
+//! thread applies, and each connection has its own task.
 
 mod status;
 
@@ -32,8 +32,8 @@ use status::Counts;
 
 /// Maximum number of inputs that are handled before their effects are submitted. This bounds latency under load.
 const BATCH_INPUTS_MAX: usize = 4096;
-/// The maximum number of requests that are taken from the queue before a peer's response is handled. These requests arrived without
-/// waking the driver. The number is small enough not to delay the response.
+/// The maximum number of requests that are taken from the queue before a peer's response is handled. These requests
+/// arrived without waking the driver. The number is small enough not to delay the response.
 const UNSEEN_MAX: usize = 256;
 /// Interval for closing connections to removed members and collecting the versions of connected members.
 const SWEEP_EVERY_US: u64 = 500_000;
@@ -52,8 +52,8 @@ pub(crate) struct Outlets {
     pub starting_point: StartingPoint,
 }
 
-/// A caller that waits for a response from the driver. The callers of writes wait in [`Shared`] instead, where the apply thread answers
-/// them directly.
+/// A caller that waits for a response from the driver. The callers of writes wait in [`Shared`] instead, where the
+/// apply thread answers them directly.
 enum PendingRequest {
     Read(ReadSender),
     /// Linearizable reads that share one read index.
@@ -154,13 +154,13 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits for input and handles everything that has arrived. The clock is read again for each input, so that an input that is
-    /// handled late does not get an earlier timestamp.
+    /// Waits for input and handles everything that has arrived. The clock is read again for each input, so that an
+    /// input that is handled late does not get an earlier timestamp.
     fn take_inputs(&mut self) -> anyhow::Result<()> {
         let condition = self.wait();
         if !condition.reads {
-            // Reads may have been queued while a ReadIndex request was in flight. Submit them before handling the response to that
-            // request, so that they join the next ReadIndex request, which the response starts.
+            // Reads may have been queued while a ReadIndex request was in flight. Submit them before handling the
+            // response to that request, so that they join the next ReadIndex request, which the response starts.
             for _ in 0..UNSEEN_MAX {
                 let Some(input) = self.inbox.request() else { break };
                 self.take((self.clock)(), input)?;
@@ -440,7 +440,8 @@ impl Driver {
             RaftEvent::BecameFollower { .. } => self.out.peers.stop_snapshots(),
             RaftEvent::ConfigActive { config, .. } => self.out.peers.set_members(config),
             RaftEvent::ConfigCommitted { at, config } => self.out.peers.set_committed(*at, Arc::new(config.clone())),
-            // Disconnect the clients, so that they switch to another member instead of waiting here until the process is stopped.
+            // Disconnect the clients, so that they switch to another member instead of waiting here until the process
+            // is stopped.
             RaftEvent::Removed { .. } => drop(self.out.shared.leaving.send_replace(true)),
             RaftEvent::Reverted { held, last_index } => {
                 return Err(self.halt(HaltRecord::new(format!(

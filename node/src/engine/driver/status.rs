@@ -12,7 +12,8 @@ use crate::engine::status::NodeStatus;
 
 /// How often the status is published while the member is busy.
 const STATUS_EVERY_US: u64 = 20_000;
-/// How often the status is published while the member is idle. The interval is longer because few other events wake an idle member.
+/// How often the status is published while the member is idle. The interval is longer because few other events wake an
+/// idle member.
 const STATUS_AT_REST_US: u64 = 250_000;
 /// How often a warning is repeated while its cause lasts.
 const WARN_EVERY_US: u64 = 60_000_000;
@@ -32,7 +33,8 @@ pub(super) struct Counts {
     last_failover_ms: u64,
     /// Whether this process has known a leader before. Only then does a new leader count as a failover.
     had_leader: bool,
-    /// When the warnings about a stalled disk and about a slow member were last logged. The latter is `None` unless this member is slow.
+    /// When the warnings about a stalled disk and about a slow member were last logged. The latter is `None` unless
+    /// this member is slow.
     warned_of_stall: Option<Time>,
     warned_of_slowness: Option<Time>,
 }

@@ -1,7 +1,7 @@
 //! Raises and clears CORRUPT alarms based on the state hashes that a consistency check collects.
 //!
-//! A member is quarantined only if a majority of the voters agrees on a hash that differs from the member's hash. A check can
-//! therefore never quarantine the whole cluster.
+//! A member is quarantined only if a majority of the voters agrees on a hash that differs from the member's hash. A
+//! check can therefore never quarantine the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use crate::transport::frame::CheckAnswer;
 
 type StateHashes = BTreeMap<MemberId, u64>;
 
-/// Returns the members that are quarantined after this round. A member keeps its previous status if it reported no hash, or if no
-/// majority of the voters agrees on a hash.
+/// Returns the members that are quarantined after this round. A member keeps its previous status if it reported no
+/// hash, or if no majority of the voters agrees on a hash.
 fn decide(config: &Membership, hashes: &StateHashes, before: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
     let votes = |hash| config.voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
     let agreed = hashes.values().find(|hash| 2 * votes(hash) > config.voters.len());
@@ -55,8 +55,8 @@ pub(super) async fn update(handle: &Handle, answers: &[RoundAnswer]) {
             tracing::warn!(%member, "the auditor {} a CORRUPT alarm", if is_raised { "raised" } else { "cleared" });
         }
     }
-    // Transfer leadership if this leader is quarantined. Otherwise it would send its corrupt state in snapshots and expire leases
-    // according to that state.
+    // Transfer leadership if this leader is quarantined. Otherwise it would send its corrupt state in snapshots and
+    // expire leases according to that state.
     let is_sound = |voter: &&MemberId| hashes.contains_key(voter) && !after.contains(voter);
     if after.contains(&handle.identity().member_id)
         && let Some(successor) = config.voters.iter().find(is_sound)

@@ -1,5 +1,5 @@
-//! Counts the requests that this member serves by prefix, key, user and client address, and collects the counts and states of all
-//! members.
+//! Counts the requests that this member serves by prefix, key, user and client address, and collects the counts and
+//! states of all members.
 //!
 //! Every request is counted, because sampling would miss the single list that visits a million
 //! keys. The member merges the counts, because a client behind a load balancer or a port-forward
@@ -54,8 +54,8 @@ struct OwnLoad {
 }
 
 impl OwnLoad {
-    /// Summarizes this member's load over the last `window_seconds`. If load accounting is disabled, the summary is empty and has a
-    /// window of 0.
+    /// Summarizes this member's load over the last `window_seconds`. If load accounting is disabled, the summary is
+    /// empty and has a window of 0.
     async fn summary(self, window_seconds: u32) -> TopResponse {
         let Some(window) = self.window else { return TopResponse::default() };
         let permit = self.summarizing.acquire_owned().await;

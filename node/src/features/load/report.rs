@@ -27,7 +27,8 @@ pub(crate) struct TopQuery<'a> {
     pub limit: usize,
     pub prefix: &'a [u8],
     pub depth: usize,
-    /// The only user whose name, addresses and totals may be shown. `None` if the caller is root, who may see all users.
+    /// The only user whose name, addresses and totals may be shown. `None` if the caller is root, who may see all
+    /// users.
     pub only_user: Option<&'a [u8]>,
     pub may_read: &'a dyn Fn(&KeyRange) -> bool,
 }
@@ -69,8 +70,8 @@ impl TopQuery<'_> {
         self.only_user.is_none_or(|own| *counted_user(own) == *user)
     }
 
-    /// Whether the caller may see this row. A prefix is shown only if the caller may read every key under it, because its figures
-    /// include all of those keys.
+    /// Whether the caller may see this row. A prefix is shown only if the caller may read every key under it, because
+    /// its figures include all of those keys.
     fn shows_key(&self, row: &TopRow) -> bool {
         let name = row.name.clone();
         name.starts_with(self.prefix)

@@ -107,7 +107,8 @@ impl LoadService {
     ) -> Result<MemberState, String> {
         let (traffic, began) = (self.local.traffic.of(member), clock::now());
         if let Some(why) = self.obstacle(config, member) {
-            // The connections of a frozen member stay open. Release 0.4 can show that it runs by answering another question.
+            // The connections of a frozen member stay open. Release 0.4 can show that it runs by answering another
+            // question.
             let can_probe =
                 why == OLDER_RELEASE && self.version_of(member).is_ok_and(|known| known >= ClusterVersion::V0_4);
             let probe = self.peers.ask(member, LoadQuestion::Summary { window_seconds: 1 });

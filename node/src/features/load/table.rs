@@ -1,5 +1,5 @@
-//! Counts load by name, such as a key, a prefix or a user, in bounded memory. The table uses the Space-Saving algorithm and evicts
-//! names in batches. It ranks names by three measures at once: requests, bytes and keys visited.
+//! Counts load by name, such as a key, a prefix or a user, in bounded memory. The table uses the Space-Saving algorithm
+//! and evicts names in batches. It ranks names by three measures at once: requests, bytes and keys visited.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -17,8 +17,8 @@ pub(super) fn add_counts(sum: &mut Counts, more: Counts) {
 struct Counted {
     /// The load that was counted since the name entered the table. This is a lower bound on the name's true load.
     seen: Counts,
-    /// An upper bound on the name's true load. Eviction ranks names by this bound, so that a busy name that entered the table late can
-    /// displace older names.
+    /// An upper bound on the name's true load. Eviction ranks names by this bound, so that a busy name that entered the
+    /// table late can displace older names.
     at_most: Counts,
 }
 
@@ -56,8 +56,9 @@ impl LoadTable {
         self.entries.len()
     }
 
-    /// Keeps the `count` busiest names. Each measure has its own ranking, and the names are taken alternately from the tops of these
-    /// rankings. The table keeps its allocated capacity, because a stream of distinct keys would soon fill it again.
+    /// Keeps the `count` busiest names. Each measure has its own ranking, and the names are taken alternately from the
+    /// tops of these rankings. The table keeps its allocated capacity, because a stream of distinct keys would soon
+    /// fill it again.
     pub fn keep_busiest(&mut self, count: usize) {
         if self.entries.len() <= count {
             return;

@@ -22,8 +22,8 @@ use super::table::{Counts, LoadTable, add_counts};
 
 /// A key that is longer than this is counted under its prefix of this many bytes.
 pub(super) const NAME_BYTES_MAX: usize = 128;
-/// The number of slash-separated prefix levels that are counted. Four levels are enough to include the namespace in the key of a
-/// Kubernetes custom resource.
+/// The number of slash-separated prefix levels that are counted. Four levels are enough to include the namespace in the
+/// key of a Kubernetes custom resource.
 const PREFIX_LEVELS: usize = 4;
 
 /// A finished request, or a part of a stream.
@@ -42,8 +42,8 @@ pub(crate) struct LoadSample<'a> {
 }
 
 impl LoadSample<'_> {
-    /// Returns the name under which the request is counted. That is its key or, for a range request, the longest prefix that contains
-    /// the whole range. The Boolean is true if the name is a prefix.
+    /// Returns the name under which the request is counted. That is its key or, for a range request, the longest prefix
+    /// that contains the whole range. The Boolean is true if the name is a prefix.
     fn subject(&self) -> (&[u8], bool) {
         let key = &self.key[..self.key.len().min(NAME_BYTES_MAX)];
         if self.range_end.is_empty() {
@@ -60,14 +60,14 @@ impl LoadSample<'_> {
     }
 }
 
-/// Returns the length of each prefix of `key` that ends with a slash. A slash at the start of the key, or directly after another slash,
-/// is skipped.
+/// Returns the length of each prefix of `key` that ends with a slash. A slash at the start of the key, or directly
+/// after another slash, is skipped.
 pub(super) fn level_ends(key: &[u8]) -> impl Iterator<Item = usize> {
     (1..key.len()).filter(move |at| key[*at] == b'/' && key[at - 1] != b'/').map(|at| at + 1)
 }
 
-/// Returns the name under which a user is counted. A long user name is truncated and gets a checksum, which distinguishes long names
-/// that have the same beginning.
+/// Returns the name under which a user is counted. A long user name is truncated and gets a checksum, which
+/// distinguishes long names that have the same beginning.
 pub(super) fn counted_user(user: &[u8]) -> Cow<'_, [u8]> {
     if user.len() <= NAME_BYTES_MAX {
         return Cow::Borrowed(user);
@@ -78,10 +78,11 @@ pub(super) fn counted_user(user: &[u8]) -> Cow<'_, [u8]> {
 #[derive(Clone, Default, Debug)]
 pub(super) struct LoadTables {
     total: Counts,
-    /// The load by key prefix. There are separate tables for the first prefix level, the second level and all deeper levels, so that
-    /// the many prefixes of a deep level cannot evict the short prefixes.
+    /// The load by key prefix. There are separate tables for the first prefix level, the second level and all deeper
+    /// levels, so that the many prefixes of a deep level cannot evict the short prefixes.
     prefixes: [LoadTable; 3],
-    /// The load by key or range. Each name in this table ends with a byte that is 1 for a prefix and 0 for a single key.
+    /// The load by key or range. Each name in this table ends with a byte that is 1 for a prefix and 0 for a single
+    /// key.
     keys: LoadTable,
     users: LoadTable,
     /// The load by client. Each name in this table is an address of [`ADDRESS_BYTES`] bytes, followed by a user name.
@@ -90,8 +91,8 @@ pub(super) struct LoadTables {
     name: Vec<u8>,
 }
 
-/// The size of a client address, which is stored in IPv6 form. An IPv4 address is mapped to IPv6, and a Unix socket is stored as all
-/// zeros.
+/// The size of a client address, which is stored in IPv6 form. An IPv4 address is mapped to IPv6, and a Unix socket is
+/// stored as all zeros.
 const ADDRESS_BYTES: usize = 16;
 
 impl LoadTables {

@@ -1,7 +1,7 @@
 //! This member's load over the last few minutes.
 //!
-//! Each thread counts its requests in one shard, which it rarely shares with another thread. Once per time period, a request moves the
-//! shard's counts to a table that all threads share. All other requests lock only their own shard.
+//! Each thread counts its requests in one shard, which it rarely shares with another thread. Once per time period, a
+//! request moves the shard's counts to a table that all threads share. All other requests lock only their own shard.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,8 +15,8 @@ pub(crate) const WINDOW_SECONDS_MAX: u32 = 300;
 const PERIOD_US: u64 = 5_000_000;
 const PERIODS_KEPT: u64 = WINDOW_SECONDS_MAX as u64 * 1_000_000 / PERIOD_US + 1;
 const SHARDS: usize = 8;
-/// The maximum number of names in one load table of a shard or of a summary. When a shard's table is full, half of its names are
-/// evicted.
+/// The maximum number of names in one load table of a shard or of a summary. When a shard's table is full, half of its
+/// names are evicted.
 const NAMES_MAX: usize = 384;
 /// The maximum number of names in one table of a past period.
 const PERIOD_NAMES_MAX: usize = 112;
@@ -71,8 +71,8 @@ impl LoadWindow {
         shard.period = shard.period.max(current);
     }
 
-    /// Returns the load of the last `window_seconds`. The window is extended backward so that it starts at the beginning of a counting
-    /// period.
+    /// Returns the load of the last `window_seconds`. The window is extended backward so that it starts at the
+    /// beginning of a counting period.
     pub fn summary(&self, window_seconds: u32, now_us: u64) -> TopResponse {
         self.shards.iter().for_each(|shard| self.flush(&mut lock(shard), now_us));
         let first = now_us.saturating_sub(u64::from(window_seconds.min(WINDOW_SECONDS_MAX)) * 1_000_000) / PERIOD_US;

@@ -1,8 +1,10 @@
-//! Closes the registers to client calls when the cluster is demoted, and reopens them when the cluster is the primary again.
+//! Closes the registers to client calls when the cluster is demoted, and reopens them when the cluster is the primary
+//! again.
 //!
-//! Register calls bypass the log, so a member that has not applied the demotion could keep serving them. To prevent this, the demotion
-//! first commits a closed register epoch, in which calls are refused. It then announces that epoch to a set of members that intersects
-//! every majority. Every later call contacts one of those members and discovers the epoch.
+//! Register calls bypass the log, so a member that has not applied the demotion could keep serving them. To prevent
+//! this, the demotion first commits a closed register epoch, in which calls are refused. It then announces that epoch
+//! to a set of members that intersects every majority. Every later call contacts one of those members and discovers the
+//! epoch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +17,8 @@ use tokio::time::Instant;
 use super::epochs::{epoch_of, lost_members};
 use super::{RegisterCallError, Registers};
 
-/// If the cluster is still the primary after its registers have been closed for this long, the leader reopens them. The member that
-/// closed them for a demotion may have stopped before it committed the demotion.
+/// If the cluster is still the primary after its registers have been closed for this long, the leader reopens them. The
+/// member that closed them for a demotion may have stopped before it committed the demotion.
 const CLOSURE_MAX: Duration = Duration::from_secs(5);
 
 fn has_become_primary_since(epoch: &Epoch, overview: &Overview) -> bool {
@@ -29,8 +31,8 @@ fn has_become_primary_since(epoch: &Epoch, overview: &Overview) -> bool {
 pub(super) struct ClosureTimer(Option<Instant>);
 
 impl ClosureTimer {
-    /// Whether the cluster is the primary and its closed registers must be reopened now. Call this periodically, with the register
-    /// epoch that `overview` contains.
+    /// Whether the cluster is the primary and its closed registers must be reopened now. Call this periodically, with
+    /// the register epoch that `overview` contains.
     pub(super) fn must_reopen(&mut self, epoch: &Epoch, overview: &Overview) -> bool {
         if !epoch.is_closed || !overview.catalog().site().is_primary() {
             self.0 = None;
@@ -41,8 +43,8 @@ impl ClosureTimer {
 }
 
 impl Registers {
-    /// Whether the latest register epoch known to this member refuses client calls. If the cluster has just been promoted, this call
-    /// reopens the registers itself instead of waiting for the leader's background task.
+    /// Whether the latest register epoch known to this member refuses client calls. If the cluster has just been
+    /// promoted, this call reopens the registers itself instead of waiting for the leader's background task.
     pub(crate) async fn are_closed(&self) -> bool {
         if !self.worker().epoch().is_closed {
             return false;
@@ -56,8 +58,9 @@ impl Registers {
         self.worker().epoch().is_closed
     }
 
-    /// Closes the registers to client calls, and returns the closed epoch. If the epoch in `overview` is still open, this commits a
-    /// closed epoch as its direct successor. Returns `None` if the proposal failed or another epoch was committed first.
+    /// Closes the registers to client calls, and returns the closed epoch. If the epoch in `overview` is still open,
+    /// this commits a closed epoch as its direct successor. Returns `None` if the proposal failed or another epoch was
+    /// committed first.
     pub(crate) async fn close(&self, overview: &Overview) -> Option<Epoch> {
         let mut epoch = epoch_of(overview);
         if epoch.is_closed {
@@ -72,16 +75,16 @@ impl Registers {
         Some(epoch_of(&self.0.handle.overview())).filter(|committed| committed.number == index)
     }
 
-    /// Announces a committed, closed epoch to enough members that no register call can complete in an earlier epoch. Returns whether
-    /// the cluster stores any register.
+    /// Announces a committed, closed epoch to enough members that no register call can complete in an earlier epoch.
+    /// Returns whether the cluster stores any register.
     pub(crate) async fn announce_closure(&self, closed: &Epoch) -> Result<bool, RegisterCallError> {
         let survey = Task::Survey { after: Bytes::new(), lost: Arc::new(lost_members(&self.0.handle.overview())) };
         let (done, _) = self.carry_out(survey, Arc::new(closed.clone())).await?;
         Ok(matches!(done, Done::Surveyed { keys, .. } if !keys.is_empty()))
     }
 
-    /// Reopens the registers. This has no effect if a demotion has been committed since the epoch `closed`, because a demotion changes
-    /// the epoch number.
+    /// Reopens the registers. This has no effect if a demotion has been committed since the epoch `closed`, because a
+    /// demotion changes the epoch number.
     pub(crate) async fn reopen(&self, closed: &Epoch) {
         self.begin_epoch(closed.number, &Epoch { is_closed: false, ..closed.clone() }).await;
     }

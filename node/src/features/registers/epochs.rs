@@ -1,6 +1,6 @@
-//! Keeps the register epoch consistent with the current voters and the configured fixed quorums. The leader proposes epochs and runs
-//! handovers, which copy the registers to the new members. Every member persists the latest epoch, so that it can serve registers
-//! without a leader.
+//! Keeps the register epoch consistent with the current voters and the configured fixed quorums. The leader proposes
+//! epochs and runs handovers, which copy the registers to the new members. Every member persists the latest epoch, so
+//! that it can serve registers without a leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ const CHANGE_POLL: Duration = Duration::from_millis(20);
 pub(super) fn epoch_of(overview: &Overview) -> Epoch {
     let Some((number, bytes)) = overview.catalog().register_epoch() else { return Epoch::default() };
     epoch::decode_whole(number, bytes).unwrap_or_else(|error| {
-        // This error should be impossible. Only a newer release could write another format, and this binary stops before it applies
-        // entries of a cluster version that it does not support.
+        // This error should be impossible. Only a newer release could write another format, and this binary stops
+        // before it applies entries of a cluster version that it does not support.
         tracing::error!(number, "cannot decode the stored register epoch: {error}");
         Epoch::default()
     })
@@ -46,8 +46,8 @@ fn fixed_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed.filter_map(|(name, text)| FixedQuorum::parse(name.strip_prefix(REGISTER_QUORUM)?, text).ok())
 }
 
-/// Returns the `register-quorum/` settings that are ignored because there are more of them than the limit allows. Concurrent changes
-/// through different members can exceed the limit.
+/// Returns the `register-quorum/` settings that are ignored because there are more of them than the limit allows.
+/// Concurrent changes through different members can exceed the limit.
 pub(crate) fn surplus_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed_quorums(overview).skip(FIXED_MAX)
 }
@@ -61,8 +61,8 @@ pub(super) fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
 }
 
 impl Registers {
-    /// Persists each new register epoch. On the leader, this also proposes epochs and copies the registers to new members. Never
-    /// returns.
+    /// Persists each new register epoch. On the leader, this also proposes epochs and copies the registers to new
+    /// members. Never returns.
     pub(crate) async fn follow(self) {
         let mut persisted = 0;
         let mut closure = ClosureTimer::default();
@@ -105,8 +105,8 @@ impl Registers {
         }
     }
 
-    /// Proposes the epoch `next`, and returns the log index of the proposal once it is applied. The proposal takes effect only if
-    /// `follows` is still the number of the latest epoch.
+    /// Proposes the epoch `next`, and returns the log index of the proposal once it is applied. The proposal takes
+    /// effect only if `follows` is still the number of the latest epoch.
     pub(super) async fn begin_epoch(&self, follows: u64, next: &Epoch) -> Option<u64> {
         tracing::info!(follows, old = ?next.old, new = ?next.new, closed = next.is_closed, "proposing a new register epoch");
         let mut epoch = BytesMut::new();
@@ -139,8 +139,8 @@ impl Registers {
     }
 }
 
-/// Performs a membership change once it cannot cause the loss of registers. While the registers are being copied to new members, enough
-/// of the old members must remain to complete the copy.
+/// Performs a membership change once it cannot cause the loss of registers. While the registers are being copied to new
+/// members, enough of the old members must remain to complete the copy.
 pub(crate) async fn change_members(
     handle: &Handle,
     expect: Option<ConfigId>,

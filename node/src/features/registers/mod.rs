@@ -1,5 +1,5 @@
-//! A member's register service. A worker thread serves the local copy of the registers, a coordinator runs the quorum calls, and a
-//! background task adjusts the epochs to the membership. The protocol itself is in [`quorate_register`].
+//! A member's register service. A worker thread serves the local copy of the registers, a coordinator runs the quorum
+//! calls, and a background task adjusts the epochs to the membership. The protocol itself is in [`quorate_register`].
 //!
 //! Only epoch changes need the Raft event loop or a leader, because only they are log entries.
 
@@ -29,7 +29,8 @@ pub(crate) use worker::{RegisterPaths, RegisterWorker};
 
 /// The time limit for a call to reach its quorums.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The estimated peak memory of one register call. It allows for a value of the maximum size from each of three members, plus overhead.
+/// The estimated peak memory of one register call. It allows for a value of the maximum size from each of three
+/// members, plus overhead.
 const CALL_BYTES: u64 = 4 << 20;
 /// Calls in flight may use 1/`CALLS_PART` of the memory.
 const CALLS_PART: u64 = 16;
@@ -136,8 +137,8 @@ impl Registers {
         called
     }
 
-    /// Rejects a write that exceeds the quota, before any member stores the write. A write that does not grow its register is always
-    /// allowed, because clients free space with such writes.
+    /// Rejects a write that exceeds the quota, before any member stores the write. A write that does not grow its
+    /// register is always allowed, because clients free space with such writes.
     async fn check_capacity(&self, task: &Task, epoch: &Arc<Epoch>) -> Result<(), RegisterCallError> {
         let Task::Write { key, value } = task else { return Ok(()) };
         let Err(full) = self.worker().check_capacity(register_bytes(key, value)) else { return Ok(()) };

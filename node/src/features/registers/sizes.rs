@@ -1,7 +1,7 @@
 //! Tracks the total size of key ranges in this member's registers, for quotas and per-user limits.
 //!
-//! A range is scanned only when it is first measured. Its total size is then cached and updated on every write, so later measurements
-//! need no scan.
+//! A range is scanned only when it is first measured. Its total size is then cached and updated on every write, so
+//! later measurements need no scan.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_register::{Asked, RegisterCopy, RegisterQuestion};
 use quorate_state::KeyRange;
 
-/// The maximum number of key ranges whose size is cached. The limit exists because every write must check every cached range. The whole
-/// cache is cleared when the limit is exceeded.
+/// The maximum number of key ranges whose size is cached. The limit exists because every write must check every cached
+/// range. The whole cache is cleared when the limit is exceeded.
 const SUMS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -33,8 +33,8 @@ impl RangeSizes {
         ranges.into_iter().map(size_of_range).sum()
     }
 
-    /// Returns the current size of each register that the requests may change. Pass the result to [`RangeSizes::update`] after the
-    /// requests have been handled.
+    /// Returns the current size of each register that the requests may change. Pass the result to
+    /// [`RangeSizes::update`] after the requests have been handled.
     pub fn sizes_before(&self, copy: &RegisterCopy, requests: &[Asked]) -> BTreeMap<Bytes, u64> {
         let sizes = requests.iter().filter_map(|asked| match &asked.question {
             RegisterQuestion::Store { key, .. } if !self.0.is_empty() => Some((key.clone(), copy.size_of(key))),

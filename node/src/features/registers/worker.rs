@@ -21,16 +21,16 @@ use super::sizes::RangeSizes;
 /// Limits on the number and total size of the requests that share a flush.
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Client writes are refused once the registers use this fraction of the quota. The remaining space is reserved for replicating writes
-/// that other members have accepted.
+/// Client writes are refused once the registers use this fraction of the quota. The remaining space is reserved for
+/// replicating writes that other members have accepted.
 const CLIENTS_PART: (u64, u64) = (3, 4);
 
 /// The paths of the register files in a data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct RegisterPaths {
     dir: PathBuf,
-    /// A marker file outside `dir`, which shows that the register file was once created. If the marker exists and the register file
-    /// does not, the member has lost acknowledged state.
+    /// A marker file outside `dir`, which shows that the register file was once created. If the marker exists and the
+    /// register file does not, the member has lost acknowledged state.
     mark: PathBuf,
 }
 
@@ -115,8 +115,8 @@ impl RegisterWorker {
         reply.await.ok()
     }
 
-    /// Returns the total size of this member's registers in `ranges`, which must not overlap. Returns `None` if the copy has stopped
-    /// serving.
+    /// Returns the total size of this member's registers in `ranges`, which must not overlap. Returns `None` if the
+    /// copy has stopped serving.
     pub(crate) async fn measure(&self, ranges: Vec<KeyRange>) -> Option<u64> {
         let (sender, bytes) = oneshot::channel();
         self.questions.send(WorkerRequest::Measurement((ranges, sender))).ok()?;
@@ -246,7 +246,8 @@ mod tests {
         let epoch = Arc::new(Epoch { number: 1, ..Epoch::default() });
         let stored = worker.ask(Asked { epoch: epoch.clone(), question }).await;
         assert_eq!(stored, Some(Reply::Done));
-        // The worker publishes the size of the registers only after it has replied, so wait for the reply to a second request.
+        // The worker publishes the size of the registers only after it has replied, so wait for the reply to a second
+        // request.
         worker.ask(Asked { epoch, question: RegisterQuestion::Epoch }).await;
         let new_bytes = quorate_register::register_bytes(b"new", b"");
         assert!(matches!(worker.check_capacity(new_bytes), Err(RegisterCallError::Full { bytes_max: 3_000, .. })));

@@ -4,8 +4,8 @@ use quorate_patterns::{AbortCause, AbortKind, AbortReason};
 use quorate_proto::quorate::v1 as pb;
 use tonic::{Code, Status};
 
-/// Limits on the length of the texts and keys in another cluster's abort reason. The limits are needed because the reason is written to
-/// the log.
+/// Limits on the length of the texts and keys in another cluster's abort reason. The limits are needed because the
+/// reason is written to the log.
 const TEXT_CHARS_MAX: usize = 1_000;
 const KEY_BYTES_MAX: usize = 1_024;
 
@@ -23,7 +23,8 @@ pub(crate) fn no_vote(why: AbortReason) -> pb::PrepareResponse {
     pb::PrepareResponse { reason: why.message, abort_cause, ..Default::default() }
 }
 
-/// Returns the abort reason in a participant's no vote. Participants that run a release before 0.4 send only `message` and no `cause`.
+/// Returns the abort reason in a participant's no vote. Participants that run a release before 0.4 send only `message`
+/// and no `cause`.
 pub(super) fn of_vote(message: &str, cause: Option<pb::AbortCause>) -> AbortReason {
     let pb::AbortCause { kind, statement, sqlstate, key, .. } = cause.unwrap_or_default();
     let cause = AbortCause {
@@ -52,8 +53,8 @@ pub(super) fn of_status(status: &Status) -> AbortReason {
     AbortReason::new(kind, shortened(status.message()))
 }
 
-/// Whether an abort of this kind may mean that a participant was restored or replaced. If so, the participant's identity must be
-/// checked again.
+/// Whether an abort of this kind may mean that a participant was restored or replaced. If so, the participant's
+/// identity must be checked again.
 pub(crate) fn may_follow_a_restore(kind: AbortKind) -> bool {
     !matches!(
         kind,

@@ -1,5 +1,5 @@
-//! Requests that the leader of the coordinating cluster sends to participants, and to the coordinators of transactions that are aborted
-//! to break a deadlock.
+//! Requests that the leader of the coordinating cluster sends to participants, and to the coordinators of transactions
+//! that are aborted to break a deadlock.
 
 use prost::Message;
 use quorate_patterns::coordinator::{Question, Vote};
@@ -14,8 +14,8 @@ use tonic::Status;
 use super::wire::{ShareCaller, participant_to_wire, to_wire};
 use super::{Transactions, aborts, attempts, links};
 
-/// Returns the clusters that act as Paxos acceptors. In three-phase commit, every participant is an acceptor. Two-phase commit has no
-/// acceptors.
+/// Returns the clusters that act as Paxos acceptors. In three-phase commit, every participant is an acceptor. Two-phase
+/// commit has no acceptors.
 fn acceptors_of(record: &TransactionRecord) -> Vec<ClusterHistory> {
     match record.protocol {
         Protocol::TwoPhase => Vec::new(),
@@ -126,7 +126,8 @@ impl Transactions {
         self.links.call(&one.name, ask).await
     }
 
-    /// Aborts a transaction to break a deadlock. If another cluster coordinates the transaction, that cluster is asked to abort it.
+    /// Aborts a transaction to break a deadlock. If another cluster coordinates the transaction, that cluster is asked
+    /// to abort it.
     pub(super) async fn abort_victim(&self, victim: Victim) {
         let id = victim.id;
         tracing::info!(victim = %id, "{}", victim.why);

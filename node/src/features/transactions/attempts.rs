@@ -1,7 +1,8 @@
 //! The order in which a call tries the members of another cluster.
 //!
-//! The first attempt on each member requires a leader, so a member that is cut off from its cluster refuses instead of holding the call.
-//! If no member answers, the cluster may be in an election. The members that had no leader are then tried again, and may wait for one.
+//! The first attempt on each member requires a leader, so a member that is cut off from its cluster refuses instead of
+//! holding the call. If no member answers, the cluster may be in an election. The members that had no leader are then
+//! tried again, and may wait for one.
 
 use std::collections::VecDeque;
 
@@ -22,8 +23,9 @@ pub(super) fn is_retryable(status: &Status) -> bool {
         || status.message() == NOT_FOR_LEARNER
 }
 
-/// Sends a call to one member after another, starting at `first`. Returns the member that responded and its response, or `None` and the
-/// last error. If `needs_leader` is false, each member gets one attempt, which does not require a leader.
+/// Sends a call to one member after another, starting at `first`. Returns the member that responded and its response,
+/// or `None` and the last error. If `needs_leader` is false, each member gets one attempt, which does not require a
+/// leader.
 pub(super) async fn try_members<T, F>(
     first: usize,
     members: usize,
@@ -54,8 +56,8 @@ mod tests {
 
     use super::*;
 
-    /// Calls three members, starting at member 1. Member 2 is dead, and the others have no leader. Those in `answering` respond to an
-    /// attempt that may wait. Returns the member that responded and the attempts made.
+    /// Calls three members, starting at member 1. Member 2 is dead, and the others have no leader. Those in `answering`
+    /// respond to an attempt that may wait. Returns the member that responded and the attempts made.
     async fn call(needs_leader: bool, answering: &[usize]) -> (Option<usize>, Vec<(usize, bool)>) {
         let mut made = Vec::new();
         let send = |CallAttempt { member, requires_leader }| {

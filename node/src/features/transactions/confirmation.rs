@@ -1,7 +1,9 @@
-//! Prevents a cluster that was restored from a backup from writing to the transaction participants of the original cluster.
+//! Prevents a cluster that was restored from a backup from writing to the transaction participants of the original
+//! cluster.
 //!
-//! A restore into a new cluster stores each `participant/NAME` setting of the backup as `unconfirmed-participant/NAME`. Members may ask
-//! such a participant for a transaction's outcome, but may not modify its data until an administrator sets `participant/NAME` again.
+//! A restore into a new cluster stores each `participant/NAME` setting of the backup as `unconfirmed-participant/NAME`.
+//! Members may ask such a participant for a transaction's outcome, but may not modify its data until an administrator
+//! sets `participant/NAME` again.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +41,8 @@ pub(super) fn require(catalog: &Catalog, name: &str) -> Result<(), Status> {
     })
 }
 
-/// Fails if the participant's address has not been confirmed since a restore and `request` could change that participant's data.
+/// Fails if the participant's address has not been confirmed since a restore and `request` could change that
+/// participant's data.
 pub(super) fn check_call(catalog: &Catalog, name: &str, request: &Request<()>) -> Result<(), Status> {
     let method = request.extensions().get::<GrpcMethod<'static>>();
     if method.is_some_and(|method| READ_ONLY_METHODS.contains(&method.method())) {

@@ -27,8 +27,8 @@ fn age_ms(since_ms: u64) -> u64 {
 }
 
 impl Transactions {
-    /// While this member is the leader, polls the coordinator of each prepared transaction until the outcome is known. Each transaction
-    /// has its own task, so an unreachable coordinator does not delay other transactions.
+    /// While this member is the leader, polls the coordinator of each prepared transaction until the outcome is known.
+    /// Each transaction has its own task, so an unreachable coordinator does not delay other transactions.
     pub(crate) async fn settle_doubts(self: Arc<Transactions>) {
         let (mut seen, mut settling) = (BTreeSet::new(), BTreeMap::<TransactionId, JoinHandle<()>>::new());
         loop {
@@ -42,7 +42,8 @@ impl Transactions {
             let mut in_doubt = BTreeSet::new();
             for (id, prepared) in overview.catalog().in_doubt(TransactionId::default()) {
                 in_doubt.insert(id);
-                // Skip transactions that were just prepared, because their coordinator normally sends the decision without being asked.
+                // Skip transactions that were just prepared, because their coordinator normally sends the decision
+                // without being asked.
                 if seen.contains(&id) {
                     settling.entry(id).or_insert_with(|| tasks::spawn(self.clone().settle(id, prepared)));
                 }
@@ -52,14 +53,14 @@ impl Transactions {
         }
     }
 
-    /// Aborts transactions that are still waiting for locks although their coordinator's timeout must have expired. This is safe
-    /// because this participant has not voted on them yet.
+    /// Aborts transactions that are still waiting for locks although their coordinator's timeout must have expired.
+    /// This is safe because this participant has not voted on them yet.
     async fn forget_waiting(&self, overview: &Overview) {
         let is_old = |since_ms: u64| Duration::from_millis(age_ms(since_ms)) > 2 * PREPARE_TIMEOUT;
         let waiting = overview.catalog().waiting_for_locks(TransactionId::default());
         for (id, _) in waiting.filter(|(_, waiting)| is_old(waiting.since_ms)) {
-            // Address the abort to the default `ClusterHistory` instead of a real cluster identity. Such an abort has no effect if this
-            // participant has voted in the meantime.
+            // Address the abort to the default `ClusterHistory` instead of a real cluster identity. Such an abort has
+            // no effect if this participant has voted in the meantime.
             let message = Addressed { id, to: ClusterHistory::default(), own: self.own() };
             if self.transact(TransactionCommand::Abort(message)).await.is_none() {
                 return;
@@ -68,8 +69,8 @@ impl Transactions {
     }
 
     async fn settle(self: Arc<Transactions>, id: TransactionId, prepared: Participation) {
-        // A participant that was restored from a backup has lost its Paxos promises. It therefore does not try to decide the
-        // transaction in place of the coordinator, and leaves that to the other participants.
+        // A participant that was restored from a backup has lost its Paxos promises. It therefore does not try to
+        // decide the transaction in place of the coordinator, and leaves that to the other participants.
         let can_take_over = prepared.acceptor.is_some() && prepared.history == self.own();
         let fate = if can_take_over {
             self.fate(id, prepared.history).await
@@ -101,8 +102,8 @@ impl Transactions {
         }
     }
 
-    /// Asks the coordinator for the transaction's outcome. If the coordinator is unreachable or does not know the outcome, asks all
-    /// other clusters.
+    /// Asks the coordinator for the transaction's outcome. If the coordinator is unreachable or does not know the
+    /// outcome, asks all other clusters.
     pub(crate) async fn fate_from_any_cluster(
         &self,
         id: TransactionId,
@@ -121,8 +122,8 @@ impl Transactions {
         asked.unwrap_or_else(|_| Err(Status::unavailable("the transaction's coordinator does not respond")))
     }
 
-    /// Asks the coordinator for the outcome of a prepared transaction. `history` is the cluster ID and incarnation that this cluster
-    /// had when it prepared the transaction.
+    /// Asks the coordinator for the outcome of a prepared transaction. `history` is the cluster ID and incarnation that
+    /// this cluster had when it prepared the transaction.
     async fn ask_coordinator(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
         let cluster = id.coordinator.cluster;
         let name = self.links.name_of(cluster).await.ok_or_else(|| {
@@ -141,9 +142,9 @@ impl Transactions {
             self.links.forget_history(&name);
         }
         Ok(match fate_of(answered?.fate()) {
-            // The answer "abort" is not reliable here. A coordinator also gives this answer for a finished transaction whose record it
-            // has evicted. This cluster has been restored since it prepared the transaction, so it may have committed the transaction
-            // before the restore.
+            // The answer "abort" is not reliable here. A coordinator also gives this answer for a finished transaction
+            // whose record it has evicted. This cluster has been restored since it prepared the transaction, so it may
+            // have committed the transaction before the restore.
             Fate::Abort if history != self.own() => Fate::Unknowable,
             fate => fate,
         })

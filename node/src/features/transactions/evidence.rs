@@ -18,8 +18,8 @@ use super::wire::evidence_of;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Transactions {
-    /// Asks the members of the named cluster what it has recorded about the transaction, and returns the first response. Every response
-    /// is linearizable.
+    /// Asks the members of the named cluster what it has recorded about the transaction, and returns the first
+    /// response. Every response is linearizable.
     async fn inspect(&self, name: &str, id: TransactionId) -> Option<TransactionEvidence> {
         let calls = self.links.members(name).into_iter().map(|mut client| async move {
             timeout(INSPECT_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await
@@ -33,8 +33,8 @@ impl Transactions {
         None
     }
 
-    /// Asks another cluster what it has recorded about the transaction. It queries one member at a time, because reads call this
-    /// function often and retry if there is no response.
+    /// Asks another cluster what it has recorded about the transaction. It queries one member at a time, because reads
+    /// call this function often and retry if there is no response.
     pub(super) async fn inspect_cluster(&self, cluster: u64, id: TransactionId) -> Option<TransactionEvidence> {
         let name = self.links.name_of(cluster).await?;
         let ask = |mut client: Client| async move { client.inspect(pb::InspectRequest { id: id.to_string() }).await };
@@ -56,8 +56,8 @@ impl Transactions {
         recorded_decision(&self.evidence(id).await)
     }
 
-    /// Collects the evidence for a manual decision from the named clusters. Unlike `evidence`, it waits for every member, and
-    /// distinguishes a cluster that fails to report from one that is unreachable.
+    /// Collects the evidence for a manual decision from the named clusters. Unlike `evidence`, it waits for every
+    /// member, and distinguishes a cluster that fails to report from one that is unreachable.
     pub(crate) async fn collect_reports(&self, id: TransactionId, names: Vec<String>) -> ClusterReports {
         let ask_members = |name| join_all(self.links.members(name).into_iter().map(|client| ask_member(client, id)));
         let answers = join_all(names.iter().map(String::as_str).map(ask_members)).await;

@@ -1,5 +1,5 @@
-//! Tracks the reads that delay this member's votes on cross-cluster transactions ([`VoteHolds`]). When a read on this member needs to
-//! delay votes, this module notifies the other members.
+//! Tracks the reads that delay this member's votes on cross-cluster transactions ([`VoteHolds`]). When a read on this
+//! member needs to delay votes, this module notifies the other members.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,8 +25,8 @@ pub struct VoteHoldService {
     next_read: AtomicU64,
 }
 
-/// A guard with which one read delays the votes on transactions that write to its keys. Dropping the guard ends the delay, even if the
-/// read is cancelled.
+/// A guard with which one read delays the votes on transactions that write to its keys. Dropping the guard ends the
+/// delay, even if the read is cancelled.
 pub(super) struct ReadHold<'a> {
     service: &'a VoteHoldService,
     read: u64,
@@ -48,8 +48,8 @@ impl VoteHoldService {
         Ok(VoteHoldService { handle, table, peers: HoldLinks::new(local), next_read: crate::random()?.into() })
     }
 
-    /// Waits for the earlier reads that delay votes on a key that `share` writes. `share` contains this cluster's operations in the
-    /// transaction.
+    /// Waits for the earlier reads that delay votes on a key that `share` writes. `share` contains this cluster's
+    /// operations in the transaction.
     pub(crate) async fn await_earlier_reads(&self, id: TransactionId, share: &Txn) {
         let mut table = self.table.subscribe();
         let vote = table.borrow().enqueue(self.handle.overview().catalog(), id, share, now_ms());

@@ -29,7 +29,8 @@ use crate::engine::handle::Handle;
 use crate::features::member_refusals::REQUIRE_LEADER_HEADER;
 use crate::tls::{Stream, Tls};
 
-/// The timeout for one request to one member of another cluster. That member may first have to wait for its cluster's leader.
+/// The timeout for one request to one member of another cluster. That member may first have to wait for its cluster's
+/// leader.
 const TRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// These timeouts bound how long an unresponsive connection can block a call.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,20 +38,21 @@ const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for asking a cluster for its identity.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A longer timeout for asking a cluster for its identity. It applies when a missing response would cause the cluster to be treated as
-/// destroyed.
+/// A longer timeout for asking a cluster for its identity. It applies when a missing response would cause the cluster
+/// to be treated as destroyed.
 pub(super) const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum interval between two identity requests to the same cluster during a search for an unknown cluster ID.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// If a cluster's cached identity is older than this, it is requested again before a transaction begins, because the cluster may have
-/// been restored. The request may fail, because a stale identity causes nothing worse than an aborted transaction.
+/// If a cluster's cached identity is older than this, it is requested again before a transaction begins, because the
+/// cluster may have been restored. The request may fail, because a stale identity causes nothing worse than an aborted
+/// transaction.
 const IDENTITY_FRESH_FOR: Duration = Duration::from_millis(500);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(super) type Client = ParticipantClient<InterceptedService<Channel, CallHeaders>>;
 
-/// An interceptor that adds the headers of a call to one participant, including its current secret. It rejects calls that would modify
-/// an unconfirmed participant.
+/// An interceptor that adds the headers of a call to one participant, including its current secret. It rejects calls
+/// that would modify an unconfirmed participant.
 #[derive(Clone, Debug)]
 pub(crate) struct CallHeaders {
     handle: Handle,
@@ -198,7 +200,8 @@ impl Links {
         let link = self.link(name)?;
         let count = link.members.len();
         let send = |CallAttempt { member, requires_leader }| {
-            // Advance `first` before the call, so that the next caller skips an unresponsive member even if this call is cancelled.
+            // Advance `first` before the call, so that the next caller skips an unresponsive member even if this call
+            // is cancelled.
             self.note(name, |link| link.first = (member + 1) % count);
             let sent = timeout(TRY_TIMEOUT, call(self.client(name, &link.members[member], requires_leader)));
             async { sent.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) }
@@ -212,8 +215,8 @@ impl Links {
         self.lock().get_mut(name).map(change);
     }
 
-    /// Returns the participant name of the cluster with this ID. If no cached identity matches, asks the clusters for their identities
-    /// again, because a name may now refer to a different cluster.
+    /// Returns the participant name of the cluster with this ID. If no cached identity matches, asks the clusters for
+    /// their identities again, because a name may now refer to a different cluster.
     pub(crate) async fn name_of(&self, cluster: u64) -> Option<String> {
         if let Some(name) = self.known_name_of(cluster) {
             return Some(name);
@@ -246,8 +249,8 @@ impl Links {
         is_worth_it
     }
 
-    /// Asks every member of every named cluster for its identity. `given_up` lists the clusters that an administrator declared
-    /// destroyed.
+    /// Asks every member of every named cluster for its identity. `given_up` lists the clusters that an administrator
+    /// declared destroyed.
     pub(crate) async fn ask_all(&self, given_up: &[String]) -> Vec<NamedCluster> {
         let links = self.names().into_iter().filter_map(|name| Some((self.link(&name).ok()?.history, name)));
         let asked = links.map(|(before, name)| async move {
@@ -256,14 +259,15 @@ impl Links {
         join_all(asked).await
     }
 
-    /// Returns the latest cluster identity that any member of the named participant reports, or `None` if all members are unreachable.
+    /// Returns the latest cluster identity that any member of the named participant reports, or `None` if all members
+    /// are unreachable.
     async fn identify_all(&self, name: &str) -> Option<ClusterHistory> {
         let members = self.members(name).into_iter().map(identify_member);
         join_all(members).await.into_iter().flatten().max_by_key(|history| history.incarnation)
     }
 
-    /// Returns the participant name of the cluster with this ID, using only cached identities. If no cached identity matches, returns
-    /// all participant names.
+    /// Returns the participant name of the cluster with this ID, using only cached identities. If no cached identity
+    /// matches, returns all participant names.
     pub(crate) fn names_known_of(&self, cluster: u64) -> Vec<String> {
         let links = self.lock();
         let is_it = |link: &ClusterLink| link.history.is_some_and(|history| history.cluster == cluster);
@@ -272,8 +276,8 @@ impl Links {
         known.unwrap_or_else(|| self.names())
     }
 
-    /// Returns the current identity of the named cluster. The cached value is not used if the last call failed, so that no transaction
-    /// starts with an unreachable participant.
+    /// Returns the current identity of the named cluster. The cached value is not used if the last call failed, so that
+    /// no transaction starts with an unreachable participant.
     pub(crate) async fn history(&self, name: &str) -> Result<ClusterHistory, Status> {
         confirmation::require(self.handle.overview().catalog(), name)?;
         let link = self.link(name)?;
@@ -297,8 +301,8 @@ impl Links {
 
     async fn identify(&self, name: &str) -> Result<ClusterHistory, Status> {
         let ask = |mut client: Client| async move { client.identify(pb::IdentifyRequest {}).await };
-        // Any member knows the identity. If leaderless members were skipped, dead members could use up the time allowed for identifying
-        // a cluster that has lost its quorum.
+        // Any member knows the identity. If leaderless members were skipped, dead members could use up the time allowed
+        // for identifying a cluster that has lost its quorum.
         let history = history_of(self.call_members(name, false, ask).await?);
         self.note(name, |link| link.history = Some(history));
         Ok(history)

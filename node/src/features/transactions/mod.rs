@@ -1,8 +1,8 @@
-//! Runs transactions across clusters. The protocol rules are in [`quorate_patterns`], and the transaction records are in the state
-//! machine. This module adds connections, clocks and timeouts.
+//! Runs transactions across clusters. The protocol rules are in [`quorate_patterns`], and the transaction records are
+//! in the state machine. This module adds connections, clocks and timeouts.
 //!
-//! Each open transaction has a task on the coordinating cluster's leader. The task passes the transaction record to a [`Drive`] and
-//! executes the resulting actions. A new leader starts the same tasks from the same records.
+//! Each open transaction has a task on the coordinating cluster's leader. The task passes the transaction record to a
+//! [`Drive`] and executes the resulting actions. A new leader starts the same tasks from the same records.
 
 pub(crate) mod aborts;
 mod asking;
@@ -57,15 +57,16 @@ pub(crate) struct Transactions {
     handle: Handle,
     pub links: Links,
     pub holds: VoteHoldService,
-    /// Notified when another cluster calls this member, because connections to other clusters that failed earlier may then work again.
+    /// Notified when another cluster calls this member, because connections to other clusters that failed earlier may
+    /// then work again.
     contact: Notify,
     /// Records which locks are awaited by the transactions that this member coordinates, to detect deadlocks.
     waits: Mutex<WaitGraph>,
     started: Instant,
 }
 
-/// The term and incarnation in which this member started to coordinate a transaction. The member advances the transaction only while it
-/// is still the leader in that term and the cluster has not been restored.
+/// The term and incarnation in which this member started to coordinate a transaction. The member advances the
+/// transaction only while it is still the leader in that term and the cluster has not been restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct CoordinatorTenure {
     term: Term,
@@ -97,7 +98,8 @@ impl Transactions {
         self.handle.identity().cluster_id
     }
 
-    /// Builds the command that applies `step` to a transaction record. The command uses an encoding that every member can decode.
+    /// Builds the command that applies `step` to a transaction record. The command uses an encoding that every member
+    /// can decode.
     pub(crate) fn step(&self, incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
         TransactionCommand::step_for(self.handle.overview().cluster_version(), incarnation, number, step)
     }
@@ -151,8 +153,8 @@ impl Transactions {
         loop {
             self.links.trust();
             let (term, overview) = (self.handle.term_led(), self.handle.overview());
-            // A replica cluster coordinates nothing. Its transaction records are copied from its source cluster, which coordinates
-            // those transactions.
+            // A replica cluster coordinates nothing. Its transaction records are copied from its source cluster, which
+            // coordinates those transactions.
             let term = term.filter(|_| overview.catalog().site().is_primary());
             let tenure = term.map(|term| CoordinatorTenure { term, incarnation: overview.catalog().incarnation() });
             if tenure != led {
@@ -169,8 +171,8 @@ impl Transactions {
         }
     }
 
-    /// Returns the transaction's record. Returns `None` if the transaction has finished, or if this member no longer leads in the term
-    /// and incarnation of `tenure`.
+    /// Returns the transaction's record. Returns `None` if the transaction has finished, or if this member no longer
+    /// leads in the term and incarnation of `tenure`.
     fn driven_record(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
         let overview = self.handle.overview();
         let is_current = self.handle.term_led() == Some(tenure.term)
@@ -187,8 +189,8 @@ impl Transactions {
         drive.end(&mut self.waits());
     }
 
-    /// Waits until the transaction can be advanced. A transaction that was undecided in a restored backup cannot be advanced until
-    /// another cluster or an administrator supplies its outcome.
+    /// Waits until the transaction can be advanced. A transaction that was undecided in a restored backup cannot be
+    /// advanced until another cluster or an administrator supplies its outcome.
     async fn await_drivable(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
         loop {
             let record = self.driven_record(id, tenure)?;
@@ -255,8 +257,8 @@ impl Transactions {
         let random = crate::random().unwrap_or_default();
         let victim = drive.hear(ask, word, &mut self.waits(), self.now_ms(), random);
         while victims.try_join_next().is_some() {}
-        // Abort only one transaction at a time to break deadlocks. Any remaining deadlock is detected again when the next response
-        // arrives.
+        // Abort only one transaction at a time to break deadlocks. Any remaining deadlock is detected again when the
+        // next response arrives.
         if let Some(victim) = victim.filter(|_| victims.is_empty()) {
             let this = self.clone();
             victims.spawn(async move { this.abort_victim(victim).await });

@@ -15,8 +15,8 @@ use super::Transactions;
 use super::holds::ReadHold;
 
 impl Transactions {
-    /// Finds a view that can answer a read although prepared transactions write to its keys. Fails with [`StateError::KeyLocked`] if no
-    /// such view is found within `limit`.
+    /// Finds a view that can answer a read although prepared transactions write to its keys. Fails with
+    /// [`StateError::KeyLocked`] if no such view is found within `limit`.
     pub(crate) async fn validate_read(
         &self,
         validation: &mut ReadValidation,

@@ -16,7 +16,8 @@ use super::{Transactions, links};
 const ROUND: Duration = Duration::from_secs(5);
 /// Pause after a round without progress.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// An attempt to decide a transaction without its coordinator stops after this many rounds. Another attempt is made later.
+/// An attempt to decide a transaction without its coordinator stops after this many rounds. Another attempt is made
+/// later.
 const ROUNDS_MAX: usize = 10;
 
 impl Transactions {
@@ -79,8 +80,8 @@ impl Transactions {
         }
     }
 
-    /// Sends a Paxos request. If `value` is `None`, it is a phase 1 (promise) request. Otherwise it is a phase 2 (accept) request for
-    /// that value.
+    /// Sends a Paxos request. If `value` is `None`, it is a phase 1 (promise) request. Otherwise it is a phase 2
+    /// (accept) request for that value.
     pub(super) async fn ask_acceptor(
         &self,
         name: &str,
@@ -100,7 +101,8 @@ impl Transactions {
             .ok_or_else(|| Status::internal("the participant sent a response that this release does not support"))
     }
 
-    /// Sends the decision to each participant once. A participant that does not receive the decision asks for the outcome later.
+    /// Sends the decision to each participant once. A participant that does not receive the decision asks for the
+    /// outcome later.
     async fn broadcast_decision(&self, id: TransactionId, acceptors: &[ClusterHistory], commits: bool) {
         let sends = acceptors.iter().map(|to| async move {
             if to.cluster == self.own().cluster {

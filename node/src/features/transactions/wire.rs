@@ -9,11 +9,13 @@ use quorate_proto::quorate::v1::agree_response::Answer;
 use quorate_proto::quorate::v1::fate_response::Fate as WireFate;
 use quorate_proto::quorate::v1::inspect_response::ShareState;
 
-/// The header that carries the setting `participant-secret/NAME`. Older members would refuse a header name that begins with `quorate-`.
+/// The header that carries the setting `participant-secret/NAME`. Older members would refuse a header name that begins
+/// with `quorate-`.
 pub(crate) const SECRET_HEADER: &str = "participant-secret";
 
-/// The roles of the client that began the transaction. The coordinator's transaction record stores this message directly after the
-/// encoded `Share` message, which reserves the field number. If the client has no roles, the encoding is empty.
+/// The roles of the client that began the transaction. The coordinator's transaction record stores this message
+/// directly after the encoded `Share` message, which reserves the field number. If the client has no roles, the
+/// encoding is empty.
 #[derive(Clone, Message)]
 pub(crate) struct ShareCaller {
     #[prost(bytes = "bytes", repeated, tag = "15")]

@@ -13,7 +13,8 @@ const PREFIX_BYTES_MAX: usize = 256;
 
 type WatcherGroups = HashMap<Bytes, BTreeSet<WatcherKey>>;
 
-/// Groups watchers by their key, or by the prefix that all keys of their range share. Empty groups and empty maps are removed.
+/// Groups watchers by their key, or by the prefix that all keys of their range share. Empty groups and empty maps are
+/// removed.
 #[derive(Debug, Default)]
 pub(super) struct WatcherIndex {
     /// The watcher groups by prefix length. The entry `None` holds the watchers of single keys.
@@ -39,8 +40,8 @@ impl WatcherIndex {
         }
     }
 
-    /// Returns disjoint groups of watchers. Together they include every watcher whose range contains `key`, and possibly other
-    /// watchers.
+    /// Returns disjoint groups of watchers. Together they include every watcher whose range contains `key`, and
+    /// possibly other watchers.
     pub(super) fn candidates<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a BTreeSet<WatcherKey>> {
         let possible = self.groups.range(..=Some(key.len()));
         possible.filter_map(move |(length, groups)| groups.get(&key[..length.unwrap_or(key.len())]))

@@ -9,12 +9,14 @@ use tokio::sync::Notify;
 use super::WatcherKey;
 use crate::engine::handle::EventBatch;
 
-/// The base capacity of a stream's queue, in items. Each watcher of the stream adds [`allowance`] items to this capacity.
+/// The base capacity of a stream's queue, in items. Each watcher of the stream adds [`allowance`] items to this
+/// capacity.
 pub(super) const QUEUED_MAX: usize = 1024;
-/// The maximum size of the values that are queued for one stream. The limit is needed because a queued batch keeps its values in memory
-/// even after they are compacted.
+/// The maximum size of the values that are queued for one stream. The limit is needed because a queued batch keeps its
+/// values in memory even after they are compacted.
 pub(super) const QUEUED_BYTES_MAX: usize = 8 << 20;
-/// The limit on the queue capacity that all watchers on the member together add to their streams. This many items take about 10 MiB.
+/// The limit on the queue capacity that all watchers on the member together add to their streams. This many items take
+/// about 10 MiB.
 const ALLOWANCES_MAX: usize = 1 << 18;
 const ALLOWANCE_MAX: usize = 64;
 
@@ -28,15 +30,17 @@ pub(super) fn allowance(watchers: usize) -> usize {
 pub enum QueuedItem {
     /// `span` runs from the watcher's first event in the batch to its last. It may include other events.
     Events { watcher: WatcherKey, batch: Arc<EventBatch>, span: Range<usize> },
-    /// The watcher has fallen behind. It gets no more events until it has read history starting at `from` and is resumed.
+    /// The watcher has fallen behind. It gets no more events until it has read history starting at `from` and is
+    /// resumed.
     Behind { watcher: WatcherKey, from: i64 },
-    /// A progress notification: all events up to `revision` were queued before this item. It applies to the given watcher, or to all
-    /// watchers of the stream if `watcher` is `None`.
+    /// A progress notification: all events up to `revision` were queued before this item. It applies to the given
+    /// watcher, or to all watchers of the stream if `watcher` is `None`.
     Progress { watcher: Option<WatcherKey>, revision: i64 },
 }
 
 impl QueuedItem {
-    /// The size of the values that this item keeps in memory. It is 0 if the previous item refers to the same event batch.
+    /// The size of the values that this item keeps in memory. It is 0 if the previous item refers to the same event
+    /// batch.
     fn weight(&self, previous: Option<&QueuedItem>) -> usize {
         match (self, previous) {
             (QueuedItem::Events { batch, .. }, Some(QueuedItem::Events { batch: other, .. }))
@@ -64,17 +68,17 @@ struct EventQueue {
     items: VecDeque<QueuedItem>,
     bytes: usize,
     watchers: usize,
-    /// The number of items at the front of the queue that have been grouped by watcher for delivery. These items form the current
-    /// delivery round.
+    /// The number of items at the front of the queue that have been grouped by watcher for delivery. These items form
+    /// the current delivery round.
     round: usize,
-    /// The size of the values that the items of the current delivery round keep in memory. The items share their event batches, so this
-    /// amount is released only when the round's last item is taken.
+    /// The size of the values that the items of the current delivery round keep in memory. The items share their event
+    /// batches, so this amount is released only when the round's last item is taken.
     round_bytes: usize,
 }
 
 impl EventQueue {
-    /// Begins a delivery round. The events before the next `Behind` or `Progress` item are grouped by watcher, so that the stream can
-    /// combine them into fewer responses.
+    /// Begins a delivery round. The events before the next `Behind` or `Progress` item are grouped by watcher, so that
+    /// the stream can combine them into fewer responses.
     fn begin_round(&mut self) {
         let watcher = |item: &QueuedItem| match item {
             QueuedItem::Events { watcher, .. } => Some(*watcher),

@@ -1,5 +1,5 @@
-//! Decides when quiet watchers learn the current revision. A client resumes a watch after the last revision that it has learned, and
-//! fails if that revision has been compacted.
+//! Decides when quiet watchers learn the current revision. A client resumes a watch after the last revision that it has
+//! learned, and fails if that revision has been compacted.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,8 @@ pub(super) struct ResumePoint {
 }
 
 impl ResumePoint {
-    /// Whether to report `revision` now. The report is early if a compaction has passed the last one, or if the member is about to
-    /// disconnect its clients.
+    /// Whether to report `revision` now. The report is early if a compaction has passed the last one, or if the member
+    /// is about to disconnect its clients.
     pub(super) fn is_due(self, now: Instant, revision: i64, compact_revision: i64, is_leaving: bool) -> bool {
         let is_urgent = compact_revision > self.revision || is_leaving;
         revision != self.revision && (is_urgent || now.duration_since(self.at) >= REPORT_EVERY)

@@ -24,8 +24,8 @@ use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 const PAUSE_MS_MAX: u64 = 400;
 /// Members that are started together agree within this time, so a shorter wait is not logged.
 const QUIET_FOR: Duration = Duration::from_secs(1);
-/// How long a member that could restore alone waits for one that neither answers nor refuses the connection. That one may be reading
-/// the snapshot.
+/// How long a member that could restore alone waits for one that neither answers nor refuses the connection. That one
+/// may be reading the snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) enum Agreed {
@@ -100,7 +100,8 @@ impl RestoreProposer<'_> {
     /// Restores as the only member, unless another member goes first or still runs with other data.
     async fn go_alone(&self) -> Result<Agreed> {
         let (mut wait, mut heard_at) = (RestoreWait::new(), Instant::now());
-        // Whether each member's last reply promised to add this one. Such a member is silent while it loads its data, however long.
+        // Whether each member's last reply promised to add this one. Such a member is silent while it loads its data,
+        // however long.
         let mut promised = vec![false; self.others.len()];
         loop {
             let answers = join_all(self.others.iter().map(|urls| self.ask_alone(urls))).await;
@@ -144,7 +145,8 @@ impl RestoreProposer<'_> {
             if config.members.values().any(|info| share_an_address(&info.peer_urls, own)) {
                 return Ok(RestoreReply::NotRestored);
             }
-            // The member may have finished its restore in between. Ask it again instead of taking it for another cluster.
+            // The member may have finished its restore in between. Ask it again instead of taking it for another
+            // cluster.
             if answer.is_err() {
                 return self.ask(urls, RestoreRequest::Join { is_alone: true }).await;
             }
@@ -155,7 +157,8 @@ impl RestoreProposer<'_> {
     async fn ask(&self, urls: &[String], request: RestoreRequest) -> Result<RestoreReply> {
         let hello = Hello {
             member: self.own,
-            // The incarnation is not chosen yet. Any later one makes a member with an empty directory halt instead of starting a cluster.
+            // The incarnation is not chosen yet. Any later one makes a member with an empty directory halt instead of
+            // starting a cluster.
             incarnation: FIRST_INCARNATION + 1,
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
             ..Hello::anonymous(ConnectionPurpose::Restore, bootstrap::token_hash(self.args))

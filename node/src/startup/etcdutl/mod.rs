@@ -1,7 +1,8 @@
 //! Starts a member on a directory that `etcdutl snapshot restore` has written.
 //!
-//! The result is that of any other restore: a new cluster ID, a new incarnation and a higher revision. The initial members are those
-//! that etcdutl was given, or those of `--initial-cluster` if it was given none. A majority of them must [agree](agreement) first.
+//! The result is that of any other restore: a new cluster ID, a new incarnation and a higher revision. The initial
+//! members are those that etcdutl was given, or those of `--initial-cluster` if it was given none. A majority of them
+//! must [agree](agreement) first.
 
 mod agreement;
 mod late_members;
@@ -101,8 +102,8 @@ fn initial_members(args: &Args, given: Option<&BTreeMap<String, Vec<String>>>) -
     Ok((id, config))
 }
 
-/// Returns the peer URLs of the other members that this one knows of, although it restores alone. They are those in its flags, in
-/// etcdutl's flags, and in the snapshot if that was taken from a cluster with a member at this address.
+/// Returns the peer URLs of the other members that this one knows of, although it restores alone. They are those in its
+/// flags, in etcdutl's flags, and in the snapshot if that was taken from a cluster with a member at this address.
 fn acquaintances(args: &Args, given: BTreeMap<String, Vec<String>>, file: &BackupFile) -> Result<Vec<Vec<String>>> {
     let is_own = |urls: &Vec<String>| share_an_address(urls, &args.initial_advertise_peer_urls);
     let saved = file.extension().origin.iter().flat_map(|origin| &origin.members);
@@ -120,7 +121,8 @@ fn acquaintances(args: &Args, given: BTreeMap<String, Vec<String>>, file: &Backu
     Ok(known)
 }
 
-/// Members start from the same state only if they have the same configuration, cluster version and transaction participants.
+/// Members start from the same state only if they have the same configuration, cluster version and transaction
+/// participants.
 fn setup_digest(args: &Args, config: &Membership) -> u64 {
     let members = config.members.iter().map(|(id, info)| format!("{id} {}", info.name));
     let flags =

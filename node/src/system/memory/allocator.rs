@@ -3,8 +3,8 @@
 #[cfg(feature = "jemalloc")]
 use tikv_jemalloc_ctl::{Access, AsName};
 
-/// Sets how soon freed memory returns to the kernel: at once if `is_eager`, and otherwise after about two seconds, even while the
-/// process is idle. Returning it at once costs a page fault for each reuse.
+/// Sets how soon freed memory returns to the kernel: at once if `is_eager`, and otherwise after about two seconds, even
+/// while the process is idle. Returning it at once costs a page fault for each reuse.
 #[cfg(feature = "jemalloc")]
 pub(super) fn set_eager(is_eager: bool) {
     let decay_ms: isize = if is_eager { 0 } else { 2_000 };

@@ -1,8 +1,9 @@
 //! Memory budgets for the work that a member does for clients. `docs/reference/limits.md` documents the policy.
 //!
-//! The memory use of each connection is tracked separately. The last quarter of every budget is available only to connections that use
-//! little of that budget, so a client that reaches a limit does not lock out other clients. Calls are also charged to their user. The
-//! part of a budget that one user may take does not depend on the user's number of connections.
+//! The memory use of each connection is tracked separately. The last quarter of every budget is available only to
+//! connections that use little of that budget, so a client that reaches a limit does not lock out other clients. Calls
+//! are also charged to their user. The part of a budget that one user may take does not depend on the user's number of
+//! connections.
 //!
 //! Each port has its own budgets. A connection uses them only once it is identified, and the port's [`AnonymousPool`]
 //! until then.
@@ -74,8 +75,8 @@ pub(crate) struct BudgetExhausted {
     used: usize,
 }
 
-/// The bytes that would be in use if a reservation were granted: by the connection, in the requested budget, and in all budgets
-/// together.
+/// The bytes that would be in use if a reservation were granted: by the connection, in the requested budget, and in all
+/// budgets together.
 #[derive(Clone, Copy, Debug)]
 struct BudgetDemand {
     connection: usize,
@@ -85,8 +86,8 @@ struct BudgetDemand {
 
 fn permits(memory: usize, kind: BudgetKind, demand: BudgetDemand) -> bool {
     let is_light = demand.connection <= memory / 256;
-    // The limits for one budget and for all budgets together, in sixteenths of the memory. Small requests may use a reserve that is not
-    // available to idle streams and connections.
+    // The limits for one budget and for all budgets together, in sixteenths of the memory. Small requests may use a
+    // reserve that is not available to idle streams and connections.
     let (budget, all_budgets) = match kind {
         _ if !is_light => (3, 6),
         BudgetKind::Requests => (4, 9),
@@ -95,7 +96,8 @@ fn permits(memory: usize, kind: BudgetKind, demand: BudgetDemand) -> bool {
     demand.budget <= memory / 16 * budget && demand.all_budgets <= memory / 16 * all_budgets
 }
 
-/// Whether enough memory remains for other users if one user holds `held` bytes of one budget and `held_in_all` bytes of all budgets.
+/// Whether enough memory remains for other users if one user holds `held` bytes of one budget and `held_in_all` bytes
+/// of all budgets.
 fn permits_user(memory: usize, held: usize, held_in_all: usize, demand: BudgetDemand) -> bool {
     let is_within = |held: usize, used: usize, sixteenths: usize| {
         held <= memory / 256 || is_within_share(held as u64, (memory / 16 * sixteenths).saturating_sub(used) as u64)
@@ -334,8 +336,8 @@ impl Reservation {
         permits(memory, self.kind, demand) && user.as_deref().is_none_or(is_within_user_share)
     }
 
-    /// Adds `bytes` to the reservation, or fails if the budget is exhausted. The check is not atomic, so concurrent threads can each
-    /// exceed a budget by one reservation.
+    /// Adds `bytes` to the reservation, or fails if the budget is exhausted. The check is not atomic, so concurrent
+    /// threads can each exceed a budget by one reservation.
     pub(crate) fn grow(&self, bytes: usize) -> Result<(), BudgetExhausted> {
         if bytes == 0 || self.has_capacity_for(bytes) {
             self.force(bytes);

@@ -66,8 +66,8 @@ pub(super) fn field(text: &str, name: &str) -> u64 {
     found.flatten().unwrap_or_default()
 }
 
-/// Finds all sources of memory limits for this process: the machine, and then each cgroup from the innermost one outward. `root` is the
-/// file system root, which tests replace.
+/// Finds all sources of memory limits for this process: the machine, and then each cgroup from the innermost one
+/// outward. `root` is the file system root, which tests replace.
 pub(super) fn levels(root: &Path) -> Vec<MemoryBound> {
     let read = |path: &str| read_to_string(root.join(path)).unwrap_or_default();
     let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));

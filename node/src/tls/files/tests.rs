@@ -75,7 +75,8 @@ fn version_1(issuer: &TestIssuer, key: &KeyPair, last_year: &str) -> Certificate
     der(SEQUENCE, &[&signed, ECDSA_WITH_SHA256, &der(3, &[&[0], &signature])]).into()
 }
 
-/// A client certificate resolver that presents its certificate without validating it first, as TLS clients in other languages do.
+/// A client certificate resolver that presents its certificate without validating it first, as TLS clients in other
+/// languages do.
 #[derive(Debug)]
 struct Shows(Arc<CertifiedKey>);
 

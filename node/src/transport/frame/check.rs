@@ -7,14 +7,15 @@ use quorate_state::CheckMark;
 use super::PeerFrameError;
 use super::fields::{u8_of, u64_of};
 
-/// An operation that the consistency check asks a member to perform. The member performs it in the same way as a client request.
+/// An operation that the consistency check asks a member to perform. The member performs it in the same way as a client
+/// request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckQuestion {
     Write {
         round: u64,
     },
-    /// Reads the probe value linearizably. Also returns the state hash that the member had after it applied the probe write
-    /// at log index `index`.
+    /// Reads the probe value linearizably. Also returns the state hash that the member had after it applied the probe
+    /// write at log index `index`.
     Read {
         index: Index,
     },

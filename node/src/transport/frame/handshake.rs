@@ -20,7 +20,8 @@ pub enum ConnectionPurpose {
     Control,
     Bulk,
     Snapshot,
-    /// Requests the cluster's membership. The caller's identity is not checked, because a joining member has no identity yet.
+    /// Requests the cluster's membership. The caller's identity is not checked, because a joining member has no
+    /// identity yet.
     Members,
     /// Requests log entries that are damaged or lost on the caller's disk.
     Repair,
@@ -28,14 +29,15 @@ pub enum ConnectionPurpose {
     Leases,
     /// Reads and writes registers.
     Registers,
-    /// Carries the test reads and writes of the consistency check. The receiving member performs them in the same way as client
-    /// requests.
+    /// Carries the test reads and writes of the consistency check. The receiving member performs them in the same way
+    /// as client requests.
     ConsistencyCheck,
     /// Carries the requests with which reads start and stop delaying the votes on cross-cluster transactions.
     VoteHolds,
     /// Requests the counts of the member's recent client requests.
     Load,
-    /// Agrees on a restore from the output of etcdutl. The caller has no log yet, and releases before 0.6 close the connection.
+    /// Agrees on a restore from the output of etcdutl. The caller has no log yet, and releases before 0.6 close the
+    /// connection.
     Restore,
 }
 
@@ -60,13 +62,14 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// Whether a caller without a cluster ID may belong to the cluster with this token. The default token matches any other.
+    /// Whether a caller without a cluster ID may belong to the cluster with this token. The default token matches any
+    /// other.
     pub(crate) fn accepts_token(&self, token_hash: u64) -> bool {
         self.token_hash == token_hash || [self.token_hash, token_hash].contains(&NO_TOKEN)
     }
 
-    /// Returns the hello frame for a process that is not running as a member. It has no cluster ID or member ID, and is not addressed
-    /// to a particular member.
+    /// Returns the hello frame for a process that is not running as a member. It has no cluster ID or member ID, and is
+    /// not addressed to a particular member.
     pub(crate) fn anonymous(purpose: ConnectionPurpose, token_hash: u64) -> Hello {
         Hello {
             purpose,

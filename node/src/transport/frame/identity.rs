@@ -1,7 +1,8 @@
-//! Messages with which a member verifies the identity of a caller's data directory. They are exchanged between the hello and the
-//! welcome frame.
+//! Messages with which a member verifies the identity of a caller's data directory. They are exchanged between the
+//! hello and the welcome frame.
 //!
-//! These messages are used only on control and bulk connections, and only if the caller's hello announces version 0.4 or later.
+//! These messages are used only on control and bulk connections, and only if the caller's hello announces version 0.4
+//! or later.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_log::Boot;
@@ -15,7 +16,8 @@ use crate::transport::identities::KnownStart;
 pub enum IdentityMessage {
     /// The latest process start of each other member, as recorded by the sender.
     KnownStarts(Vec<KnownStart>),
-    /// Asks the caller for the nonce that its data directory recorded for the process start with this generation number.
+    /// Asks the caller for the nonce that its data directory recorded for the process start with this generation
+    /// number.
     NonceRequest { generation: u64 },
     /// The requested nonce, or `None` if the caller has no record of that process start.
     NonceResponse { nonce: Option<u64> },

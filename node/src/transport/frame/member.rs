@@ -1,7 +1,8 @@
-//! The encoding of [`PeerMessage`], which covers forwarded requests, disk space reports, replication progress and probes.
+//! The encoding of [`PeerMessage`], which covers forwarded requests, disk space reports, replication progress and
+//! probes.
 //!
-//! Each message has its own frame kind. The numbers of these kinds must differ from the numbers that [`super::Frame::decode`] uses for
-//! other frames.
+//! Each message has its own frame kind. The numbers of these kinds must differ from the numbers that
+//! [`super::Frame::decode`] uses for other frames.
 
 use std::sync::Arc;
 

@@ -78,8 +78,8 @@ pub(super) fn change(body: &mut Bytes) -> Result<Change, PeerFrameError> {
     })
 }
 
-/// Encodes the result of a forwarded membership change. A refusal keeps its details only if the caller handles that kind of refusal
-/// specifically. Every other refusal is sent as "not leader", which makes the caller retry.
+/// Encodes the result of a forwarded membership change. A refusal keeps its details only if the caller handles that
+/// kind of refusal specifically. Every other refusal is sent as "not leader", which makes the caller retry.
 pub(super) fn put_answer(answer: &ChangeAnswer, out: &mut BytesMut) {
     match answer {
         ChangeAnswer::Done(at) => {

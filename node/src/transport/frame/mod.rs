@@ -1,5 +1,5 @@
-//! The peer frame format: length, checksum, kind and body, in little-endian order. Input from a peer is validated before any memory is
-//! allocated for it.
+//! The peer frame format: length, checksum, kind and body, in little-endian order. Input from a peer is validated
+//! before any memory is allocated for it.
 //!
 //! This module maps frame kinds to bodies. Each protocol's codec is in a submodule.
 
@@ -38,13 +38,13 @@ pub use lease::{LeaseAnswer, LeaseQuestion};
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use samples::samples;
 
-/// The maximum frame size. It is larger than the largest Raft append message, which can exceed its byte limit by one entry of the
-/// maximum size.
+/// The maximum frame size. It is larger than the largest Raft append message, which can exceed its byte limit by one
+/// entry of the maximum size.
 pub const FRAME_BYTES_MAX: usize = 48 << 20;
 /// The size of the frame header, which has the length and the checksum.
 pub const FRAME_HEADER_BYTES: usize = envelope::HEADER_BYTES;
-/// Messages are combined into one frame up to this size. The limit exists because a frame cannot be processed until its last byte has
-/// arrived.
+/// Messages are combined into one frame up to this size. The limit exists because a frame cannot be processed until its
+/// last byte has arrived.
 const MSGS_BYTES: usize = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,8 +61,8 @@ pub enum Frame {
         first: Index,
         last: Index,
     },
-    /// The consecutive log entries that the member has, starting at the first requested index. The list is empty if the member lacks
-    /// the entry at that index.
+    /// The consecutive log entries that the member has, starting at the first requested index. The list is empty if the
+    /// member lacks the entry at that index.
     Entries(Vec<Entry>),
     LeaseAsked {
         number: u64,
@@ -98,7 +98,8 @@ pub enum Frame {
         number: u64,
         parts: u32,
     },
-    /// `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows, or a `MemberState` for a `StateRequest`.
+    /// `summary` is an encoded `quorate.v1.TopResponse` with all of the member's rows, or a `MemberState` for a
+    /// `StateRequest`.
     LoadResponse {
         number: u64,
         summary: Bytes,
@@ -110,8 +111,8 @@ pub enum Frame {
         meta: SnapshotMeta,
         runs: Vec<RunFile>,
     },
-    /// The receiver of a snapshot sends this frame to report how many complete, verified chunks it has, counted across all checkpoint
-    /// files. The sender resumes with the chunk that has this number.
+    /// The receiver of a snapshot sends this frame to report how many complete, verified chunks it has, counted across
+    /// all checkpoint files. The sender resumes with the chunk that has this number.
     SnapshotFrom {
         chunk: u64,
     },
@@ -122,7 +123,8 @@ pub enum Frame {
     SnapshotEnd,
     /// The receiver has verified and staged the snapshot.
     SnapshotTaken,
-    /// The cluster's membership, for a joining member. `started` lists the members that have run with a data directory before.
+    /// The cluster's membership, for a joining member. `started` lists the members that have run with a data directory
+    /// before.
     Members {
         cluster_id: u64,
         incarnation: u64,
@@ -156,7 +158,8 @@ pub enum PeerFrameError {
 }
 
 impl Frame {
-    /// Packs the messages, in order, into as few frames as possible. A message above the size limit gets a frame of its own.
+    /// Packs the messages, in order, into as few frames as possible. A message above the size limit gets a frame of its
+    /// own.
     pub(crate) fn of_msgs(msgs: Vec<Msg>) -> Vec<Frame> {
         let mut frames: Vec<Vec<Msg>> = Vec::new();
         let mut bytes = 0;

@@ -130,8 +130,8 @@ impl TestCoordinator {
     }
 }
 
-/// Returns a backup with a committed, an aborted and an undecided transaction. The committed and the undecided transaction are still
-/// prepared on the participant.
+/// Returns a backup with a committed, an aborted and an undecided transaction. The committed and the undecided
+/// transaction are still prepared on the participant.
 fn backup() -> (Bytes, [TransactionId; 3]) {
     let mut old = TestCoordinator::new(2);
     assert!(old.export().is_empty());

@@ -1,8 +1,9 @@
 //! The cluster version, and the features that it gates.
 //!
-//! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the agreed version at one
-//! log index. Before that index, the state machine rejects the commands that need the new version. The version never decreases, because
-//! the log may already contain entries that a program of a lower version must not apply.
+//! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the
+//! agreed version at one log index. Before that index, the state machine rejects the commands that need the new
+//! version. The version never decreases, because the log may already contain entries that a program of a lower version
+//! must not apply.
 
 use std::fmt;
 
@@ -24,7 +25,8 @@ impl ClusterVersion {
     /// The version of release 0.5. Its set of features is final.
     pub const V0_5: ClusterVersion = ClusterVersion::new(0, 5);
 
-    /// The first version after release 0.5. [`Feature::since`] must return this version for any newly added [`Feature`].
+    /// The first version after release 0.5. [`Feature::since`] must return this version for any newly added
+    /// [`Feature`].
     pub const V0_6: ClusterVersion = ClusterVersion::new(0, 6);
 
     /// The highest version that this program supports. A test checks that it equals the package version.
@@ -60,9 +62,9 @@ pub enum Feature {
     LeaseRemainders,
     /// A restored cluster continues from a higher revision.
     RevisionBumps,
-    /// Extends cross-cluster transactions and retries. A transaction can have a lock fence, and can be resolved without participants
-    /// that were destroyed. A compare is refused while a prepared transaction writes to its key. A retried request reports its first
-    /// outcome under every replication policy.
+    /// Extends cross-cluster transactions and retries. A transaction can have a lock fence, and can be resolved without
+    /// participants that were destroyed. A compare is refused while a prepared transaction writes to its key. A retried
+    /// request reports its first outcome under every replication policy.
     CombinedGuarantees,
     /// A transaction may delete a range that has no upper bound, and directly afterwards put keys within that range.
     ReplacedKeys,
@@ -72,27 +74,30 @@ pub enum Feature {
     Authentication,
     /// The CORRUPT alarm.
     CorruptAlarm,
-    /// A small write frees only a few compacted versions. The rest are freed by compaction entries that the leader proposes.
+    /// A small write frees only a few compacted versions. The rest are freed by compaction entries that the leader
+    /// proposes.
     PacedCompaction,
     /// A read can ask the other members to delay their votes on cross-cluster transactions that write its keys.
     VoteHolds,
-    /// A write that requires a lock is refused while a prepared transaction deletes a key in the lock's wait queue that determines the
-    /// lock holder.
+    /// A write that requires a lock is refused while a prepared transaction deletes a key in the lock's wait queue that
+    /// determines the lock holder.
     SettledFences,
     /// The record of an aborted transaction stores a structured cause.
     AbortCauses,
     /// Quotas, and per-user ownership and limits for the entries of shared tables.
     Quotas,
-    /// Shared locks and semaphores. A write that requires such a lock is accepted even if the holder's key is not the oldest in the
-    /// wait queue.
+    /// Shared locks and semaphores. A write that requires such a lock is accepted even if the holder's key is not the
+    /// oldest in the wait queue.
     SharedLocks,
-    /// A restore records which backup it installed, chooses a revision below 10^14, and is allowed while the CORRUPT alarm is raised.
+    /// A restore records which backup it installed, chooses a revision below 10^14, and is allowed while the CORRUPT
+    /// alarm is raised.
     RecordedRestores,
     /// A cluster can be a replica of another cluster, or be demoted.
     Replicas,
     /// A cluster has a founding ID, which its session tokens and watch streams carry.
     FoundingIds,
-    /// A session does not store the response of a transaction with long reads, so that only one member must evaluate them.
+    /// A session does not store the response of a transaction with long reads, so that only one member must evaluate
+    /// them.
     DeferredReads,
     /// A write through the admin port names the person who made it.
     NamedAdministrators,

@@ -1,15 +1,15 @@
 //! The primitives of every encoding in this crate.
 //!
-//! Integers are encoded as LEB128 of their 64-bit representation. Byte strings are preceded by their length, and lists by their number
-//! of elements. Boolean flags share one byte. Decoders check each length against the remaining input before they allocate. Decoded byte
-//! strings are slices of the input, not copies.
+//! Integers are encoded as LEB128 of their 64-bit representation. Byte strings are preceded by their length, and lists
+//! by their number of elements. Boolean flags share one byte. Decoders check each length against the remaining input
+//! before they allocate. Decoded byte strings are slices of the input, not copies.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// First byte of every command. A format change needs a new value.
 pub const FORMAT_VERSION: u8 = 1;
-/// The maximum nesting depth of transactions. By default a request may have 128 operations, and each level of nesting uses at least one
-/// of them.
+/// The maximum nesting depth of transactions. By default a request may have 128 operations, and each level of nesting
+/// uses at least one of them.
 pub const TXN_DEPTH_MAX: usize = 128;
 /// Maximum length of a list of compares or operations in the log. Requests have a lower, configurable limit.
 pub const LIST_LEN_MAX: usize = 65_536;

@@ -56,8 +56,8 @@ pub enum StateError {
     /// The cluster already has [`crate::lease::LEASES_MAX`] leases.
     #[error("etcdserver: too many leases: revoke some first")]
     TooManyLeases,
-    /// The lease expiry was decided in one term but appended to the log in a later term. It is rejected because the lease may have been
-    /// renewed in between.
+    /// The lease expiry was decided in one term but appended to the log in a later term. It is rejected because the
+    /// lease may have been renewed in between.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
     /// A NOSPACE alarm is raised and the command would add data.
@@ -86,7 +86,8 @@ pub enum StateError {
         "etcdserver: client_id is too old, so the outcome of its transaction is no longer known: read the keys to check whether it committed, and use a new client_id to retry"
     )]
     ClientIdForgotten,
-    /// A `DecideWrite` command refers to a write that is not pending, or the request cannot be stored as a pending write.
+    /// A `DecideWrite` command refers to a write that is not pending, or the request cannot be stored as a pending
+    /// write.
     #[error("etcdserver: no such write is pending")]
     NoPendingWrite,
     /// Pending writes exceed [`crate::pending_write::PENDING_WRITES_MAX`] or the limit on their total size.
@@ -95,8 +96,8 @@ pub enum StateError {
     /// A write that was waiting for replication was discarded. It was never executed, and never will be.
     #[error("etcdserver: the write was rolled back")]
     RolledBack,
-    /// A write that was waiting for replication was discarded, but another attempt with the same request ID is still waiting and may be
-    /// executed.
+    /// A write that was waiting for replication was discarded, but another attempt with the same request ID is still
+    /// waiting and may be executed.
     #[error(
         "request id: another attempt of this request is still waiting for its replicas: send it again to learn the outcome"
     )]

@@ -1,8 +1,8 @@
 //! Guards on writes: lock fences and request IDs.
 //!
-//! A *fence* makes a write conditional on holding a lock. A client that was paused past its lease's expiry still believes that it
-//! holds the lock, so the check must happen when the write is applied. The *fencing token* is the create revision of the lock
-//! key, which increases with each acquisition.
+//! A *fence* makes a write conditional on holding a lock. A client that was paused past its lease's expiry still
+//! believes that it holds the lock, so the check must happen when the write is applied. The *fencing token* is the
+//! create revision of the lock key, which increases with each acquisition.
 //!
 //! A *request ID* makes a write execute at most once. See [`crate::sessions`].
 

@@ -34,8 +34,9 @@ pub fn of_numbers(numbers: &[u64]) -> u64 {
     finish(numbers.iter().fold(K2, |hash, number| word(hash, *number)))
 }
 
-/// Mixes a byte string into `hash`. The length is hashed first, so that moving a byte from a key to its value changes the result. Long
-/// data is processed in independent lanes for speed, because a member hashes its whole state at startup.
+/// Mixes a byte string into `hash`. The length is hashed first, so that moving a byte from a key to its value changes
+/// the result. Long data is processed in independent lanes for speed, because a member hashes its whole state at
+/// startup.
 fn bytes(hash: u64, data: &[u8]) -> u64 {
     let mut hash = word(hash, data.len() as u64);
     let mut blocks = data.chunks_exact(8 * LANES);

@@ -1,8 +1,9 @@
 //! Decides which keys in a lock's wait queue hold the lock.
 //!
-//! The name of each key encodes a limit: the maximum number of concurrent holders that the key allows, including itself. To decide
-//! whether a key holds the lock, count that key and all older keys in the queue. The key holds the lock if this count is within the
-//! limit of every counted key. Keys join only at the end of the queue, so a holder remains a holder until its own key is deleted.
+//! The name of each key encodes a limit: the maximum number of concurrent holders that the key allows, including
+//! itself. To decide whether a key holds the lock, count that key and all older keys in the queue. The key holds the
+//! lock if this count is within the limit of every counted key. Keys join only at the end of the queue, so a holder
+//! remains a holder until its own key is deleted.
 //!
 //! The same rule is used to grant a lock and to check the lock fence of a write.
 //!
@@ -34,8 +35,8 @@ impl HolderLimit {
         (self != HolderLimit::SHARED).then_some(self.0)
     }
 
-    /// Returns a contender's key in the wait queue. The key consists of `prefix`, the lease ID in hexadecimal, and the suffix `.shared`
-    /// or `.maxN`. The key for an exclusive lock has no suffix.
+    /// Returns a contender's key in the wait queue. The key consists of `prefix`, the lease ID in hexadecimal, and the
+    /// suffix `.shared` or `.maxN`. The key for an exclusive lock has no suffix.
     pub fn key(self, prefix: &[u8], lease: i64) -> Bytes {
         let name = match self {
             HolderLimit::EXCLUSIVE => format!("{lease:x}"),
@@ -58,12 +59,14 @@ impl HolderLimit {
         (lease != 0 && limit.key(b"", lease) == name).then_some(limit)
     }
 
-    /// Returns the holder limit of a key in a wait queue. A key whose name encodes no limit is exclusive, as it is for etcd's clients.
+    /// Returns the holder limit of a key in a wait queue. A key whose name encodes no limit is exclusive, as it is for
+    /// etcd's clients.
     pub fn of(kv: &KeyValue) -> HolderLimit {
         HolderLimit::stated_by(kv.key(), kv.lease()).unwrap_or(HolderLimit::EXCLUSIVE)
     }
 
-    /// Whether a key with this limit holds the lock. `older` must contain all older keys of the wait queue, in any order.
+    /// Whether a key with this limit holds the lock. `older` must contain all older keys of the wait queue, in any
+    /// order.
     pub fn holds_behind<'a>(self, older: impl IntoIterator<Item = &'a KeyValue>) -> bool {
         let (mut holders, mut lowest) = (1, self);
         older.into_iter().all(|kv| {
@@ -72,8 +75,9 @@ impl HolderLimit {
         })
     }
 
-    /// Returns a small subset of the `older` keys. At least one key of this subset must be deleted before a key with this limit can
-    /// hold the lock. The result is empty if the key already holds the lock. `older` is sorted from newest to oldest.
+    /// Returns a small subset of the `older` keys. At least one key of this subset must be deleted before a key with
+    /// this limit can hold the lock. The result is empty if the key already holds the lock. `older` is sorted from
+    /// newest to oldest.
     ///
     /// Each waiter watches only these keys, so that releasing the lock does not wake every waiter.
     pub fn blockers(self, older: &[KeyValue]) -> Vec<KeyValue> {

@@ -25,8 +25,8 @@ pub(crate) trait StoredField: Sized {
     }
 }
 
-/// Implements [`StoredField`]. A struct is encoded as its fields in the listed order. An enum is encoded as a tag followed by the
-/// fields of the variant.
+/// Implements [`StoredField`]. A struct is encoded as its fields in the listed order. An enum is encoded as a tag
+/// followed by the fields of the variant.
 ///
 /// - `field as module` encodes a field with the `put` and `get` functions of a module, such as [`bounded`].
 /// - `flags [a, b]` appends boolean fields that share one byte.

@@ -1,7 +1,7 @@
 //! Leases: groups of keys that are deleted when the lease is not renewed in time.
 //!
-//! The state machine tracks leases and their keys but has no clock. The leader detects expiry with its own clock and proposes
-//! [`crate::Command::LeaseExpire`].
+//! The state machine tracks leases and their keys but has no clock. The leader detects expiry with its own clock and
+//! proposes [`crate::Command::LeaseExpire`].
 
 use super::hash;
 

@@ -1,9 +1,10 @@
-//! The remaining time of leases, recorded so that the next leader continues their countdowns instead of restarting them.
+//! The remaining time of leases, recorded so that the next leader continues their countdowns instead of restarting
+//! them.
 //!
-//! A leader proposes one command to record a lease's remaining time, and another command to clear that time before it acknowledges a
-//! renewal. These commands can reach the log out of order, so they are numbered. A command that records a time is ignored if a command
-//! with a higher number has already cleared a time. Clearing is always safe. Both kinds of commands are valid only in the term of the
-//! leader that issued them.
+//! A leader proposes one command to record a lease's remaining time, and another command to clear that time before it
+//! acknowledges a renewal. These commands can reach the log out of order, so they are numbered. A command that records
+//! a time is ignored if a command with a higher number has already cleared a time. Clearing is always safe. Both kinds
+//! of commands are valid only in the term of the leader that issued them.
 
 use super::layout::{bounded, layout};
 
@@ -23,15 +24,16 @@ pub struct LeaseRemainder {
     pub id: i64,
     /// The log index at which the lease was granted, which identifies the lease because IDs can be reused.
     pub granted_at: u64,
-    /// The remaining time in whole seconds, or in milliseconds if it was encoded by [`LeaseRemainder::tag_millis`]. Zero means that the
-    /// lease was renewed, and clears the recorded time.
+    /// The remaining time in whole seconds, or in milliseconds if it was encoded by [`LeaseRemainder::tag_millis`].
+    /// Zero means that the lease was renewed, and clears the recorded time.
     pub seconds: u64,
 }
 
 impl LeaseRemainder {
     const MILLIS_TAG: u64 = 1 << 63;
 
-    /// Encodes a remaining time in milliseconds, as leaders do from cluster version 0.4. The state machine stores the value unchanged.
+    /// Encodes a remaining time in milliseconds, as leaders do from cluster version 0.4. The state machine stores the
+    /// value unchanged.
     pub fn tag_millis(millis: u64) -> u64 {
         LeaseRemainder::MILLIS_TAG | millis
     }

@@ -14,9 +14,10 @@ use super::version::{KeyValue, KeyValueFields};
 /// Maximum size of an outcome that is stored in full. It fits typical write responses, but not large values.
 const OUTCOME_BYTES_MAX: usize = 256;
 
-/// The errors that are stored as a request's final outcome, because they depend on the state and a retry could give a different result.
-/// Each is encoded as its position in this list, so the order must not change. Other errors are not stored: a request that was rejected
-/// for lack of space may be retried, and a malformed request fails the same way again.
+/// The errors that are stored as a request's final outcome, because they depend on the state and a retry could give a
+/// different result. Each is encoded as its position in this list, so the order must not change. Other errors are not
+/// stored: a request that was rejected for lack of space may be retried, and a malformed request fails the same way
+/// again.
 const KEPT_REFUSALS: [StateError; 6] = [
     StateError::Compacted,
     StateError::FutureRevision,

@@ -1,11 +1,12 @@
 //! Quotas: named limits on the cluster resources that users and key prefixes may consume.
 //!
-//! Quotas are stored in the catalog as text, and a backup stores them together with the settings. Some tables, such as the table of
-//! leases, are shared by all users. Independently of quotas, each user may fill only a [share](is_within_share) of such a table.
+//! Quotas are stored in the catalog as text, and a backup stores them together with the settings. Some tables, such as
+//! the table of leases, are shared by all users. Independently of quotas, each user may fill only a
+//! [share](is_within_share) of such a table.
 //!
-//! The limits on the size of current key versions and on replicated tables are checked when an entry is applied, so they are exact. The
-//! other limits depend on time or on one member's state, and are checked by the member that receives a request; see
-//! [`crate::request::quota`].
+//! The limits on the size of current key versions and on replicated tables are checked when an entry is applied, so
+//! they are exact. The other limits depend on time or on one member's state, and are checked by the member that
+//! receives a request; see [`crate::request::quota`].
 //!
 //! Sizes belong to prefixes and counts to users, because keys have no owner and roles are shared.
 //! The key tree measures a prefix, so no usage counter can drift.
@@ -26,20 +27,21 @@ use super::setting::SETTING_BYTES_MAX;
 pub const QUOTA_SETTING: &str = "quota/";
 /// The maximum number of quotas. Every checkpoint contains all of them.
 pub const QUOTAS_MAX: usize = 4_096;
-/// The maximum length of the name of a caller from another cluster. The name is built from role names that the other cluster chooses,
-/// so longer names are truncated.
+/// The maximum length of the name of a caller from another cluster. The name is built from role names that the other
+/// cluster chooses, so longer names are truncated.
 pub(crate) const DELEGATED_NAME_BYTES_MAX: usize = 256;
 const REPORT_ONLY: &str = "report-only";
 
 /// # Invariants
-/// A named set of limits. After [`Quota::validated`], `users` and `prefixes` are sorted, and no prefix begins with another prefix.
+/// A named set of limits. After [`Quota::validated`], `users` and `prefixes` are sorted, and no prefix begins with
+/// another prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quota {
     pub name: QuotaName,
     /// The users, by [tenant name](tenant_name), whose combined usage counts toward the limits on rates and counts.
     pub users: Vec<Bytes>,
-    /// The key prefixes whose combined size counts toward the size limits. If the quota has no users, writes to these prefixes also
-    /// count toward the rate limits.
+    /// The key prefixes whose combined size counts toward the size limits. If the quota has no users, writes to these
+    /// prefixes also count toward the rate limits.
     pub prefixes: Vec<Bytes>,
     /// If set, violations are only counted, and no request is rejected or delayed.
     pub is_report_only: bool,
@@ -73,8 +75,8 @@ impl Quota {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Returns a refusal if adding `more` to the current usage `used` would exceed the quota's limit on `resource`. The result does not
-    /// depend on `is_report_only`.
+    /// Returns a refusal if adding `more` to the current usage `used` would exceed the quota's limit on `resource`. The
+    /// result does not depend on `is_report_only`.
     pub fn breach(&self, resource: Resource, used: u64, more: u64) -> Option<QuotaRefusal> {
         let limit = self.limit(resource).filter(|limit| used.saturating_add(more) > *limit)?;
         Some(QuotaRefusal { quota: Some(self.name), resource, limit, used })
@@ -83,8 +85,8 @@ impl Quota {
     /// Validates the quota and converts it to its canonical form.
     ///
     /// # Errors
-    /// Fails if the quota lacks the users or prefixes that one of its limits applies to, if a rate is 0, or if the quota is too long to
-    /// store.
+    /// Fails if the quota lacks the users or prefixes that one of its limits applies to, if a rate is 0, or if the
+    /// quota is too long to store.
     pub fn validated(mut self) -> Result<Quota, String> {
         self.users = self.users.iter().map(tenant_name).collect();
         self.users.sort_unstable();
@@ -176,9 +178,9 @@ fn unescape(text: &str) -> Result<Bytes, String> {
 
 /// Returns the tenant name under which a user's resources are counted.
 ///
-/// The operator gives a `ConsistentUser` a new login `k8s_NAME_XXXXXXXX` each time it rotates the credentials. All of these logins
-/// belong to the tenant `k8s_NAME`, so that a rotation neither resets the tenant's usage nor ends its leases. Every other user is its
-/// own tenant.
+/// The operator gives a `ConsistentUser` a new login `k8s_NAME_XXXXXXXX` each time it rotates the credentials. All of
+/// these logins belong to the tenant `k8s_NAME`, so that a rotation neither resets the tenant's usage nor ends its
+/// leases. Every other user is its own tenant.
 pub fn tenant_name(user: &Bytes) -> Bytes {
     let name = match user.strip_prefix(b"k8s_").and_then(|rest| rest.split_last_chunk::<9>()) {
         Some((name, [b'_', nonce @ ..])) if nonce.iter().all(u8::is_ascii_hexdigit) => name,
@@ -187,7 +189,8 @@ pub fn tenant_name(user: &Bytes) -> Bytes {
     if name.is_empty() || name.contains(&b'_') { user.clone() } else { user.slice(..b"k8s_".len() + name.len()) }
 }
 
-/// An upper bound on the bytes needed to record the caller as the owner of one entry in a table that all users share, such as a lease.
+/// An upper bound on the bytes needed to record the caller as the owner of one entry in a table that all users share,
+/// such as a lease.
 pub(crate) fn holding_bytes(caller: &Caller) -> u64 {
     /// The bytes for the catalog's overhead per entry, the entry's key and its size field.
     const ENTRY_BYTES: usize = 192;
@@ -198,10 +201,11 @@ pub(crate) fn holding_bytes(caller: &Caller) -> u64 {
     }
 }
 
-/// Whether a user that already holds `held` units of a table that all users share may take more. `free` is the table's unused capacity.
+/// Whether a user that already holds `held` units of a table that all users share may take more. `free` is the table's
+/// unused capacity.
 ///
-/// One user can take three quarters of an empty table, the next user three quarters of the rest, and so on. A user that holds no
-/// entries is rejected only if the table is full.
+/// One user can take three quarters of an empty table, the next user three quarters of the rest, and so on. A user that
+/// holds no entries is rejected only if the table is full.
 pub fn is_within_share(held: u64, free: u64) -> bool {
     held < free.saturating_mul(3)
 }

@@ -1,5 +1,5 @@
-//! The error for a request that exceeds a quota or the per-user limit of a shared table. This module also defines the resource names
-//! and quota names that appear in the error.
+//! The error for a request that exceeds a quota or the per-user limit of a shared table. This module also defines the
+//! resource names and quota names that appear in the error.
 
 use std::fmt;
 
@@ -60,7 +60,8 @@ impl Resource {
         })
     }
 
-    /// Whether the resource is a size that is measured over the keys under a quota's prefixes, regardless of which user wrote the keys.
+    /// Whether the resource is a size that is measured over the keys under a quota's prefixes, regardless of which user
+    /// wrote the keys.
     pub fn is_size(self) -> bool {
         matches!(self, Resource::Bytes | Resource::HistoryBytes | Resource::RegisterBytes)
     }
@@ -119,7 +120,8 @@ pub struct QuotaRefusal {
     /// The exceeded quota, or `None` if the request exceeded the per-user limit of a shared table.
     pub quota: Option<QuotaName>,
     pub resource: Resource,
-    /// The quota's limit. If the request exceeded the per-user limit of a shared table instead, this is the capacity of that table.
+    /// The quota's limit. If the request exceeded the per-user limit of a shared table instead, this is the capacity of
+    /// that table.
     pub limit: u64,
     /// The usage before the request, or 0 for a rate limit.
     pub used: u64,

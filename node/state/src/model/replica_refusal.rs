@@ -7,7 +7,8 @@ pub enum ReplicaRefusal {
     IsFenced,
     AwaitsSeed,
     IsCutOff,
-    // This variant and all later variants are reasons for rejecting role changes and requests from the follower process.
+    // This variant and all later variants are reasons for rejecting role changes and requests from the follower
+    // process.
     NotReplica,
     NotPrimary,
     NotSeeded,
@@ -125,7 +126,8 @@ impl ReplicaRefusal {
         }
     }
 
-    /// Whether this error rejects an ordinary client request, as opposed to a role change or a request from the follower process.
+    /// Whether this error rejects an ordinary client request, as opposed to a role change or a request from the
+    /// follower process.
     pub fn is_for_clients(self) -> bool {
         self <= ReplicaRefusal::IsCutOff
     }

@@ -14,7 +14,8 @@ pub enum Response {
     Put(PutResult),
     DeleteRange(DeleteRangeResult),
     Range(RangeResult),
-    /// A range read of a writing transaction that has not been evaluated. [`Response::complete`] replaces it with its result.
+    /// A range read of a writing transaction that has not been evaluated. [`Response::complete`] replaces it with its
+    /// result.
     Deferred(DeferredRead),
     Txn(TxnResult),
     Compact {
@@ -76,8 +77,8 @@ impl Response {
     }
 }
 
-/// A read together with the keys as they were at its position in the transaction. Later writes and compactions do not change its
-/// result.
+/// A read together with the keys as they were at its position in the transaction. Later writes and compactions do not
+/// change its result.
 #[derive(Clone)]
 pub struct DeferredRead {
     pub(crate) revision: i64,
@@ -148,8 +149,8 @@ pub struct TxnResult {
 pub struct Event {
     pub kind: EventKind,
     pub kv: KeyValue,
-    /// The key's version before this revision. It is set only on events that the state machine produces while it applies an entry. For
-    /// events that are read from history, use [`crate::View::prev_kv`].
+    /// The key's version before this revision. It is set only on events that the state machine produces while it
+    /// applies an entry. For events that are read from history, use [`crate::View::prev_kv`].
     pub replaced: Option<KeyValue>,
 }
 

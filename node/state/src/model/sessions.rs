@@ -1,8 +1,9 @@
 //! Stores the outcomes of each session's recent requests, so that a retry is not executed twice.
 //!
-//! A session is a lease: [`crate::Command::LeaseGrant`] opens it, keep-alives extend it, and it ends with the lease. Sessions therefore
-//! start and expire through the log and need no clock of their own. Each session stores the outcomes of its last [`REQUESTS_KEPT`]
-//! requests. An older request is rejected because it may already have been executed, and so is a request whose session has ended.
+//! A session is a lease: [`crate::Command::LeaseGrant`] opens it, keep-alives extend it, and it ends with the lease.
+//! Sessions therefore start and expire through the log and need no clock of their own. Each session stores the outcomes
+//! of its last [`REQUESTS_KEPT`] requests. An older request is rejected because it may already have been executed, and
+//! so is a request whose session has ended.
 //!
 //! A session's first request creates its catalog entry. The entry with the empty key holds the number of sessions.
 
@@ -16,13 +17,16 @@ use super::response::Response;
 
 /// Maximum number of live sessions that have sent a request with an ID.
 pub const SESSIONS_MAX: u64 = 4_096;
-/// The number of request outcomes that are stored per session. A client must keep its number of requests in flight below this number.
+/// The number of request outcomes that are stored per session. A client must keep its number of requests in flight
+/// below this number.
 pub const REQUESTS_KEPT: usize = 32;
-/// Upper bound on the bytes that a request ID adds to the state: its outcome, the session's entry and the session count.
+/// Upper bound on the bytes that a request ID adds to the state: its outcome, the session's entry and the session
+/// count.
 pub(crate) const REQUEST_BYTES: u64 = 768;
 
-/// The stored requests of one session. They are kept in encoded form, and a new request is inserted directly into the encoded bytes.
-/// This avoids decoding and encoding the whole session on every member for each write that has a request ID.
+/// The stored requests of one session. They are kept in encoded form, and a new request is inserted directly into the
+/// encoded bytes. This avoids decoding and encoding the whole session on every member for each write that has a request
+/// ID.
 ///
 /// # Invariants
 /// - `requests` holds `count` well-formed requests. They ascend by number, all above `forgotten`.
@@ -76,15 +80,15 @@ impl ClientSession {
                 get_outcome(self.requests.slice_ref(kept.outcome)).map(Some).map_err(|_| StateError::RequestForgotten)
             }
             None if number <= self.forgotten => Err(StateError::RequestForgotten),
-            // Reject the request, because the session is full and the request is older than all stored requests. Its outcome would be
-            // evicted immediately.
+            // Reject the request, because the session is full and the request is older than all stored requests. Its
+            // outcome would be evicted immediately.
             None if older.is_empty() && self.count >= REQUESTS_KEPT => Err(StateError::RequestForgotten),
             None => Ok(None),
         }
     }
 
-    /// Returns the encoded session with one more request, which [`ClientSession::find`] must have reported as new. Returns `None` if
-    /// the outcome is an error of a kind that is not stored.
+    /// Returns the encoded session with one more request, which [`ClientSession::find`] must have reported as new.
+    /// Returns `None` if the outcome is an error of a kind that is not stored.
     pub fn encode_with(
         &self,
         number: u64,

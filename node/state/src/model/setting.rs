@@ -1,7 +1,7 @@
 //! Cluster settings: named strings that change on every member at the same log index, without a restart.
 //!
-//! The state machine stores settings without interpreting them. The API must validate a setting before proposing it. Readers must
-//! treat a value that they cannot parse as unset, because it may come from a later release.
+//! The state machine stores settings without interpreting them. The API must validate a setting before proposing it.
+//! Readers must treat a value that they cannot parse as unset, because it may come from a later release.
 
 use bytes::{Bytes, BytesMut};
 

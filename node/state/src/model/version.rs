@@ -21,13 +21,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The overhead that is counted for each stored version, in addition to its key and value. Quotas and checkpoints depend on this
-/// number, so it must be the same in every release. It exceeds the actual memory overhead of a small version, which is about 90 bytes.
+/// The overhead that is counted for each stored version, in addition to its key and value. Quotas and checkpoints
+/// depend on this number, so it must be the same in every release. It exceeds the actual memory overhead of a small
+/// version, which is about 90 bytes.
 pub const VERSION_OVERHEAD_BYTES: u64 = 256;
 
-/// If a key and its value together are at least this long, the value gets an allocation of its own. Many large values have a length
-/// that is a power of two. Packing such a value together with its key would waste more memory than it saves, because allocators round a
-/// size up by as much as a quarter.
+/// If a key and its value together are at least this long, the value gets an allocation of its own. Many large values
+/// have a length that is a power of two. Packing such a value together with its key would waste more memory than it
+/// saves, because allocators round a size up by as much as a quarter.
 const SPLIT_BYTES_MIN: usize = 512;
 
 const KEY_OFFSET_AT: usize = 8;
@@ -70,8 +71,8 @@ struct SplitVersion {
 }
 
 impl KeyValue {
-    /// Creates a version. The key and the value are copied, so that the version does not keep their source, such as a log entry or a
-    /// file chunk, in memory.
+    /// Creates a version. The key and the value are copied, so that the version does not keep their source, such as a
+    /// log entry or a file chunk, in memory.
     pub fn new(fields: KeyValueFields<'_>) -> KeyValue {
         if fields.key.len() + fields.value.len() < SPLIT_BYTES_MIN {
             KeyValue(VersionLayout::Packed(encode_record(&fields, fields.value)))
@@ -84,7 +85,8 @@ impl KeyValue {
         KeyValue(VersionLayout::Split(Arc::new(SplitVersion { record: encode_record(fields, &[]), value })))
     }
 
-    /// A version with the value of `self` and all other contents from `fields`. A large value is shared instead of copied.
+    /// A version with the value of `self` and all other contents from `fields`. A large value is shared instead of
+    /// copied.
     pub(crate) fn with_same_value(&self, fields: KeyValueFields<'_>) -> KeyValue {
         match &self.0 {
             VersionLayout::Packed(_) => KeyValue::new(KeyValueFields { value: self.value(), ..fields }),

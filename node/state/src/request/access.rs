@@ -1,8 +1,8 @@
 //! Decides whether a call is authorized, for a cluster in which authentication may be enabled.
 //!
-//! A member's state can lag behind a login that the caller has just made or a permission that it has just been granted. A call may
-//! therefore be admitted based on the local state, but it is rejected only based on the latest state. If no later step checks the call
-//! again, admitting it also requires a recent state.
+//! A member's state can lag behind a login that the caller has just made or a permission that it has just been granted.
+//! A call may therefore be admitted based on the local state, but it is rejected only based on the latest state. If no
+//! later step checks the call again, admitting it also requires a recent state.
 //!
 //! If users or roles changed or a backup was restored after a member's last checkpoint, a restart
 //! makes it answer logins and requests for data with `UNAVAILABLE` until it has a leader.
@@ -25,11 +25,11 @@ pub enum AccessRule {
     Identified,
     /// Requires an existing user. The handler checks the permissions that the request needs.
     User,
-    /// Requires the root role. The check uses a state that a quorum has confirmed, because most of these calls are not checked again
-    /// later.
+    /// Requires the root role. The check uses a state that a quorum has confirmed, because most of these calls are not
+    /// checked again later.
     Root,
-    /// Requires the root role. If there is no quorum, the check uses the local state. A handler that returns keys must therefore check
-    /// the permission again.
+    /// Requires the root role. If there is no quorum, the check uses the local state. A handler that returns keys must
+    /// therefore check the permission again.
     LocalRoot,
     /// Requires the caller to be a cluster that the settings name as a transaction participant.
     Participant,
@@ -60,8 +60,8 @@ pub enum TokenRefusal {
     Ahead,
 }
 
-/// Returns the caller for a token whose signature and expiry are valid. Each later permission check verifies that the user still exists
-/// and that its password is unchanged.
+/// Returns the caller for a token whose signature and expiry are valid. Each later permission check verifies that the
+/// user still exists and that its password is unchanged.
 ///
 /// # Errors
 /// Returns [`TokenRefusal::Ahead`] if the token was issued in a state that this member has not yet applied.
@@ -72,7 +72,8 @@ pub fn token_caller(state: &Overview, user: Bytes, revision: u64) -> Result<Call
     Ok(Caller::Token { user, revision })
 }
 
-/// The credentials of a request. Each method is called only if the decision needs it, because both may use cryptography.
+/// The credentials of a request. Each method is called only if the decision needs it, because both may use
+/// cryptography.
 pub trait PresentedCredentials {
     /// # Errors
     /// Fails if the request has a token that `state` does not accept.
@@ -91,8 +92,9 @@ pub enum CallAdmission {
 }
 
 impl AccessRule {
-    /// Decides whether to admit a call. `freshness` says how recent `state` is, and must be [`Freshness::Local`] on the first attempt.
-    /// `has_outdated_users` is true if the member has restarted and its log contains a change of users that it has not yet applied.
+    /// Decides whether to admit a call. `freshness` says how recent `state` is, and must be [`Freshness::Local`] on the
+    /// first attempt. `has_outdated_users` is true if the member has restarted and its log contains a change of users
+    /// that it has not yet applied.
     pub fn admit(
         self,
         credentials: &impl PresentedCredentials,
@@ -159,8 +161,8 @@ pub enum WriteAdmission {
     Deny(AuthError),
 }
 
-/// Checks the caller's permissions before a command is proposed, so that commands that would be denied stay out of the log. The state
-/// machine checks the permissions again when it applies the command.
+/// Checks the caller's permissions before a command is proposed, so that commands that would be denied stay out of the
+/// log. The state machine checks the permissions again when it applies the command.
 pub fn admit_write(command: &Command, caller: &Caller, state: &Overview, is_latest: bool) -> WriteAdmission {
     match state.authorize(caller, command) {
         Err(denied) if is_latest => WriteAdmission::Deny(denied),
@@ -172,8 +174,8 @@ pub fn admit_write(command: &Command, caller: &Caller, state: &Overview, is_late
     }
 }
 
-/// Returns the caller of a write that a client of the admin port makes for the person `name`, or `None` if the write cannot name a
-/// person. Only writes of keys do, because the name is needed only for their history.
+/// Returns the caller of a write that a client of the admin port makes for the person `name`, or `None` if the write
+/// cannot name a person. Only writes of keys do, because the name is needed only for their history.
 pub fn named_administrator(name: &[u8], command: &Command, state: &Overview) -> Option<Caller> {
     const NAME_BYTES_MAX: usize = 256;
     let write = if let Command::Guarded { write, .. } = command { write } else { command };
@@ -182,8 +184,8 @@ pub fn named_administrator(name: &[u8], command: &Command, state: &Overview) -> 
         .then(|| Caller::Administrator { name: Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]) })
 }
 
-/// Whether a command was rejected only because this member proposed it before learning that authentication is enabled. Such a command
-/// can be retried.
+/// Whether a command was rejected only because this member proposed it before learning that authentication is enabled.
+/// Such a command can be retried.
 pub fn lacked_caller(
     proposed: &Command,
     outcome: &Result<Response, StateError>,
@@ -195,8 +197,8 @@ pub fn lacked_caller(
         && needs_caller(caller, state)
 }
 
-/// Whether a command must carry its caller. The caller is omitted until the first user or role is added. Until then, the cluster may
-/// contain members of earlier releases, which cannot decode a caller.
+/// Whether a command must carry its caller. The caller is omitted until the first user or role is added. Until then,
+/// the cluster may contain members of earlier releases, which cannot decode a caller.
 fn needs_caller(caller: &Caller, state: &Overview) -> bool {
     state.catalog().auth().is_in_use() && *caller != Caller::Anonymous
 }

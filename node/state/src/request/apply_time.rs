@@ -1,10 +1,11 @@
-//! Shares the apply thread between tenants. Entries are applied one at a time, so a write with much work delays all later writes.
+//! Shares the apply thread between tenants. Entries are applied one at a time, so a write with much work delays all
+//! later writes.
 //!
 //! Two rules delay a tenant's large writes before they are proposed, and neither refuses one:
 //!
 //! - The tenant's writes in progress on one member have a total [`WriteWeight`] of at most [`WEIGHT_IN_PROGRESS_MAX`].
-//! - Writes that scan the store get a tenth of the apply thread's time. Every member applies every entry and measures it in its own
-//!   [`ApplyTimeLedger`], so this share holds for the whole cluster without any messages.
+//! - Writes that scan the store get a tenth of the apply thread's time. Every member applies every entry and measures
+//!   it in its own [`ApplyTimeLedger`], so this share holds for the whole cluster without any messages.
 //!
 //! Writes that scan are range compares, range reads and deletes, revocations of leases with many
 //! keys, and fences on long queues. One delay is at most 2 s. A write of up to 16 small keys is
@@ -120,7 +121,8 @@ impl View {
 }
 
 impl Command {
-    /// Whether the work of the command depends on what it finds in the store. The time to apply such a command is charged to its user.
+    /// Whether the work of the command depends on what it finds in the store. The time to apply such a command is
+    /// charged to its user.
     pub fn searches_store(&self) -> bool {
         fn keeps_values(txn: &Txn) -> bool {
             txn.success.iter().chain(&txn.failure).any(|op| match op {

@@ -1,8 +1,8 @@
 //! Permissions in transactions across clusters.
 //!
-//! The coordinator checks its caller's permissions for every participant's operations, and sends the caller's role names with each
-//! `Prepare`. A participant maps each role name to the local role `ROLE@CLUSTER`. Permissions are not checked again after the
-//! participant has voted.
+//! The coordinator checks its caller's permissions for every participant's operations, and sends the caller's role
+//! names with each `Prepare`. A participant maps each role name to the local role `ROLE@CLUSTER`. Permissions are not
+//! checked again after the participant has voted.
 
 use bytes::Bytes;
 use quorate_patterns::{Addressed, ParticipantState};
@@ -23,8 +23,8 @@ pub fn exported_roles(caller: &Caller, state: &Overview) -> Vec<Bytes> {
     }
 }
 
-/// Maps the `roles` that a caller has in the other cluster `cluster` to local roles. Role names that contain `@` are ignored, because
-/// they could impersonate the roles of a third cluster.
+/// Maps the `roles` that a caller has in the other cluster `cluster` to local roles. Role names that contain `@` are
+/// ignored, because they could impersonate the roles of a third cluster.
 pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
     let names = roles.iter().map(|role| &role[..]).filter(|role| !role.contains(&b'@')).chain([&b"*"[..]]);
     Caller::Delegated { roles: names.map(|role| [role, b"@", cluster.as_bytes()].concat().into()).collect() }
@@ -34,14 +34,15 @@ pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecisionAdmission {
     Propose,
-    /// Acknowledge the decision without writing a log entry. The value is the revision of the commit, or 0 for an abort.
+    /// Acknowledge the decision without writing a log entry. The value is the revision of the commit, or 0 for an
+    /// abort.
     Acknowledge(i64),
     Deny,
 }
 
-/// Decides how to handle a transaction decision from an unrecognized coordinator. While authentication is enabled, the decision is
-/// accepted only if it would change nothing. This lets the coordinator finish once this cluster has fetched the outcome itself.
-/// `latest` must come from a linearizable read.
+/// Decides how to handle a transaction decision from an unrecognized coordinator. While authentication is enabled, the
+/// decision is accepted only if it would change nothing. This lets the coordinator finish once this cluster has fetched
+/// the outcome itself. `latest` must come from a linearizable read.
 pub fn admit_unrecognized_decision(latest: &Overview, message: Addressed, commits: bool) -> DecisionAdmission {
     let share = latest.catalog().participation(message.id);
     match (share.map(|share| (share.state, share.history, share.revision)), commits) {

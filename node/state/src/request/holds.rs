@@ -1,10 +1,11 @@
-//! Vote holds. A read that keeps failing [validation](super::validation) places a hold on its keys. The hold delays this cluster's
-//! votes on new cross-cluster transactions that write to those keys.
+//! Vote holds. A read that keeps failing [validation](super::validation) places a hold on its keys. The hold delays
+//! this cluster's votes on new cross-cluster transactions that write to those keys.
 //!
-//! No transaction commits without this cluster's vote. While a hold exists, the transactions that are already prepared on its keys
-//! eventually finish, and no new transactions take their place. A vote waits only for the holds that existed when the vote was
-//! requested, so readers cannot starve it. Every member keeps its own table of holds in memory, because a coordinator may ask any
-//! member to vote. If a hold is lost, the read needs another validation round, but its result is not affected.
+//! No transaction commits without this cluster's vote. While a hold exists, the transactions that are already prepared
+//! on its keys eventually finish, and no new transactions take their place. A vote waits only for the holds that
+//! existed when the vote was requested, so readers cannot starve it. Every member keeps its own table of holds in
+//! memory, because a coordinator may ask any member to vote. If a hold is lost, the read needs another validation
+//! round, but its result is not affected.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::model::kv::{KeyRange, Txn};
 use crate::model::transaction::written_keys;
 use crate::storage::catalog::Catalog;
 
-/// A read's hold on votes expires this long after its last renewal, in case the read is blocked or the release message is lost.
+/// A read's hold on votes expires this long after its last renewal, in case the read is blocked or the release message
+/// is lost.
 pub const HOLD_TTL_MS: u64 = 2_000;
 /// The longest delay of one vote. It is well below the timeout after which a coordinator aborts.
 pub const VOTE_DELAY_MAX_MS: u64 = 3_000;
@@ -44,8 +46,8 @@ pub struct VoteHolds {
     by_read: BTreeMap<u64, (HoldUpdate, u64)>,
 }
 
-/// A transaction vote that is delayed, and the reads that it waits for. These are the reads that were delaying votes on its keys when
-/// the vote was requested.
+/// A transaction vote that is delayed, and the reads that it waits for. These are the reads that were delaying votes on
+/// its keys when the vote was requested.
 #[derive(Debug)]
 pub struct DelayedVote {
     reads: Vec<u64>,
@@ -61,8 +63,9 @@ impl VoteHolds {
         }
     }
 
-    /// Registers a vote that may be delayed. Call this once, when a request to prepare the operations in `share` arrives. The vote is
-    /// not delayed if the transaction is already prepared, because the reads are then waiting for that transaction's outcome.
+    /// Registers a vote that may be delayed. Call this once, when a request to prepare the operations in `share`
+    /// arrives. The vote is not delayed if the transaction is already prepared, because the reads are then waiting for
+    /// that transaction's outcome.
     pub fn enqueue(&self, catalog: &Catalog, id: TransactionId, share: &Txn, now_ms: u64) -> DelayedVote {
         let covers_write =
             |hold: &HoldUpdate| written_keys(share).any(|key| hold.ranges.iter().any(|range| range.contains(key)));

@@ -1,6 +1,8 @@
-//! Decisions that a member makes about a request outside the log: whether to admit it, and from which view to answer a read.
+//! Decisions that a member makes about a request outside the log: whether to admit it, and from which view to answer a
+//! read.
 //!
-//! This module does not change the replicated state. The member and the simulator supply the time and send the messages.
+//! This module does not change the replicated state. The member and the simulator supply the time and send the
+//! messages.
 
 pub mod access;
 pub mod apply_time;

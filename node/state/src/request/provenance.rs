@@ -1,7 +1,7 @@
 //! Determines which user or process created a revision, and which revision was current at a given time.
 //!
-//! Neither the author nor the time is part of the replicated state. A member records both as it applies entries, and a replay of the
-//! log archive derives them from the archived entries and timestamps.
+//! Neither the author nor the time is part of the replicated state. A member records both as it applies entries, and a
+//! replay of the log archive derives them from the archived entries and timestamps.
 //!
 //! Storing them with each version would add memory to every key and change the state hash.
 
@@ -26,14 +26,15 @@ pub enum ChangeCause {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeAuthor {
     pub cause: ChangeCause,
-    /// The user who made the change. Empty if the command names no user. An administrator's unverified name has a suffix, so that it
-    /// is not mistaken for a user of the cluster.
+    /// The user who made the change. Empty if the command names no user. An administrator's unverified name has a
+    /// suffix, so that it is not mistaken for a user of the cluster.
     pub user: Bytes,
 }
 
 impl ChangeAuthor {
-    /// Returns the author of the changes that `command` makes. `catalog` must be the catalog from before the command is applied,
-    /// because a command that executes a pending write also removes that write and its caller from the catalog.
+    /// Returns the author of the changes that `command` makes. `catalog` must be the catalog from before the command is
+    /// applied, because a command that executes a pending write also removes that write and its caller from the
+    /// catalog.
     pub fn of(command: &Command, catalog: &Catalog) -> ChangeAuthor {
         let cause = match command.as_on_primary() {
             Command::As { caller, command } => {
@@ -92,9 +93,9 @@ pub struct TimeMark {
     pub complete_us: u64,
 }
 
-/// Returns the last revision that is known to have been committed by `time_us`, and the uncertainty of that result. The uncertainty is
-/// the number of microseconds before `time_us` at which the next revision may already have been acknowledged. `marks` must be in log
-/// order. Returns `None` if the first mark is later than `time_us`.
+/// Returns the last revision that is known to have been committed by `time_us`, and the uncertainty of that result. The
+/// uncertainty is the number of microseconds before `time_us` at which the next revision may already have been
+/// acknowledged. `marks` must be in log order. Returns `None` if the first mark is later than `time_us`.
 pub fn revision_at(marks: impl IntoIterator<Item = TimeMark>, time_us: u64) -> Option<(i64, u64)> {
     let mut marks = marks.into_iter();
     let mut last = marks.next().filter(|first| first.applied_us <= time_us)?;

@@ -1,12 +1,13 @@
-//! The limits that a member checks before it proposes a write: write rates, the size of old key versions, and the part of the store
-//! that each user may fill.
+//! The limits that a member checks before it proposes a write: write rates, the size of old key versions, and the part
+//! of the store that each user may fill.
 //!
-//! These limits cannot be checked when an entry is applied, because they depend on a clock, on the progress of compaction, or on the
-//! member's storage quota. Concurrent writes can therefore exceed a size limit by up to their combined size.
+//! These limits cannot be checked when an entry is applied, because they depend on a clock, on the progress of
+//! compaction, or on the member's storage quota. Concurrent writes can therefore exceed a size limit by up to their
+//! combined size.
 //!
-//! [`QuotaMeter::assess`] is called for every write and needs only the state without its keys. It requests a [`SizeCheck`] on a full
-//! view in two cases: if a limit is nearly reached, or if the state machine has just rejected a similar write. The second case keeps a
-//! flood of rejected writes out of the log.
+//! [`QuotaMeter::assess`] is called for every write and needs only the state without its keys. It requests a
+//! [`SizeCheck`] on a full view in two cases: if a limit is nearly reached, or if the state machine has just rejected a
+//! similar write. The second case keeps a flood of rejected writes out of the log.
 //!
 //! A user's part of the store consists of its leases and the keys that it may write, with their
 //! history. Once that is a quarter of the store, the user may not fill the last tenth. The same
@@ -37,14 +38,14 @@ use crate::storage::catalog::tenants::{HoldingKind, Tenant};
 use crate::storage::store::Store;
 use crate::view::{Overview, View};
 
-/// The length of the period that starts when the state machine refuses a write because of a quota. During this period, similar writes
-/// are tried on a copy of the state before they are proposed.
+/// The length of the period that starts when the state machine refuses a write because of a quota. During this period,
+/// similar writes are tried on a copy of the state before they are proposed.
 const REHEARSE_US: u64 = 2_000_000;
-/// The measured size of the keys under a quota's prefixes is reused for this long, unless the writes since the measurement could have
-/// reached a limit.
+/// The measured size of the keys under a quota's prefixes is reused for this long, unless the writes since the
+/// measurement could have reached a limit.
 const MEASUREMENT_US: u64 = 100_000;
-/// The meter's tables are pruned when they exceed this size. Only leftover entries of deleted quotas and users can make them this
-/// large.
+/// The meter's tables are pruned when they exceed this size. Only leftover entries of deleted quotas and users can make
+/// them this large.
 const ENTRIES_MAX: usize = 16 * QUOTAS_MAX;
 
 /// Identifies a counter of limit violations. The quota is `None` for the per-user limit of a shared table.
@@ -69,7 +70,8 @@ pub struct Assessment {
 #[derive(Clone, Debug)]
 pub struct SizeCheck {
     quotas: Vec<QuotaName>,
-    /// This member's storage quota. It is set only if the store is so full that the per-user limit on the store must be checked.
+    /// This member's storage quota. It is set only if the store is so full that the per-user limit on the store must be
+    /// checked.
     store_bytes: Option<u64>,
     rehearses: bool,
     growth: u64,
@@ -87,8 +89,9 @@ pub struct SizeVerdict {
 pub struct QuotaMeter {
     rates: RateLimiter,
     headroom: BTreeMap<QuotaName, Headroom>,
-    /// For each recently exceeded limit, the time until which writes are first tried on a copy of the state. The map key is the
-    /// resource and a name. The name is that of the quota if the resource is bytes, and that of the tenant otherwise.
+    /// For each recently exceeded limit, the time until which writes are first tried on a copy of the state. The map
+    /// key is the resource and a name. The name is that of the quota if the resource is bytes, and that of the tenant
+    /// otherwise.
     refused: BTreeMap<(Resource, Bytes), u64>,
     breaches: BTreeMap<BreachKey, u64>,
 }
@@ -110,8 +113,8 @@ fn refusal_key(quota: &QuotaName) -> (Resource, Bytes) {
 }
 
 impl QuotaMeter {
-    /// Charges an authorized command to its rate limits. `store_bytes` is this member's storage quota, and `is_pending` is true if
-    /// the command will be stored as a pending write.
+    /// Charges an authorized command to its rate limits. `store_bytes` is this member's storage quota, and `is_pending`
+    /// is true if the command will be stored as a pending write.
     ///
     /// # Errors
     /// Fails if the command exceeds a rate limit.
@@ -156,7 +159,8 @@ impl QuotaMeter {
         Ok(Assessment { delay_us, check: is_needed.then_some(check) })
     }
 
-    /// Charges a register write to its rate limits, and returns the time for which it must wait. An empty value counts as a delete.
+    /// Charges a register write to its rate limits, and returns the time for which it must wait. An empty value counts
+    /// as a delete.
     ///
     /// # Errors
     /// Fails if the write exceeds a rate limit.
@@ -217,8 +221,8 @@ impl QuotaMeter {
         self.refused.get(key).is_some_and(|until_us| *until_us > now_us)
     }
 
-    /// Deducts `growth` from the bytes that may be written under the quota without a new measurement. Returns false if the keys under
-    /// the quota's prefixes must be measured before the write.
+    /// Deducts `growth` from the bytes that may be written under the quota without a new measurement. Returns false if
+    /// the keys under the quota's prefixes must be measured before the write.
     fn take_headroom(&mut self, now_us: u64, quota: &Arc<Quota>, growth: u64) -> bool {
         if measured_limits(quota).next().is_none() {
             return true;
@@ -240,9 +244,9 @@ fn quotas_of<'a>(state: &'a Overview, tenant: Option<&Tenant>) -> &'a [Arc<Quota
     tenant.map_or(&[], |tenant| state.catalog().quotas().of_user(&tenant.name))
 }
 
-/// Returns the size limits that a member checks before proposing a write. The limit on the size of current versions is included only
-/// for a report-only quota. The state machine enforces that limit for other quotas, but does not count the violations of a report-only
-/// quota.
+/// Returns the size limits that a member checks before proposing a write. The limit on the size of current versions is
+/// included only for a report-only quota. The state machine enforces that limit for other quotas, but does not count
+/// the violations of a report-only quota.
 fn measured_limits(quota: &Quota) -> impl Iterator<Item = (Resource, u64)> {
     let resources = [Some(Resource::HistoryBytes), quota.is_report_only.then_some(Resource::Bytes)];
     resources.into_iter().flatten().filter_map(|resource| Some((resource, quota.limit(resource)?)))
@@ -266,8 +270,8 @@ impl SizeCheck {
             if quota.is_report_only {
                 verdict.reported.extend(breach);
             } else {
-                // If a quota limits the size of current versions, also apply the per-user limit on the store to the old versions under
-                // its prefixes. Otherwise those old versions could fill the store.
+                // If a quota limits the size of current versions, also apply the per-user limit on the store to the old
+                // versions under its prefixes. Otherwise those old versions could fill the store.
                 let share = || quota.limit(Resource::Bytes).and_then(|_| self.store_share(view, usage.history_bytes));
                 verdict.refusal = verdict.refusal.or(breach).or_else(share);
             }
@@ -282,9 +286,9 @@ impl SizeCheck {
         verdict
     }
 
-    /// Checks a user's share of the store: a user who holds `held` bytes must leave at least `held / 9` bytes free. The check applies
-    /// only to users who hold at least a quarter of the store, so that a store filled by many small users still raises the NOSPACE
-    /// alarm.
+    /// Checks a user's share of the store: a user who holds `held` bytes must leave at least `held / 9` bytes free. The
+    /// check applies only to users who hold at least a quarter of the store, so that a store filled by many small users
+    /// still raises the NOSPACE alarm.
     fn store_share(&self, view: &View, held: u64) -> Option<QuotaRefusal> {
         let (limit, wanted) = (self.store_bytes?, held + self.growth);
         let free = limit.saturating_sub(view.size_bytes() + self.growth);
@@ -315,14 +319,14 @@ pub fn is_crowded(bytes: u64, capacity: u64) -> bool {
 }
 
 impl<S> View<S> {
-    /// Returns the caller's tenant, or `None` if the caller is not a user, authentication is disabled, or the cluster version is below
-    /// 0.4.
+    /// Returns the caller's tenant, or `None` if the caller is not a user, authentication is disabled, or the cluster
+    /// version is below 0.4.
     pub fn tenant(&self, caller: &Caller) -> Option<Tenant> {
         self.state().tenant(caller)
     }
 
-    /// Returns the ranges that the caller may write. Keys and registers have no owner, so a user's share of the store is measured over
-    /// these ranges. Returns `None` if no share applies to the caller.
+    /// Returns the ranges that the caller may write. Keys and registers have no owner, so a user's share of the store
+    /// is measured over these ranges. Returns `None` if no share applies to the caller.
     pub fn share_ranges(&self, caller: &Caller) -> Option<Vec<KeyRange>> {
         self.tenant(caller).filter(|tenant| !tenant.is_root)?;
         Some(ranges_of(&self.rights(caller).ok()?.writable()).collect())
@@ -339,8 +343,8 @@ impl<S> View<S> {
         ranges_of(&KeyIntervals::union(writable).intersection(&rights.writable())).collect()
     }
 
-    /// Whether another user without the root role may write to keys that the caller cannot write to. If there is no such user, no space
-    /// needs to be reserved for other users.
+    /// Whether another user without the root role may write to keys that the caller cannot write to. If there is no
+    /// such user, no space needs to be reserved for other users.
     pub fn has_other_writers(&self, caller: &Caller) -> bool {
         let (store, Ok(rights)) = (self.catalog().auth(), self.rights(caller)) else { return false };
         let roles = store.users.values().filter(|user| !user.roles.contains(ROOT)).flat_map(|user| &user.roles);
@@ -349,8 +353,8 @@ impl<S> View<S> {
         writable.any(|permission| rights.range(KeyAccess::Write, &permission.range).is_err())
     }
 
-    /// Counts the leases, sessions, pending writes and transactions that each user owns. Entries without an owner are counted under the
-    /// empty name.
+    /// Counts the leases, sessions, pending writes and transactions that each user owns. Entries without an owner are
+    /// counted under the empty name.
     pub fn holders(&self) -> BTreeMap<Bytes, BTreeMap<Resource, u64>> {
         let (catalog, mut holders) = (self.catalog(), BTreeMap::<Bytes, BTreeMap<Resource, u64>>::new());
         for (resource, kind, total) in [

@@ -1,8 +1,10 @@
-//! Rate limits. Each member limits the writes that it receives, and knows nothing of the writes that other members receive.
+//! Rate limits. Each member limits the writes that it receives, and knows nothing of the writes that other members
+//! receive.
 //!
-//! A rate limit allows a burst of one second's worth of writes. Further writes are delayed, and are rejected if the delay would exceed
-//! [`QUEUE_US`]. Puts, lease grants and deletes have separate allowances. A flood of puts therefore delays neither a delete nor the
-//! lease grant that a client library needs to give the delete a request ID. A delete is never rejected.
+//! A rate limit allows a burst of one second's worth of writes. Further writes are delayed, and are rejected if the
+//! delay would exceed [`QUEUE_US`]. Puts, lease grants and deletes have separate allowances. A flood of puts therefore
+//! delays neither a delete nor the lease grant that a client library needs to give the delete a request ID. A delete is
+//! never rejected.
 //!
 //! Dividing a limit among the members would give a client with one connection only a part of it,
 //! and exchanging counts would add messages to every write. A refusal is delayed, because that is
@@ -20,12 +22,12 @@ use std::sync::Arc;
 use super::write_shape::{PutCost, WriteShape};
 use crate::model::quota::{QUOTAS_MAX, Quota, QuotaName, QuotaRefusal, Resource};
 
-/// The longest time for which a rate limit delays a write. A refusal is also delayed by this time, which slows down a caller that
-/// retries at once.
+/// The longest time for which a rate limit delays a write. A refusal is also delayed by this time, which slows down a
+/// caller that retries at once.
 pub const QUEUE_US: u64 = 250_000;
 const SECOND_NS: u64 = 1_000_000_000;
-/// If more rate allowances than this are tracked, some of them must belong to deleted quotas. The allowances that are fully refilled
-/// are then dropped.
+/// If more rate allowances than this are tracked, some of them must belong to deleted quotas. The allowances that are
+/// fully refilled are then dropped.
 const ALLOWANCES_MAX: usize = 8 * QUOTAS_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -64,8 +66,8 @@ pub(super) struct RateCharge<'a> {
 }
 
 impl<'a> RateCharge<'a> {
-    /// Returns the charges for a write. A quota with users limits the writes of those users to any key. A quota without users limits
-    /// all writes to its prefixes.
+    /// Returns the charges for a write. A quota with users limits the writes of those users to any key. A quota without
+    /// users limits all writes to its prefixes.
     pub fn of(shape: WriteShape<'_>, of_user: &'a [Arc<Quota>], of_keys: &[&'a Arc<Quota>]) -> Vec<RateCharge<'a>> {
         let mut charges = Vec::new();
         for quota in of_user.iter().chain(of_keys.iter().copied().filter(|quota| quota.users.is_empty())) {
@@ -143,11 +145,11 @@ impl RateLimiter {
         Ok(delay_us)
     }
 
-    /// Returns how many microseconds a write must wait for this charge, and the time at which the allowance would be fully refilled
-    /// after the write.
+    /// Returns how many microseconds a write must wait for this charge, and the time at which the allowance would be
+    /// fully refilled after the write.
     ///
-    /// A write that is larger than the permitted burst waits until the allowance is full. Later writes then wait until the amount by
-    /// which it exceeded the burst has been refilled.
+    /// A write that is larger than the permitted burst waits until the allowance is full. Later writes then wait until
+    /// the amount by which it exceeded the burst has been refilled.
     fn turn(&self, now_ns: u64, charge: &RateCharge<'_>) -> (u64, u64) {
         let allowance = self.0.get(&charge.key()).filter(|allowance| allowance.per_second == charge.per_second);
         let debt_ns = allowance.map_or(0, |allowance| allowance.full_at_ns.saturating_sub(now_ns));

@@ -1,13 +1,13 @@
 //! Finds a view that can answer a read while cross-cluster transactions write to its keys.
 //!
-//! A view is *valid* if none of the prepared transactions that write to the read's keys had committed when the view was current. Each
-//! round first takes a view and then queries the status of those transactions. If none of them has committed, the read is answered from
-//! that same view. A later view is not used, because it could show a write that depends on one of those transactions. If any of them
-//! has committed, another round follows.
+//! A view is *valid* if none of the prepared transactions that write to the read's keys had committed when the view was
+//! current. Each round first takes a view and then queries the status of those transactions. If none of them has
+//! committed, the read is answered from that same view. A later view is not used, because it could show a write that
+//! depends on one of those transactions. If any of them has committed, another round follows.
 //!
-//! Validation alone is linearizable, but on busy keys every round can fail. From the second round on, the read therefore [delays the
-//! votes on new transactions](super::holds). This cannot cause a deadlock, because a read waits only for transactions on which this
-//! cluster has already voted.
+//! Validation alone is linearizable, but on busy keys every round can fail. From the second round on, the read
+//! therefore [delays the votes on new transactions](super::holds). This cannot cause a deadlock, because a read waits
+//! only for transactions on which this cluster has already voted.
 //!
 //! A read first waits up to 50 ms for the transaction to end, and then asks the other clusters. The
 //! result depends on the state of the transaction:
@@ -35,12 +35,12 @@ use crate::model::error::AuthError;
 use crate::model::kv::KeyRange;
 use crate::view::{Overview, View};
 
-/// A read waits this long before it first queries a transaction's status, and before it proposes a transaction's decision itself. Most
-/// transactions finish within this time.
+/// A read waits this long before it first queries a transaction's status, and before it proposes a transaction's
+/// decision itself. Most transactions finish within this time.
 const GRACE_MS: u64 = 50;
 const RETRY_MS: u64 = 500;
-/// The bounds for the interval at which a read polls the local state. Within these bounds, the interval is an eighth of the time since
-/// the current validation round began.
+/// The bounds for the interval at which a read polls the local state. Within these bounds, the interval is an eighth of
+/// the time since the current validation round began.
 const POLL_MS: (u64, u64) = (1, 50);
 
 /// The result of checking the first view of a read.
@@ -60,11 +60,12 @@ pub struct WriterTicket {
     round: u32,
 }
 
-/// An action that a read needs. Any action may fail or be lost, and the read then repeats the actions that it still needs.
+/// An action that a read needs. Any action may fail or be lost, and the read then repeats the actions that it still
+/// needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadEffect {
-    /// Ask the coordinator for the outcome of a prepared transaction. `participant` is the identity that this cluster had when it
-    /// prepared the transaction.
+    /// Ask the coordinator for the outcome of a prepared transaction. `participant` is the identity that this cluster
+    /// had when it prepared the transaction.
     AskCoordinator {
         ticket: WriterTicket,
         participant: ClusterHistory,
@@ -104,8 +105,8 @@ struct AwaitedWriter {
 /// The validation state of one read whose keys have prepared writes. All times are from one monotonic clock.
 #[derive(Debug)]
 pub struct ReadValidation {
-    /// The view that is being validated. It becomes `None` once any of the prepared transactions that write to the read's keys may have
-    /// committed.
+    /// The view that is being validated. It becomes `None` once any of the prepared transactions that write to the
+    /// read's keys may have committed.
     view: Option<Arc<View>>,
     writers: BTreeMap<TransactionId, AwaitedWriter>,
     round: u32,
@@ -161,9 +162,9 @@ impl ReadValidation {
         ReadProgress::Wait { pause_ms: (age_ms / 8).clamp(POLL_MS.0, POLL_MS.1) }
     }
 
-    /// Stops tracking the prepared transactions that have finished or are known to be uncommitted. Even after a round has failed, the
-    /// next round begins only when no tracked transaction remains. A read that is blocked by an unreachable coordinator therefore
-    /// delays no votes.
+    /// Stops tracking the prepared transactions that have finished or are known to be uncommitted. Even after a round
+    /// has failed, the next round begins only when no tracked transaction remains. A read that is blocked by an
+    /// unreachable coordinator therefore delays no votes.
     fn forget_settled(&mut self, latest: &Overview) {
         let catalog = latest.catalog();
         let mut is_valid = self.view.as_ref().is_some_and(|view| view.catalog().incarnation() == catalog.incarnation());
@@ -180,8 +181,8 @@ impl ReadValidation {
         }
     }
 
-    /// Starts the next validation round with a new view. Returns `None` if that view has to be validated, and otherwise the result of
-    /// the read.
+    /// Starts the next validation round with a new view. Returns `None` if that view has to be validated, and otherwise
+    /// the result of the read.
     fn next_round(
         &mut self,
         query: ReadQuery<'_>,
@@ -194,8 +195,8 @@ impl ReadValidation {
             return Some(ReadProgress::Deny(denied));
         }
         let (ranges, writers) = (query.ranges(), query.writers(view.catalog()));
-        // A read of a single key needs no further validation. The key's transaction lock was released during this read, so the value in
-        // this view was current at some point during the read.
+        // A read of a single key needs no further validation. The key's transaction lock was released during this read,
+        // so the value in this view was current at some point during the read.
         let is_one_key = matches!(&ranges[..], [range] if range.is_one());
         if is_one_key || writers.is_empty() {
             return Some(ReadProgress::Answer(view));

@@ -29,8 +29,8 @@ pub(super) enum WriteShape<'a> {
 }
 
 impl<'a> WriteShape<'a> {
-    /// Returns `None` for a command that no quota applies to, such as a compaction or a later step of a cross-cluster transaction that
-    /// has already been admitted.
+    /// Returns `None` for a command that no quota applies to, such as a compaction or a later step of a cross-cluster
+    /// transaction that has already been admitted.
     pub fn of(command: &'a Command, catalog: &Catalog) -> Option<WriteShape<'a>> {
         Some(match command.without_caller() {
             Command::Guarded { write, .. } => return WriteShape::of(write, catalog),
@@ -85,8 +85,8 @@ impl<'a> WriteShape<'a> {
         }
     }
 
-    /// Returns the quotas whose prefixes cover a key that the write may put. For a range that the write may delete, only the first key
-    /// of the range is considered.
+    /// Returns the quotas whose prefixes cover a key that the write may put. For a range that the write may delete,
+    /// only the first key of the range is considered.
     pub fn prefix_quotas(self, catalog: &Catalog) -> Vec<&Arc<Quota>> {
         let mut quotas = Vec::new();
         if catalog.quotas().has_prefixes() {

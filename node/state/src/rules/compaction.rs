@@ -6,11 +6,12 @@ use crate::model::hash;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// The maximum number of compacted changes that are removed per applied entry. This limits the added latency to a few hundred
-/// microseconds. It is twice the number of changes that the largest ordinary transaction adds, so a backlog always shrinks.
+/// The maximum number of compacted changes that are removed per applied entry. This limits the added latency to a few
+/// hundred microseconds. It is twice the number of changes that the largest ordinary transaction adds, so a backlog
+/// always shrinks.
 pub const COMPACTION_STEP: usize = 256;
-/// The minimum number of compacted changes that are removed per applied entry. With [`Feature::PacedCompaction`], an entry other than a
-/// compaction removes twice as many changes as it made, but at least this many.
+/// The minimum number of compacted changes that are removed per applied entry. With [`Feature::PacedCompaction`], an
+/// entry other than a compaction removes twice as many changes as it made, but at least this many.
 const COMPACTION_STEP_MIN: usize = 8;
 
 impl<S: Store> State<S> {

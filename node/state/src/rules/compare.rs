@@ -1,7 +1,7 @@
 //! Evaluates the compares of a transaction, and chooses its branches.
 //!
-//! Every member evaluates the compares of a writing transaction while later writes wait. Thousands of compares can cover the same
-//! keys, so a transaction with many range compares is evaluated in one sweep that visits each key once.
+//! Every member evaluates the compares of a writing transaction while later writes wait. Thousands of compares can
+//! cover the same keys, so a transaction with many range compares is evaluated in one sweep that visits each key once.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use crate::storage::store::Store;
 /// Up to this many range compares are evaluated one by one, which is faster than a sweep.
 const SEPARATE_SCANS_MAX: usize = 4;
 
-/// One flag per executed transaction, which is true if that transaction takes its success branch. The outer transaction comes first,
-/// followed by the nested transactions in the order of execution.
+/// One flag per executed transaction, which is true if that transaction takes its success branch. The outer transaction
+/// comes first, followed by the nested transactions in the order of execution.
 pub(super) type Branches = Vec<bool>;
 
 pub(super) fn branch(txn: &Txn, succeeded: bool) -> &[TxnOp] {
@@ -33,7 +33,8 @@ impl<S: Store> State<S> {
         branches
     }
 
-    /// Visits the compares in the order of [`collect_ranged`], so that each range compare takes its own result from `swept`.
+    /// Visits the compares in the order of [`collect_ranged`], so that each range compare takes its own result from
+    /// `swept`.
     fn choose(&self, txn: &Txn, is_executed: bool, swept: &mut std::vec::IntoIter<bool>, branches: &mut Branches) {
         let mut succeeded = is_executed;
         for compare in &txn.compares {
@@ -118,11 +119,12 @@ fn holds_without_keys(compare: &Compare) -> bool {
     !matches!(compare.target, CompareTarget::Value(_)) && holds_for(compare, Operand::Number(0))
 }
 
-/// Summarizes one field of the keys that a sweep has passed, for every suffix of those keys. Keys are numbered in the order of the
-/// sweep.
+/// Summarizes one field of the keys that a sweep has passed, for every suffix of those keys. Keys are numbered in the
+/// order of the sweep.
 struct FieldSummary<'a> {
     target: &'a CompareTarget,
-    /// The keys whose field is lower than that of every later key. The first of them in a suffix has the lowest field of that suffix.
+    /// The keys whose field is lower than that of every later key. The first of them in a suffix has the lowest field
+    /// of that suffix.
     lowest: Vec<(usize, Operand<'a>)>,
     highest: Vec<(usize, Operand<'a>)>,
     /// For the operand of each `NotEqual` compare, the last key that has it.

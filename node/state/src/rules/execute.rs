@@ -1,5 +1,5 @@
-//! Dispatches a command to the code that applies it. Guarded writes and pending writes wrap another command, so they are also executed
-//! in this module.
+//! Dispatches a command to the code that applies it. Guarded writes and pending writes wrap another command, so they
+//! are also executed in this module.
 
 use super::write::RevisionWriter;
 use crate::model::auth::Caller;
@@ -70,8 +70,8 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> Exec
         Command::ConsistencyCheck { round } => state.mark_check(*round),
         Command::LeaseGrant { id, ttl } => state.grant_to(caller, *id, *ttl),
         Command::LeaseRemainders(noted) => state.note_remainders(noted),
-        // Reject a replica command that is nested in another command. The state machine handles all other replica commands before this
-        // point.
+        // Reject a replica command that is nested in another command. The state machine handles all other replica
+        // commands before this point.
         Command::Replica(_) => Err(StateError::NotGuardable),
         Command::Guarded { .. } | Command::As { .. } => unreachable!("handled above"),
     };
@@ -90,8 +90,8 @@ fn write_revision<S: Store>(
     (outcome, events)
 }
 
-/// Executes `write` if its guard holds. The outcome is stored under the request ID even if it is an error. A client that has received a
-/// final error can therefore be sure that no other attempt of the request succeeds.
+/// Executes `write` if its guard holds. The outcome is stored under the request ID even if it is an error. A client
+/// that has received a final error can therefore be sure that no other attempt of the request succeeds.
 pub(crate) fn execute_guarded<S: Store>(
     state: &mut State<S>,
     caller: &Caller,

@@ -35,9 +35,9 @@ impl<S: Store> State<S> {
         self.check_fence_ignoring(fence, |_| false)
     }
 
-    /// Checks that the lock in a fence is still held. The check fails if a prepared transaction deletes the lock key or an earlier
-    /// contender's key. That transaction may already be committed, so the lock holder is unknown. The exception is the transaction that
-    /// carries the fence, which may release its own lock; `is_own` identifies it.
+    /// Checks that the lock in a fence is still held. The check fails if a prepared transaction deletes the lock key or
+    /// an earlier contender's key. That transaction may already be committed, so the lock holder is unknown. The
+    /// exception is the transaction that carries the fence, which may release its own lock; `is_own` identifies it.
     pub(crate) fn check_fence_ignoring(
         &self,
         fence: &Fence,
@@ -54,14 +54,15 @@ impl<S: Store> State<S> {
                 return Err(StateError::KeyLocked(deleter));
             }
         }
-        // Check that the key holds the lock. Its existence is not enough, because a contender that is still waiting for the lock has a
-        // key too.
+        // Check that the key holds the lock. Its existence is not enough, because a contender that is still waiting for
+        // the lock has a key too.
         let limit = self.require(Feature::SharedLocks).map_or(HolderLimit::EXCLUSIVE, |()| HolderLimit::of(own));
         let older = contenders().filter(|kv| kv.create_revision() < fence.token);
         if limit.holds_behind(older) { Ok(()) } else { Err(StateError::LockNotHeld) }
     }
 
-    /// Returns the session that belongs to a lease. The session is empty if no request has used the lease as its session yet.
+    /// Returns the session that belongs to a lease. The session is empty if no request has used the lease as its
+    /// session yet.
     pub(crate) fn session(&self, lease: i64) -> Result<ClientSession, StateError> {
         let is_closed = self.catalog.holder_of(HoldingKind::ClosedSession, &lease.to_be_bytes()).is_some();
         if is_closed || self.leases.get(lease).is_none_or(|lease| self.catalog.is_inherited(lease)) {
@@ -75,7 +76,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Returns the session of a lease. Fails if the session is not open yet and the caller may not open another session.
+    /// Returns the session of a lease. Fails if the session is not open yet and the caller may not open another
+    /// session.
     pub(crate) fn session_for(&self, caller: &Caller, lease: i64) -> Result<ClientSession, StateError> {
         let session = self.session(lease)?;
         if session.count == 0
@@ -90,8 +92,8 @@ impl<S: Store> State<S> {
         Ok(session)
     }
 
-    /// Stores a session. The session counts toward the limits of the first user who sent a request in it, who may differ
-    /// from the user who was granted the lease.
+    /// Stores a session. The session counts toward the limits of the first user who sent a request in it, who may
+    /// differ from the user who was granted the lease.
     pub(crate) fn store_session(&mut self, caller: &Caller, lease: i64, before: &ClientSession, encoded: Bytes) {
         // A session that was opened before authentication was enabled gets its owner with a later request.
         let needs_owner = before.count == 0

@@ -1,8 +1,8 @@
-//! Records which user owns each entry of the tables that all users share, such as the table of leases. Rejects entries that would
-//! exceed a quota or the part of the table that one user may fill.
+//! Records which user owns each entry of the tables that all users share, such as the table of leases. Rejects entries
+//! that would exceed a quota or the part of the table that one user may fill.
 //!
-//! An entry has no owner if it was created without authentication, before cluster version 0.4, or by a restore. Such entries count
-//! toward the table's capacity, but not toward any user's limits.
+//! An entry has no owner if it was created without authentication, before cluster version 0.4, or by a restore. Such
+//! entries count toward the table's capacity, but not toward any user's limits.
 
 use bytes::Bytes;
 
@@ -68,8 +68,8 @@ impl<S> State<S> {
         Err(StateError::Quota(QuotaRefusal { quota: None, resource, limit: fill.capacity.count, used }))
     }
 
-    /// Checks that one more entry of `resource` stays within the tenant's quotas, and within the part of the table that the tenant may
-    /// fill.
+    /// Checks that one more entry of `resource` stays within the tenant's quotas, and within the part of the table that
+    /// the tenant may fill.
     pub(super) fn check_holding(&self, tenant: &Tenant, resource: Resource, fill: TableFill) -> Result<(), StateError> {
         match self.count_breaches(tenant, resource, false).next() {
             Some(refusal) => Err(StateError::Quota(refusal)),
@@ -77,8 +77,8 @@ impl<S> State<S> {
         }
     }
 
-    /// Returns the limits that one more entry of `resource` would exceed. `is_report_only` selects whether the tenant's report-only
-    /// quotas or its enforced quotas are checked.
+    /// Returns the limits that one more entry of `resource` would exceed. `is_report_only` selects whether the tenant's
+    /// report-only quotas or its enforced quotas are checked.
     pub(crate) fn count_breaches(
         &self,
         tenant: &Tenant,
@@ -115,9 +115,9 @@ impl<S: Store> State<S> {
 
     /// Frees the sessions and leases of a deleted user, unless another user belongs to the same tenant.
     ///
-    /// A lease with keys is kept until it expires or is revoked. Ending it would delete the keys, and detaching the keys would make the
-    /// locks among them permanent. A lease that serves as another user's session is also kept. In both cases the lease no longer has an
-    /// owner.
+    /// A lease with keys is kept until it expires or is revoked. Ending it would delete the keys, and detaching the
+    /// keys would make the locks among them permanent. A lease that serves as another user's session is also kept. In
+    /// both cases the lease no longer has an owner.
     pub(super) fn release_user(&mut self, user: &Bytes) {
         let tenant = tenant_name(user);
         if self.catalog.has_tenant(&tenant) {
@@ -125,8 +125,8 @@ impl<S: Store> State<S> {
         }
         for lease in self.lease_ids(HoldingKind::Session, &tenant) {
             self.close_session(lease);
-            // Mark the session as closed. Otherwise a retry with the same request ID would open a new session and be executed a second
-            // time.
+            // Mark the session as closed. Otherwise a retry with the same request ID would open a new session and be
+            // executed a second time.
             self.hold(HoldingKind::ClosedSession, &lease.to_be_bytes(), b"", 0);
         }
         for lease in self.lease_ids(HoldingKind::Lease, &tenant) {

@@ -42,8 +42,8 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Checks that an expiry command refers to the current grant of the lease, and that no other leader can have renewed the lease
-    /// since the expiry was decided.
+    /// Checks that an expiry command refers to the current grant of the lease, and that no other leader can have
+    /// renewed the lease since the expiry was decided.
     pub(crate) fn check_expiry(&self, id: i64, granted_at: u64, term: u64) -> Result<(), StateError> {
         if term != self.applied_term {
             return Err(StateError::LeaderChanged);

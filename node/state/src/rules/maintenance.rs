@@ -25,8 +25,8 @@ impl<S: Store> State<S> {
         Ok(Response::Compact { revision: self.revision })
     }
 
-    /// Raises the revision of a store that has never been written to. Repeating the command with the same revision succeeds and has no
-    /// effect.
+    /// Raises the revision of a store that has never been written to. Repeating the command with the same revision
+    /// succeeds and has no effect.
     pub(crate) fn bump(&mut self, revision: i64) -> Result<Response, StateError> {
         self.require(Feature::RevisionBumps)?;
         let is_done = self.revision == revision && self.compact_revision == revision && self.store.change_count() == 0;
@@ -82,8 +82,8 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Starts a register epoch, which lists the members that store the registers. It takes effect only if the current epoch has the
-    /// number `follows`.
+    /// Starts a register epoch, which lists the members that store the registers. It takes effect only if the current
+    /// epoch has the number `follows`.
     pub(crate) fn begin_register_epoch(&mut self, follows: u64, epoch: &[u8]) -> Result<Response, StateError> {
         self.require(Feature::Registers)?;
         if self.catalog.register_epoch().map_or(0, |(index, _)| index) == follows {

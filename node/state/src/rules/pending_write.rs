@@ -46,8 +46,8 @@ impl<S: Store> State<S> {
             if pending.write.grows() {
                 self.check_holding(&tenant, Resource::PendingWrites, fill)?;
             } else {
-                // Quotas never reject a delete, so check only the per-user limit on the table of pending writes. A rejection by that
-                // limit is temporary, and clients retry the write.
+                // Quotas never reject a delete, so check only the per-user limit on the table of pending writes. A
+                // rejection by that limit is temporary, and clients retry the write.
                 self.check_table_share(&tenant, Resource::PendingWrites, fill)?;
             }
             self.hold(HoldingKind::PendingWrite, &self.applied_index.to_be_bytes(), &tenant.name, value.len() as u64);
@@ -68,8 +68,8 @@ impl<S: Store> State<S> {
         decode_pending(&value)
     }
 
-    /// Returns the outcome to report for a discarded pending write. The outcome is `RolledBack` unless another attempt with the same
-    /// request ID has been executed or is still pending.
+    /// Returns the outcome to report for a discarded pending write. The outcome is `RolledBack` unless another attempt
+    /// with the same request ID has been executed or is still pending.
     pub(crate) fn outcome_of_dropped(&self, write: &Command) -> Result<Response, StateError> {
         let request = request_id_of(write).filter(|_| self.require(Feature::CombinedGuarantees).is_ok());
         let Some(request) = request else { return Err(StateError::RolledBack) };

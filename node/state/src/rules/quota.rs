@@ -1,7 +1,8 @@
-//! Stores quotas, and refuses writes that would exceed a quota's limit on live bytes, which is the size of the current key versions.
+//! Stores quotas, and refuses writes that would exceed a quota's limit on live bytes, which is the size of the current
+//! key versions.
 //!
-//! Only the puts in the executed branches of a write are checked. A write that does not increase the live bytes under a quota is
-//! accepted even if the quota is already exceeded.
+//! Only the puts in the executed branches of a write are checked. A write that does not increase the live bytes under a
+//! quota is accepted even if the quota is already exceeded.
 //!
 //! The deletes of a `Txn` free space for its puts. A transaction across clusters reserves its bytes
 //! when it is prepared: it is either aborted then, with the cause `NO_SPACE`, or it can commit.
@@ -82,8 +83,8 @@ impl<S: Store> State<S> {
         self.catalog.held(HoldingKind::Reservation, quota.name.as_str().as_bytes()).bytes
     }
 
-    /// Returns the effect of the writes on each relevant quota. A quota is relevant if it limits bytes and covers the key of at least
-    /// one put.
+    /// Returns the effect of the writes on each relevant quota. A quota is relevant if it limits bytes and covers the
+    /// key of at least one put.
     pub(super) fn quota_growths(&self, writes: &KeyWrites<'_>) -> Vec<QuotaGrowth> {
         let deleted = KeyIntervals::union(writes.deletes.iter().copied());
         let limits_bytes = |quota: &&Arc<Quota>| quota.limit(Resource::Bytes).is_some();
@@ -118,8 +119,8 @@ impl<S: Store> State<S> {
                 continue;
             }
             let breach = |live_bytes| quota.breach(Resource::Bytes, live_bytes + self.reserved_under(quota), more);
-            // Check the size of the whole state first. It is an upper bound on the quota's usage, so the keys under the prefixes often
-            // need not be measured.
+            // Check the size of the whole state first. It is an upper bound on the quota's usage, so the keys under the
+            // prefixes often need not be measured.
             if let Some(refusal) = breach(self.size_bytes).and_then(|_| breach(self.usage_under(quota).live_bytes)) {
                 return Err(StateError::Quota(refusal));
             }
@@ -127,7 +128,8 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Sets or deletes quotas. Each change has the name of a quota, and its limits in the text form that the catalog stores.
+    /// Sets or deletes quotas. Each change has the name of a quota, and its limits in the text form that the catalog
+    /// stores.
     pub(crate) fn set_quotas(&mut self, changes: &[SettingChange]) -> Result<Response, StateError> {
         self.require(Feature::Quotas)?;
         let is_new =
@@ -142,8 +144,8 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Removes the quotas from the settings of a backup and stores them in this state. A quota that already exists in this state keeps
-    /// its limits.
+    /// Removes the quotas from the settings of a backup and stores them in this state. A quota that already exists in
+    /// this state keeps its limits.
     pub(crate) fn import_quotas(&mut self, settings: &mut BTreeMap<Bytes, Bytes>) {
         if self.require(Feature::Quotas).is_err() {
             return;

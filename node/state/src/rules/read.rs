@@ -10,8 +10,8 @@ use crate::model::version::{KeyValue, VERSION_OVERHEAD_BYTES};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// The number of keys that the range reads of a writing transaction may visit while it is applied. Reads beyond it are deferred. The
-/// number decides which responses a session stores, so changing it needs a new cluster version.
+/// The number of keys that the range reads of a writing transaction may visit while it is applied. Reads beyond it are
+/// deferred. The number decides which responses a session stores, so changing it needs a new cluster version.
 pub(crate) const APPLIED_READ_KEYS_MAX: usize = 4_096;
 
 impl<S: Store> State<S> {
@@ -26,11 +26,11 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Reads a range whose revision has already been checked. `current` is the revision to read if the request specifies no revision.
-    /// In a transaction that has already written, `current` is the transaction's new revision.
+    /// Reads a range whose revision has already been checked. `current` is the revision to read if the request
+    /// specifies no revision. In a transaction that has already written, `current` is the transaction's new revision.
     ///
-    /// Filters and sorting apply to the whole range before the limit is applied. etcd differs if a request has a sort target but no
-    /// sort order: it then applies the limit first, and can therefore omit the keys that sort first.
+    /// Filters and sorting apply to the whole range before the limit is applied. etcd differs if a request has a sort
+    /// target but no sort order: it then applies the limit first, and can therefore omit the keys that sort first.
     pub(crate) fn read(&self, range: &Range, current: i64) -> RangeResult {
         read_counted(&self.store, range, current, None)
     }
@@ -95,7 +95,8 @@ pub(crate) fn is_shaped(range: &Range) -> bool {
     filtered || range.sort_order == SortOrder::Descend || range.sort_target != SortTarget::Key
 }
 
-/// Filters, sorts and limits `all`, the live versions in the range. With a limit, it takes linear time and O(limit) memory.
+/// Filters, sorts and limits `all`, the live versions in the range. With a limit, it takes linear time and O(limit)
+/// memory.
 fn answer<'a>(range: &Range, current: i64, all: impl Iterator<Item = &'a KeyValue>, limit: usize) -> RangeResult {
     if range.count_only {
         return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(all.count()) };
@@ -125,8 +126,8 @@ pub(crate) fn passes(range: &Range, kv: &KeyValue) -> bool {
 /// A version and its position in key order.
 pub(crate) type SortCandidate<'a> = (usize, &'a KeyValue);
 
-/// A sorted read with a limit collects at least this many versions before it discards those that sort beyond the limit. This minimum
-/// matters only for small limits.
+/// A sorted read with a limit collects at least this many versions before it discards those that sort beyond the limit.
+/// This minimum matters only for small limits.
 const CANDIDATES_MIN: usize = 64;
 
 /// Compares two versions in the requested sort order, which is ascending by default. Ties stay in key order.

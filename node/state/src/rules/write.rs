@@ -1,8 +1,9 @@
 //! Atomic puts, deletes and transactions.
 //!
-//! A transaction runs in two passes. The first pass evaluates all compares, including nested compares, and all checks that depend on
-//! the state. It uses the state from before the transaction, and yields either the branches to take or an error. The second pass
-//! executes those branches and cannot fail. It defers long reads, because later writes wait for it on every member.
+//! A transaction runs in two passes. The first pass evaluates all compares, including nested compares, and all checks
+//! that depend on the state. It uses the state from before the transaction, and yields either the branches to take or
+//! an error. The second pass executes those branches and cannot fail. It defers long reads, because later writes wait
+//! for it on every member.
 
 use std::collections::BTreeSet;
 
@@ -78,12 +79,14 @@ fn collect_writes<'a>(txn: &'a Txn, branches: &mut std::slice::Iter<'_, bool>, w
 /// Writes the changes that make up one main revision.
 ///
 /// # Invariants
-/// - Changes use the main revision `state.revision + 1`. [`RevisionWriter::finish`] advances the state to it if there are any.
+/// - Changes use the main revision `state.revision + 1`. [`RevisionWriter::finish`] advances the state to it if there
+///   are any.
 pub(crate) struct RevisionWriter<'a, S> {
     state: &'a mut State<S>,
     main: i64,
     events: Vec<Event>,
-    /// Keys that a delete skips because a later put of the same transaction recreates them. See [`Txn::replacing_puts`].
+    /// Keys that a delete skips because a later put of the same transaction recreates them. See
+    /// [`Txn::replacing_puts`].
     recreated: BTreeSet<Bytes>,
     /// The number of keys that further reads may visit without being deferred.
     read_keys_left: usize,
@@ -249,8 +252,8 @@ impl<S: Store> State<S> {
 }
 
 impl<S> State<S> {
-    /// Rejects a `Txn` that compares or reads a key that a prepared cross-cluster transaction writes to. The state machine cannot wait
-    /// for the outcome of that transaction while it applies an entry.
+    /// Rejects a `Txn` that compares or reads a key that a prepared cross-cluster transaction writes to. The state
+    /// machine cannot wait for the outcome of that transaction while it applies an entry.
     pub(crate) fn check_reads_settled(&self, txn: &Txn) -> Result<(), StateError> {
         if self.require(Feature::CombinedGuarantees).is_err() {
             return Ok(());

@@ -5,8 +5,8 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 
 use crate::model::version::KeyValue;
 
-/// The number and size of a set of keys. Sizes are counted as for the storage quota: each version counts as its key, its value and a
-/// fixed overhead.
+/// The number and size of a set of keys. Sizes are counted as for the storage quota: each version counts as its key,
+/// its value and a fixed overhead.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KeyUsage {
     /// The number of keys that exist.

@@ -51,7 +51,8 @@ impl Leases {
         self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
-    /// The leases that changed since `before`, with `None` for a removed lease. The cost is proportional to the number of changes.
+    /// The leases that changed since `before`, with `None` for a removed lease. The cost is proportional to the number
+    /// of changes.
     pub fn changes_since<'a>(&'a self, before: &'a Leases) -> impl Iterator<Item = (i64, Option<Lease>)> + 'a {
         before.by_id.diff(&self.by_id).map(|item| match item {
             DiffItem::Add(id, lease) | DiffItem::Update { new: (id, lease), .. } => (*id, Some(*lease)),

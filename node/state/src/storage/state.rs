@@ -13,7 +13,8 @@ use crate::model::error::StateError;
 use crate::model::hash;
 use crate::model::version::KeyValue;
 
-/// The compact revision of a store that was never compacted. As in etcd, it is below every revision that a client can request.
+/// The compact revision of a store that was never compacted. As in etcd, it is below every revision that a client can
+/// request.
 pub const NEVER_COMPACTED: i64 = -1;
 
 /// The revision of a store that has never been written to.
@@ -22,8 +23,8 @@ pub(crate) const FIRST_REVISION: i64 = 1;
 /// The highest revision that a restore may choose. It leaves half of the revision range for later writes.
 pub const BUMPED_REVISION_MAX: i64 = i64::MAX / 2;
 
-/// The maximum number of raised alarms. It is larger than the number of members in any cluster, and limits how much data is copied when
-/// a view is created.
+/// The maximum number of raised alarms. It is larger than the number of members in any cluster, and limits how much
+/// data is copied when a view is created.
 pub const ALARMS_MAX: usize = 64;
 
 /// The whole replicated state at one applied index.
@@ -82,7 +83,8 @@ impl<S: Store> State<S> {
         self.size_bytes += version.size_bytes();
     }
 
-    /// The hash of all replicated state except the applied index. A log entry that has no effect therefore does not change the hash.
+    /// The hash of all replicated state except the applied index. A log entry that has no effect therefore does not
+    /// change the hash.
     pub fn whole_hash(&self) -> u64 {
         let first = self.store.first_change().unwrap_or_default();
         let version = u64::from(self.cluster_version.major) << 16 | u64::from(self.cluster_version.minor);

@@ -1,8 +1,8 @@
 //! The interface between the state machine and the data structure that stores key versions.
 //!
-//! A store holds every version that has been appended and not compacted. It indexes the versions in two ways: by (key, revision), and
-//! in the order of the changes. It does not interpret commands. `tests/integration/store.rs` tests the contract that every
-//! implementation must satisfy.
+//! A store holds every version that has been appended and not compacted. It indexes the versions in two ways: by (key,
+//! revision), and in the order of the changes. It does not interpret commands. `tests/integration/store.rs` tests the
+//! contract that every implementation must satisfy.
 
 use std::ops::Bound;
 
@@ -52,17 +52,17 @@ pub trait Store: Clone + Default + Send + Sync + 'static {
     /// The number of retained changes.
     fn change_count(&self) -> usize;
 
-    /// The number of changes at the start of the change log that are pruned. A change counts as pruned if compaction has removed the
-    /// version that the change replaced.
+    /// The number of changes at the start of the change log that are pruned. A change counts as pruned if compaction
+    /// has removed the version that the change replaced.
     fn pruned_changes(&self) -> usize;
 
     /// Appends a version that is newer than all others. A tombstone must follow a live version.
     fn append(&mut self, version: KeyValue);
 
-    /// Performs one step of compaction at `revision`. If the oldest change is older than `revision`, the change is removed from the
-    /// change log, and the version that it replaced is removed from the store. If the change is a delete, its tombstone is removed too.
-    /// A change at exactly `revision` is kept because a watch may start there, but the version that it replaced is removed. Returns
-    /// `None` when compaction is complete.
+    /// Performs one step of compaction at `revision`. If the oldest change is older than `revision`, the change is
+    /// removed from the change log, and the version that it replaced is removed from the store. If the change is a
+    /// delete, its tombstone is removed too. A change at exactly `revision` is kept because a watch may start there,
+    /// but the version that it replaced is removed. Returns `None` when compaction is complete.
     fn forget_change(&mut self, revision: i64) -> Option<RemovedVersions>;
 
     /// Whether [`Store::forget_change`] has anything left to do.
@@ -85,13 +85,13 @@ impl RemovedVersions {
     }
 }
 
-/// The production store. It consists of a B+ tree of keys, which tracks the key count and size of each subtree, and a log of changes.
-/// Both are persistent (copy-on-write) data structures.
+/// The production store. It consists of a B+ tree of keys, which tracks the key count and size of each subtree, and a
+/// log of changes. Both are persistent (copy-on-write) data structures.
 ///
 /// # Invariants
 /// - `keys` holds every retained version. A key is removed when its final tombstone is compacted.
-/// - `log` holds every retained change in order. The newest change is never removed, because compaction does not pass the current
-///   revision.
+/// - `log` holds every retained change in order. The newest change is never removed, because compaction does not pass
+///   the current revision.
 /// - The versions replaced by the first `pruned` changes of the log have been removed.
 #[derive(Clone, Default, Debug)]
 pub struct TreeStore {
@@ -116,8 +116,8 @@ impl TreeStore {
         low
     }
 
-    /// The keys that a scan of `range` at `revision` visits. A scan of the current revision passes over runs of deleted keys, so its
-    /// cost follows the number of keys that exist.
+    /// The keys that a scan of `range` at `revision` visits. A scan of the current revision passes over runs of deleted
+    /// keys, so its cost follows the number of keys that exist.
     fn visited<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = KeyVersions<'a>> {
         let (from, end) = (Bound::Included(&range.key[..]), end_of(range));
         let entries =
@@ -125,7 +125,8 @@ impl TreeStore {
         (!range.is_empty()).then(entries).into_iter().flatten()
     }
 
-    /// Returns the newest version of each key in `range`, including tombstones. A scan of `range` visits at most these keys.
+    /// Returns the newest version of each key in `range`, including tombstones. A scan of `range` visits at most these
+    /// keys.
     pub(crate) fn newest<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = &'a KeyValue> {
         self.keys.range(Bound::Included(&range.key), end_of(range)).map(|entry| entry.newest)
     }

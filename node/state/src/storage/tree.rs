@@ -1,15 +1,15 @@
 //! A persistent B+ tree that maps keys to their versions, and tracks the key count and size of each subtree.
 //!
-//! A clone shares every node, and a change copies only the shared nodes on its path. The tree differs from a standard ordered map in
-//! two ways:
+//! A clone shares every node, and a change copies only the shared nodes on its path. The tree differs from a standard
+//! ordered map in two ways:
 //!
-//! - Each branch stores the number of live keys and the bytes below each child, so measuring a range takes O(log n). Every page
-//!   of a paginated list needs the count, and usage reports and prefix quotas need the bytes.
-//! - Each node stores, for each key, the eight bytes after the node's common prefix. A search compares these integers and
-//!   dereferences only one or two keys, each of which costs a cache miss.
+//! - Each branch stores the number of live keys and the bytes below each child, so measuring a range takes O(log n).
+//!   Every page of a paginated list needs the count, and usage reports and prefix quotas need the bytes.
+//! - Each node stores, for each key, the eight bytes after the node's common prefix. A search compares these integers
+//!   and dereferences only one or two keys, each of which costs a cache miss.
 //!
-//! A node that is less than a quarter full is merged with a neighbor if their entries fit in one node. Stricter balancing is
-//! unnecessary, because only splits increase the depth.
+//! A node that is less than a quarter full is merged with a neighbor if their entries fit in one node. Stricter
+//! balancing is unnecessary, because only splits increase the depth.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -20,12 +20,13 @@ use imbl::Vector;
 use super::key_usage::KeyUsage;
 use crate::model::version::KeyValue;
 
-/// The maximum number of entries per leaf. Changing a leaf that is shared with a clone of the tree copies all of its entries.
+/// The maximum number of entries per leaf. Changing a leaf that is shared with a clone of the tree copies all of its
+/// entries.
 const LEAF_MAX: usize = 32;
 /// Maximum children per branch.
 const BRANCH_MAX: usize = 64;
-/// The number of entries per leaf in a bulk load. The leaves are nearly full, but have enough free space that the first insertion does
-/// not cause a split.
+/// The number of entries per leaf in a bulk load. The leaves are nearly full, but have enough free space that the first
+/// insertion does not cause a split.
 const LEAF_BUILT: usize = 28;
 /// Children per branch in a bulk load.
 const BRANCH_BUILT: usize = 56;
@@ -33,8 +34,8 @@ const BRANCH_BUILT: usize = 56;
 /// The number of items by which the arrays of a node grow. Doubling would leave up to half of the tree's memory unused.
 const GROWTH_STEP: usize = 4;
 
-/// The number of a key's most recently replaced versions that are kept in a plain array. At this size, copying the array on each write
-/// takes less time and memory than copying one node of a persistent vector.
+/// The number of a key's most recently replaced versions that are kept in a plain array. At this size, copying the
+/// array on each write takes less time and memory than copying one node of a persistent vector.
 const RECENT_MAX: usize = 16;
 
 /// A key with all its retained versions.
@@ -147,8 +148,8 @@ enum TreeNode {
 
 /// # Invariants
 /// - `newest` holds the newest version of each key, in key order.
-/// - `older[i]` holds the replaced versions of key `i`. The array ends with the last key that has any, so a leaf without history
-///   does not allocate it.
+/// - `older[i]` holds the replaced versions of key `i`. The array ends with the last key that has any, so a leaf
+///   without history does not allocate it.
 #[derive(Clone, Default, Debug)]
 struct Leaf {
     heads: Heads,
@@ -166,14 +167,16 @@ struct Branch {
     sums: Vec<KeyUsage>,
 }
 
-/// The lower bounds of a branch's children. Copies of the branch share this list, because most changes do not modify the bounds.
+/// The lower bounds of a branch's children. Copies of the branch share this list, because most changes do not modify
+/// the bounds.
 #[derive(Clone, Default, Debug)]
 struct Lowest {
     heads: Heads,
     keys: Vec<Bytes>,
 }
 
-/// Speeds up the binary search in a node. For each key, it stores the eight bytes that follow the common prefix of the node's keys.
+/// Speeds up the binary search in a node. For each key, it stores the eight bytes that follow the common prefix of the
+/// node's keys.
 ///
 /// # Invariants
 /// - All keys begin with the same `shared` bytes.
@@ -184,8 +187,8 @@ struct Heads {
     heads: Vec<u64>,
 }
 
-/// The first eight bytes of a key as an integer with the same sort order. Shorter keys are padded with zeros, so equal results do not
-/// imply equal keys.
+/// The first eight bytes of a key as an integer with the same sort order. Shorter keys are padded with zeros, so equal
+/// results do not imply equal keys.
 fn head(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let len = key.len().min(8);
@@ -236,8 +239,8 @@ impl Heads {
         self.search_heads(key, key_at)
     }
 
-    /// Returns the position of `key` if it is present. The function skips the check of the node's common prefix, because a key without
-    /// that prefix cannot equal any stored key.
+    /// Returns the position of `key` if it is present. The function skips the check of the node's common prefix,
+    /// because a key without that prefix cannot equal any stored key.
     fn find<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
         if key.len() < self.shared { None } else { self.search_heads(key, key_at).ok() }
     }
@@ -258,8 +261,8 @@ impl Heads {
         Err(low)
     }
 
-    /// Inserts the head of `key` (the eight bytes after the node's common prefix) at `at`. Returns false and changes nothing if the key
-    /// lacks that prefix.
+    /// Inserts the head of `key` (the eight bytes after the node's common prefix) at `at`. Returns false and changes
+    /// nothing if the key lacks that prefix.
     fn insert(&mut self, at: usize, key: &[u8], other: &[u8]) -> bool {
         let fits = key.len() >= self.shared && key[..self.shared] == other[..self.shared];
         if fits {
@@ -395,8 +398,8 @@ impl Branch {
         self.edit_lowest(|keys| drop(keys.remove(at)));
     }
 
-    /// Merges child `at` with a neighbor if the child is small and their entries fit in one node. It is called after the child has lost
-    /// an entry.
+    /// Merges child `at` with a neighbor if the child is small and their entries fit in one node. It is called after
+    /// the child has lost an entry.
     fn maybe_merge(&mut self, at: usize) {
         let small = self.children[at].len() * 4 < self.children[at].max();
         if !small || self.children.len() < 2 {
@@ -560,8 +563,9 @@ impl Branch {
     }
 }
 
-/// Returns the position at which to split a node of `len` items after an insertion at `grew_at`. A node is normally split in the
-/// middle. After an insertion at the end, only the new item is split off, so that ascending insertions leave full nodes.
+/// Returns the position at which to split a node of `len` items after an insertion at `grew_at`. A node is normally
+/// split in the middle. After an insertion at the end, only the new item is split off, so that ascending insertions
+/// leave full nodes.
 fn split_point(len: usize, grew_at: usize) -> usize {
     if grew_at + 1 == len { len - 1 } else { len / 2 }
 }
@@ -579,7 +583,8 @@ pub(crate) struct Builder {
 type TreeLevel = Vec<(Bytes, Arc<TreeNode>, KeyUsage)>;
 
 impl Builder {
-    /// Adds a key, which must be above all earlier keys. `older` must be in ascending order of revision, and older than `newest`.
+    /// Adds a key, which must be above all earlier keys. `older` must be in ascending order of revision, and older than
+    /// `newest`.
     pub fn push(&mut self, older: Vec<KeyValue>, newest: KeyValue) {
         if self.newest.capacity() == 0 {
             self.newest.reserve_exact(LEAF_BUILT);
@@ -688,8 +693,8 @@ impl KeyTree {
             .expect("an in-memory key count fits in usize")
     }
 
-    /// Counts the live keys below `key`. Unlike [`KeyTree::usage_before`], this function does not access the replaced versions of the
-    /// keys in the leaf.
+    /// Counts the live keys below `key`. Unlike [`KeyTree::usage_before`], this function does not access the replaced
+    /// versions of the keys in the leaf.
     fn living_below(&self, key: &[u8]) -> u64 {
         let (leaves, leaf, at) = self.split_before(key);
         leaves.keys + leaf.newest[..at].iter().filter(|newest| !newest.is_tombstone()).count() as u64
@@ -711,7 +716,8 @@ impl KeyTree {
         self.get(key).map(KeyVersions::usage).unwrap_or_default()
     }
 
-    /// Returns the first key at which the running sum of `measure`, taken in key order, exceeds `offset`. `measure` must be additive.
+    /// Returns the first key at which the running sum of `measure`, taken in key order, exceeds `offset`. `measure`
+    /// must be additive.
     pub fn key_at_offset(&self, measure: fn(KeyUsage) -> u64, mut offset: u64) -> Option<&[u8]> {
         let mut contains_offset = |usage: KeyUsage| match offset.checked_sub(measure(usage)) {
             Some(rest) => {
@@ -734,8 +740,8 @@ impl KeyTree {
         }
     }
 
-    /// Finds the leaf that has or would receive `key`. Returns three values: the total usage of all earlier leaves, the leaf itself,
-    /// and the number of keys in the leaf that are below `key`.
+    /// Finds the leaf that has or would receive `key`. Returns three values: the total usage of all earlier leaves, the
+    /// leaf itself, and the number of keys in the leaf that are below `key`.
     fn split_before(&self, key: &[u8]) -> (KeyUsage, &Leaf, usize) {
         let (mut node, mut below) = (&self.root, KeyUsage::default());
         loop {
@@ -803,8 +809,8 @@ pub(crate) struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    /// Starts iterating over a leaf. The upper bound is checked once per leaf instead of once per key, because each key comparison
-    /// causes a cache miss.
+    /// Starts iterating over a leaf. The upper bound is checked once per leaf instead of once per key, because each key
+    /// comparison causes a cache miss.
     fn enter(&mut self, leaf: &'a Leaf, start: usize) {
         let is_inside = |newest: &KeyValue| match &self.end {
             Bound::Unbounded => true,

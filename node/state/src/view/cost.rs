@@ -6,18 +6,21 @@ use crate::model::version::KeyValue;
 use crate::rules::read::{SortCandidate, is_shaped, limit_of};
 use crate::storage::store::Store;
 
-/// The maximum number of keys in a read that counts as fast. Scanning them takes less time than switching to another thread.
+/// The maximum number of keys in a read that counts as fast. Scanning them takes less time than switching to another
+/// thread.
 const BRIEF_KEYS: usize = 256;
-/// The memory per key in a result, which shares its versions with the store. The factor of two covers the vector's spare capacity.
+/// The memory per key in a result, which shares its versions with the store. The factor of two covers the vector's
+/// spare capacity.
 const REFERENCE_BYTES: usize = 2 * size_of::<KeyValue>();
-/// The memory per key that a `keys_only` read allocates when it copies a small version without its value. The estimate assumes a key of
-/// about 100 bytes.
+/// The memory per key that a `keys_only` read allocates when it copies a small version without its value. The estimate
+/// assumes a key of about 100 bytes.
 const PROJECTION_BYTES: usize = 128;
 
 /// Upper bounds on the resources that evaluating a request uses.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReadCost {
-    /// The memory that the result allocates. Keys and values are not counted, because the result shares them with the store.
+    /// The memory that the result allocates. Keys and values are not counted, because the result shares them with the
+    /// store.
     pub memory_bytes: usize,
     pub scanned_keys: usize,
 }
@@ -35,8 +38,8 @@ impl View {
         found == wanted || entries.next().is_none()
     }
 
-    /// Returns the cost of `txn`, assuming that the more expensive branch runs. The estimation stops early once the number of scanned
-    /// keys exceeds `scanned_max`.
+    /// Returns the cost of `txn`, assuming that the more expensive branch runs. The estimation stops early once the
+    /// number of scanned keys exceeds `scanned_max`.
     pub fn txn_cost(&self, txn: &Txn, scanned_max: usize) -> ReadCost {
         self.add_txn_cost(txn, ReadCost::default(), &mut 0, scanned_max)
     }

@@ -14,16 +14,17 @@ impl View {
         ImageSource { revision: self.revision(), incarnation: catalog.incarnation(), dataset_id }
     }
 
-    /// Returns a copy of this state without the cross-cluster transactions that could still change its keys. Also returns the IDs of
-    /// the prepared transactions that were removed. If `keeps_committed` is true, transactions that this cluster has already decided to
-    /// commit are kept.
+    /// Returns a copy of this state without the cross-cluster transactions that could still change its keys. Also
+    /// returns the IDs of the prepared transactions that were removed. If `keeps_committed` is true, transactions that
+    /// this cluster has already decided to commit are kept.
     pub fn without_unapplied_transactions(&self, keeps_committed: bool) -> (View, Vec<TransactionId>) {
         let mut state = self.state().clone();
         let discarded = state.discard_unapplied(keeps_committed);
         (View::of(state), discarded)
     }
 
-    /// Returns the settings, quotas, transactions, users and roles as a restore image. `cluster` is the ID of this cluster.
+    /// Returns the settings, quotas, transactions, users and roles as a restore image. `cluster` is the ID of this
+    /// cluster.
     pub fn catalog_image(&self, cluster: u64) -> RestoreImage {
         let catalog = self.catalog();
         let settings = catalog.settings("").filter(|(name, _)| is_portable_setting(name));

@@ -24,7 +24,8 @@ use crate::storage::store::{Store, TreeStore};
 
 pub use cost::ReadCost;
 
-/// Maximum number of changes that one [`View::events`] call examines, matching or not. Limits a call to a few milliseconds.
+/// Maximum number of changes that one [`View::events`] call examines, matching or not. Limits a call to a few
+/// milliseconds.
 pub const EVENTS_EXAMINED_MAX: usize = 20_000;
 /// After examining this many changes, [`View::events`] switches to the key index if fewer than one in eight matched.
 const EVENTS_SAMPLED: usize = 256;
@@ -43,13 +44,13 @@ pub type Overview = View<()>;
 pub struct Events {
     /// The events in order. The events of one revision are never split across batches.
     pub events: Vec<Event>,
-    /// The revision at which to continue. All earlier events in the range have been returned. If it exceeds [`View::revision`],
-    /// no events remain.
+    /// The revision at which to continue. All earlier events in the range have been returned. If it exceeds
+    /// [`View::revision`], no events remain.
     pub next_revision: i64,
 }
 
-/// A hash of the data that clients can see. The hashes of two members are comparable only if they have the same `hash_revision` and the
-/// same `compact_revision`.
+/// A hash of the data that clients can see. The hashes of two members are comparable only if they have the same
+/// `hash_revision` and the same `compact_revision`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashKv {
     pub hash: u32,
@@ -98,14 +99,14 @@ impl<S> View<S> {
     }
 
     /// # Errors
-    /// Returns [`StateError::NotAllMembersCan`] if the cluster version is too low for `feature`. In that case, a command that uses the
-    /// feature must not be proposed.
+    /// Returns [`StateError::NotAllMembersCan`] if the cluster version is too low for `feature`. In that case, a
+    /// command that uses the feature must not be proposed.
     pub fn require(&self, feature: Feature) -> Result<(), StateError> {
         self.state.require(feature)
     }
 
-    /// Members for which an administrator has raised the NOSPACE alarm, in ascending order. Any such alarm blocks writes that add
-    /// data.
+    /// Members for which an administrator has raised the NOSPACE alarm, in ascending order. Any such alarm blocks
+    /// writes that add data.
     pub fn alarms(&self) -> impl Iterator<Item = u64> + '_ {
         self.state.alarms.iter().copied()
     }
@@ -127,7 +128,8 @@ impl<S: Store> View<S> {
         self.state.compaction_pending()
     }
 
-    /// The number of retained changes: all changes from the compact revision on, plus older changes that have not been removed yet.
+    /// The number of retained changes: all changes from the compact revision on, plus older changes that have not been
+    /// removed yet.
     pub fn change_count(&self) -> usize {
         self.state.store.change_count()
     }
@@ -152,7 +154,8 @@ impl<S: Store> View<S> {
         Ok(read_counted(&self.state.store, range, self.state.revision, count))
     }
 
-    /// The number of keys in `range` at `revision` (0 for the current one). Logarithmic for the current revision, linear for older ones.
+    /// The number of keys in `range` at `revision` (0 for the current one). Logarithmic for the current revision,
+    /// linear for older ones.
     ///
     /// # Errors
     /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if the revision cannot be read.
@@ -176,7 +179,8 @@ impl<S: Store> View<S> {
         Ok(self.state.store.at(key, revision).filter(|version| !version.is_tombstone()).cloned())
     }
 
-    /// The version that the event replaced or deleted. `None` if the event created the key, or if that version has been compacted.
+    /// The version that the event replaced or deleted. `None` if the event created the key, or if that version has been
+    /// compacted.
     pub fn prev_kv(&self, event: &Event) -> Option<KeyValue> {
         if event.is_create() || event.kv.mod_revision() <= 1 {
             return None;
@@ -184,8 +188,8 @@ impl<S: Store> View<S> {
         self.get_at(event.kv.key(), event.kv.mod_revision() - 1).ok().flatten()
     }
 
-    /// Evaluates a transaction whose operations are all reads (see [`Txn::is_read_only`]). The caller must have validated the
-    /// transaction.
+    /// Evaluates a transaction whose operations are all reads (see [`Txn::is_read_only`]). The caller must have
+    /// validated the transaction.
     ///
     /// # Errors
     /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if a revision cannot be read, and
@@ -194,11 +198,12 @@ impl<S: Store> View<S> {
         self.state.read_txn(txn)
     }
 
-    /// Returns the events in `range` in order, starting at `from_revision`. The events of one revision are never split across calls.
+    /// Returns the events in `range` in order, starting at `from_revision`. The events of one revision are never split
+    /// across calls.
     ///
     /// The call stops at the end of a revision once it has collected `limit` events (0 means no limit) or examined
-    /// [`EVENTS_EXAMINED_MAX`] changes. To continue, call it again with [`Events::next_revision`]. If `from_revision` is above the
-    /// current revision, no events are returned.
+    /// [`EVENTS_EXAMINED_MAX`] changes. To continue, call it again with [`Events::next_revision`]. If `from_revision`
+    /// is above the current revision, no events are returned.
     ///
     /// # Errors
     /// Returns [`StateError::Compacted`] if `from_revision` is below [`View::compact_revision`].
@@ -227,8 +232,8 @@ impl<S: Store> View<S> {
         Ok(Events { events, next_revision: from_revision.max(self.state.revision + 1) })
     }
 
-    /// Computes [`View::events`] from the key index. Returns `None` if the range has so many versions that scanning the change log is
-    /// cheaper.
+    /// Computes [`View::events`] from the key index. Returns `None` if the range has so many versions that scanning the
+    /// change log is cheaper.
     fn events_by_key(&self, range: &KeyRange, from_revision: i64, limit: usize) -> Option<Events> {
         let revisions = usize::try_from(self.state.revision.saturating_sub(from_revision)).ok()?;
         let first = self.state.store.first_change()?.max((from_revision, 0));
@@ -247,7 +252,8 @@ impl<S: Store> View<S> {
         Some(Events { events, next_revision: last + 1 })
     }
 
-    /// Hashes every version that is visible from the compact revision up to `revision` (0 for the current one). Visits all versions.
+    /// Hashes every version that is visible from the compact revision up to `revision` (0 for the current one). Visits
+    /// all versions.
     ///
     /// # Errors
     /// Returns [`StateError::Compacted`] or [`StateError::FutureRevision`] if the revision cannot be read.
@@ -269,7 +275,8 @@ impl<S: Store> View<S> {
         Ok(HashKv { hash, compact_revision, hash_revision })
     }
 
-    /// The hash of the whole state, in O(1). If two members have different hashes at the same applied index, one of them is corrupt.
+    /// The hash of the whole state, in O(1). If two members have different hashes at the same applied index, one of
+    /// them is corrupt.
     pub fn state_hash(&self) -> u64 {
         self.state.whole_hash()
     }
@@ -287,18 +294,18 @@ impl<S> View<S> {
         self.state().authorize(caller, command)
     }
 
-    /// Returns the outcome of a transaction, as the coordinator reports it to a participant that is in doubt. The view must come from a
-    /// linearizable read.
+    /// Returns the outcome of a transaction, as the coordinator reports it to a participant that is in doubt. The view
+    /// must come from a linearizable read.
     pub fn fate(&self, cluster: u64, id: TransactionId, asker: ClusterHistory) -> Fate {
         let catalog = self.catalog();
         let record = catalog.transaction_by_id(cluster, id);
         if record.is_none() && id.number <= catalog.highest_abandoned() {
             return Fate::Unknowable;
         }
-        // A cluster that is bootstrapped again with the same flags has the same ID and incarnation as its predecessor, until it is
-        // restored. A missing transaction record may therefore belong to the predecessor. When another cluster asks, a missing record
-        // proves an abort only if this cluster has a record of a later finished transaction, which shows that this cluster could have
-        // issued the transaction number itself.
+        // A cluster that is bootstrapped again with the same flags has the same ID and incarnation as its predecessor,
+        // until it is restored. A missing transaction record may therefore belong to the predecessor. When another
+        // cluster asks, a missing record proves an abort only if this cluster has a record of a later finished
+        // transaction, which shows that this cluster could have issued the transaction number itself.
         let own = catalog.own_history(cluster);
         let may_have_issued = asker == own || catalog.transactions(true, id.number).next().is_some();
         let newest = if may_have_issued { catalog.transaction_number_at(self.applied_index()) } else { 0 };

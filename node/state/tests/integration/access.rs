@@ -60,8 +60,8 @@ impl PresentedCredentials for Presented {
     }
 }
 
-/// Returns the admission decision and the freshness levels that were requested to reach it. The decision is based on the state `local`,
-/// or on the state `latest` once a linearizable read has been requested.
+/// Returns the admission decision and the freshness levels that were requested to reach it. The decision is based on
+/// the state `local`, or on the state `latest` once a linearizable read has been requested.
 fn admit(rule: AccessRule, caller: &Caller, local: &Machine, latest: &Machine) -> (CallAdmission, Vec<Freshness>) {
     let (credentials, mut taken) = (Presented { caller: caller.clone(), is_participant: false }, Vec::new());
     loop {

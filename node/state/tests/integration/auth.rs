@@ -10,8 +10,8 @@ use quorate_state::{
 const DENIED: Result<Response, StateError> = Err(StateError::Auth(AuthError::PermissionDenied));
 const INVALID: Result<Response, StateError> = Err(StateError::Auth(AuthError::InvalidToken));
 
-/// Applies a command. Also checks that the command survives encoding and decoding, and that a rejected command does not change the
-/// state.
+/// Applies a command. Also checks that the command survives encoding and decoding, and that a rejected command does not
+/// change the state.
 fn apply(machine: &mut Machine, command: Command) -> Result<Response, StateError> {
     let (mut bytes, before) = (BytesMut::new(), machine.state_hash());
     command.encode(&mut bytes);

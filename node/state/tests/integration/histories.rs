@@ -1,6 +1,6 @@
-//! Runs the consistency checkers on operation histories recorded from the state machine. The responses to concurrent clients must pass
-//! both checkers, and the events must satisfy the watch guarantees. This rules out the state machine as the cause of a violation in a
-//! system test.
+//! Runs the consistency checkers on operation histories recorded from the state machine. The responses to concurrent
+//! clients must pass both checkers, and the events must satisfy the watch guarantees. This rules out the state machine
+//! as the cause of a violation in a system test.
 
 use crate::common::rng::Rng;
 use quorate_checker::history::{self, Batch, Call, KeyChange, Kv, Line, Target, WatchLog};

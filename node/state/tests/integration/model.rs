@@ -93,14 +93,15 @@ fn assert_same_snapshot(machine: &Machine, index: u64) -> Machine {
     restored.machine
 }
 
-/// Generates a lease expiry. It is usually valid, but sometimes refers to an earlier grant or comes from an earlier term.
+/// Generates a lease expiry. It is usually valid, but sometimes refers to an earlier grant or comes from an earlier
+/// term.
 fn expiry(rng: &mut Rng, machine: &Machine) -> Command {
     let (id, granted_at) = machine.view().leases().iter().next().map_or((1, 1), |(id, lease)| (id, lease.granted_at));
     Command::LeaseExpire { id, granted_at: granted_at - u64::from(rng.one_in(4)), term: 1 - u64::from(rng.one_in(4)) }
 }
 
-/// Generates a command that sets random remaining TTLs, possibly for leases that do not exist. The sequence numbers of these commands
-/// usually increase, but some are lower, to simulate commands that arrive late.
+/// Generates a command that sets random remaining TTLs, possibly for leases that do not exist. The sequence numbers of
+/// these commands usually increase, but some are lower, to simulate commands that arrive late.
 fn remainders(rng: &mut Rng, machine: &Machine, index: u64) -> Command {
     let view = machine.view();
     let one = |rng: &mut Rng| {
@@ -179,8 +180,8 @@ fn run(seed: u64) {
             made.iter().filter(|v| v.is_tombstone()).map(|v| v.key().len() as u64 + VERSION_OVERHEAD_BYTES);
         let growth = growth + pending_growth(&command, &before);
         let bound = before.size_bytes() + growth + tombstones.sum::<u64>();
-        // These commands report a growth of zero, so that a full store still accepts them. Add an allowance for the space that they
-        // use.
+        // These commands report a growth of zero, so that a full store still accepts them. Add an allowance for the
+        // space that they use.
         let bound = bound
             + match &command {
                 Command::Configure(changes) => 256 * changes.len() as u64,

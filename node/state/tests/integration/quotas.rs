@@ -1,5 +1,5 @@
-//! Tests quotas, the limits on how much of a shared resource one user can take, and rate limits. The tests cover both the state machine
-//! and a member's `QuotaMeter`.
+//! Tests quotas, the limits on how much of a shared resource one user can take, and rate limits. The tests cover both
+//! the state machine and a member's `QuotaMeter`.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::{
@@ -22,8 +22,8 @@ use crate::common::rng::Rng;
 const HERE: ClusterHistory = ClusterHistory { cluster: 1, incarnation: 1 };
 const UNLIMITED_STORE: u64 = u64::MAX;
 
-/// Applies a command. Also checks that the command survives encoding and decoding, and that a quota rejection does not change the
-/// state. For lease grants and pending writes, checks that the store grows by at most `Command::growth`.
+/// Applies a command. Also checks that the command survives encoding and decoding, and that a quota rejection does not
+/// change the state. For lease grants and pending writes, checks that the store grows by at most `Command::growth`.
 fn apply(machine: &mut Machine, command: Command) -> Result<Response, StateError> {
     let (mut bytes, hash, size) = (BytesMut::new(), machine.state_hash(), machine.size_bytes());
     command.encode(&mut bytes);
@@ -359,8 +359,8 @@ fn quotas_survive_a_checkpoint_and_a_restore() {
     assert_eq!((restored.catalog().quotas().len(), restored.catalog().settings("").count()), (2, 0));
 }
 
-/// Runs a member's quota checks on a write, with `store` as the storage quota. Returns the delay in microseconds, or the reason for the
-/// rejection.
+/// Runs a member's quota checks on a write, with `store` as the storage quota. Returns the delay in microseconds, or
+/// the reason for the rejection.
 fn admit(
     meter: &mut QuotaMeter,
     machine: &Machine,

@@ -1,5 +1,5 @@
-//! Tests reads and fenced writes while cross-cluster transactions are prepared. Each test uses one state machine and simulates the
-//! coordinator.
+//! Tests reads and fenced writes while cross-cluster transactions are prepared. Each test uses one state machine and
+//! simulates the coordinator.
 
 use quorate_patterns::visibility::WriterReport;
 use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol, TransactionId};
@@ -88,7 +88,8 @@ impl Participant {
         Read { query, validation: ReadValidation::new(view, writers, self.now_ms), effects: Vec::new() }
     }
 
-    /// Advances time by one second and polls the read. Returns the values of `a`, `b` and `c` in the view that answers it.
+    /// Advances time by one second and polls the read. Returns the values of `a`, `b` and `c` in the view that answers
+    /// it.
     fn poll(&mut self, read: &mut Read<'_>) -> Option<Result<String, AuthError>> {
         self.now_ms += 1_000;
         read.effects.clear();

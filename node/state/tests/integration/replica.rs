@@ -1,5 +1,5 @@
-//! Tests replica clusters: seeding, following the log of another cluster, following etcd, and every change between the primary and
-//! replica roles.
+//! Tests replica clusters: seeding, following the log of another cluster, following etcd, and every change between the
+//! primary and replica roles.
 
 use bytes::{Bytes, BytesMut};
 use quorate_patterns::{ClusterHistory, Enlisted, Protocol};
@@ -259,7 +259,8 @@ fn a_handover_token_promotes_only_its_caught_up_successor_and_only_once() {
     assert_eq!(new.follow(&old, None), refusal(NotEmpty), "a follower that still runs must not demote the new primary");
     new.must(put("new", 0));
 
-    // The third cluster, `other`, halts when its source becomes a replica. It then follows the new primary without being seeded again.
+    // The third cluster, `other`, halts when its source becomes a replica. It then follows the new primary without
+    // being seeded again.
     let fenced = old.machine.clone();
     old.follow(&new, None).unwrap();
     other.catch_up(&old);
@@ -325,7 +326,8 @@ fn if_a_demotion_races_with_a_register_epoch_change_only_the_first_takes_effect(
 fn token_signing_keys_of_a_replica_do_not_count_toward_the_auth_store_size_limit() {
     let mut primary = TestSite::primary(1);
     let mut replica = TestSite::replica_of(2, &primary);
-    // This token key alone would fill the size limit for users and roles. It is applied directly, because `run` would copy its 16 MiB.
+    // This token key alone would fill the size limit for users and roles. It is applied directly, because `run` would
+    // copy its 16 MiB.
     let key = Command::Auth(AuthCommand::AddTokenKey { public_key: vec![0; 16 << 20].into() });
     let machine = &mut replica.machine;
     machine.apply(machine.applied_index() + 1, 2, Some(&key)).outcome.unwrap();

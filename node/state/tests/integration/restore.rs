@@ -160,8 +160,8 @@ fn revisions_after_a_restore_fit_in_14_digits_and_exceed_those_of_release_0_3() 
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 1).revision() > old.revision());
     assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 15 * 365 * DAY_US).revision() < 10_i64.pow(14));
 
-    // In 2028, release 0.3 derives a higher revision from the clock than cluster version 0.4 does. Later restores must still increase
-    // the revision.
+    // In 2028, release 0.3 derives a higher revision from the clock than cluster version 0.4 does. Later restores must
+    // still increase the revision.
     let mut current = restore(v0_3, &original, NOW_US + 365 * DAY_US);
     for day in 366..600 {
         let [earlier, later] =

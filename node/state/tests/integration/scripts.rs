@@ -1,18 +1,20 @@
 //! Runs the golden scripts in `tests/scripts`, which list commands and their expected output.
 //! `UPDATE=1 cargo test -p quorate-state` rewrites the expected output; review the diff before committing it.
 //!
-//! Each block of a script consists of comment lines (`#`), command lines, `---`, output lines and an empty line. The commands for keys
-//! are `put KEY VALUE [lease=N] [prev] [ignore-value] [ignore-lease]`, `del RANGE [prev]`, `get RANGE [option]`, `events RANGE from=REV
-//! [limit=N]` and `compact REV`. A RANGE is `key`, `[from,end)`, `[from,)` or `prefix*`. `txn` is followed by the indented lines `if
-//! COMPARE`, `then OP` and `else OP`; a nested `txn` is indented further. The commands for leases are `grant LEASE TTL`, `revoke
-//! LEASE`, `expire LEASE GRANTED-AT TERM` and `leases`. The commands for the cluster are `version MAJOR MINOR`, `alarm raise|lower
-//! MEMBER`, `configure NAME=VALUE …` (an empty value selects the default), `settings`, `status`, `agreed` and `hash REV`. The commands
-//! for cross-cluster transactions are `tx begin PARTICIPANT …`, `tx step NUMBER prepare|decide|commit|finish|abort`, `tx commit|abort
-//! NUMBER`, `tx list` and `tx prepare NUMBER`, which takes the same indented lines as `txn`. The options `to=INCARNATION` (default 1)
-//! and `wait` can follow the number. `guard [fence=KEY@TOKEN] [request=SESSION.NUMBER] COMMAND` adds a fence or a request ID to a
-//! write. `keep COMMAND…` stores a pending write, and `pending` lists the pending writes. `execute INDEX` and `drop INDEX` decide the
-//! pending write that the log entry at INDEX stored. `restore` reloads the whole state from a checkpoint. `nothing N` applies N entries
-//! without a command.
+//! Each block of a script consists of comment lines (`#`), command lines, `---`, output lines and an empty line. The
+//! commands for keys are `put KEY VALUE [lease=N] [prev] [ignore-value] [ignore-lease]`, `del RANGE [prev]`,
+//! `get RANGE [option]`, `events RANGE from=REV [limit=N]` and `compact REV`. A RANGE is `key`, `[from,end)`, `[from,)`
+//! or `prefix*`. `txn` is followed by the indented lines `if COMPARE`, `then OP` and `else OP`; a nested `txn` is
+//! indented further. The commands for leases are `grant LEASE TTL`, `revoke LEASE`, `expire LEASE GRANTED-AT TERM` and
+//! `leases`. The commands for the cluster are `version MAJOR MINOR`, `alarm raise|lower MEMBER`,
+//! `configure NAME=VALUE …` (an empty value selects the default), `settings`, `status`, `agreed` and `hash REV`. The
+//! commands for cross-cluster transactions are `tx begin PARTICIPANT …`,
+//! `tx step NUMBER prepare|decide|commit|finish|abort`, `tx commit|abort NUMBER`, `tx list` and `tx prepare NUMBER`,
+//! which takes the same indented lines as `txn`. The options `to=INCARNATION` (default 1) and `wait` can follow the
+//! number. `guard [fence=KEY@TOKEN] [request=SESSION.NUMBER] COMMAND` adds a fence or a request ID to a write.
+//! `keep COMMAND…` stores a pending write, and `pending` lists the pending writes. `execute INDEX` and `drop INDEX`
+//! decide the pending write that the log entry at INDEX stored. `restore` reloads the whole state from a checkpoint.
+//! `nothing N` applies N entries without a command.
 
 use std::fmt::Write;
 use std::path::Path;

@@ -126,8 +126,8 @@ fn missing_duplicated_reordered_and_unrelated_chunks_are_rejected() {
     let after = RestoreError::Chunk { sequence: last, found: ChunkDamage::AfterLast };
     assert_eq!(refused([&whole[..], &whole[..1]].concat()), after);
 
-    // A chunk from another snapshot has a valid sequence number and checksum. It is rejected because it was written after a different
-    // preceding chunk.
+    // A chunk from another snapshot has a valid sequence number and checksum. It is rejected because it was written
+    // after a different preceding chunk.
     let other: Vec<_> = machine.view().snapshot_chunks(b"mete").collect();
     let mut mixed = whole.clone();
     mixed[1] = other[1].clone();
@@ -144,8 +144,8 @@ fn a_snapshot_can_be_restored_one_chunk_at_a_time() {
     assert_eq!(restorer.finish().unwrap().machine.state_hash(), machine.state_hash());
 }
 
-/// The snapshot data that successive checkpoints write: one run of chunks with the full state, followed by incremental runs with the
-/// changes.
+/// The snapshot data that successive checkpoints write: one run of chunks with the full state, followed by incremental
+/// runs with the changes.
 struct Chain {
     whole: Vec<Bytes>,
     changes: Vec<Vec<Bytes>>,
@@ -181,8 +181,8 @@ impl Chain {
     }
 }
 
-/// Applies random commands, including compactions. Every few commands, appends the changes to the checkpoint chain as an incremental
-/// run.
+/// Applies random commands, including compactions. Every few commands, appends the changes to the checkpoint chain as
+/// an incremental run.
 fn chain_and_machine(seed: u64) -> (Chain, Machine) {
     let mut rng = Rng::new(seed);
     let (mut machine, mut changes) = (Machine::new(), Vec::new());

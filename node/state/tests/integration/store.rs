@@ -244,7 +244,8 @@ fn scans_and_counts_are_correct_in_deep_trees() {
     let (mut store, mut living) = (TreeStore::default(), BTreeMap::new());
     let mut pictures = Vec::new();
     for main in 2..40_000 {
-        // Alternate between phases that add keys and phases that delete keys, so that nodes merge and the tree loses levels.
+        // Alternate between phases that add keys and phases that delete keys, so that nodes merge and the tree loses
+        // levels.
         let delete = rng.one_in(if main / 8_000 % 2 == 0 { 5 } else { 1 });
         let key = match living.range(wide_key(&mut rng)..).next() {
             Some((key, _)) if delete => Bytes::clone(key),
@@ -282,8 +283,8 @@ fn scans_and_counts_are_correct_in_deep_trees() {
     assert!(most > Some(2_000), "some trees have two levels of branches: {most:?} keys");
 }
 
-/// Deletes whole key ranges, and then refills each range in descending key order. The tree must update the lower bounds in its branch
-/// nodes.
+/// Deletes whole key ranges, and then refills each range in descending key order. The tree must update the lower bounds
+/// in its branch nodes.
 #[test]
 fn replacing_key_ranges_with_lower_keys_keeps_the_order() {
     let key = |n: u64| Bytes::from(format!("{n:08}"));
@@ -337,7 +338,8 @@ fn assert_same_range(rng: &mut Rng, store: &TreeStore, living: &BTreeMap<Bytes, 
     assert!(after.iter().all(|v| v.key() > &key[..]) && after.is_sorted_by_key(|v| (v.key(), v.mod_revision())));
 }
 
-/// Returns a machine that has applied 3,000 random transactions on 600 keys, and all the events that those transactions produced.
+/// Returns a machine that has applied 3,000 random transactions on 600 keys, and all the events that those transactions
+/// produced.
 fn machine_with_history() -> (Machine, Vec<Event>) {
     let (mut rng, mut machine, mut events) = (Rng::new(13), Machine::new(), Vec::new());
     for index in 1..=3_000 {

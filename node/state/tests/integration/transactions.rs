@@ -1,6 +1,6 @@
-//! Three state machines act as clusters and transfer money between accounts while messages are lost, duplicated and delayed. The total
-//! balance must not change. Any cluster can coordinate a transaction, and each cluster is occasionally reloaded from its own
-//! checkpoint.
+//! Three state machines act as clusters and transfer money between accounts while messages are lost, duplicated and
+//! delayed. The total balance must not change. Any cluster can coordinate a transaction, and each cluster is
+//! occasionally reloaded from its own checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -89,8 +89,8 @@ impl Clusters {
         let amount = i64::try_from(rng.below(20)).unwrap();
         let enlisted = [(from, -amount), (to, amount)].map(|(cluster, change)| {
             let key = account(rng.below(ACCOUNTS));
-            // The client reads the balance before it starts the transaction. The transaction's compare fails if the balance has changed
-            // since this read.
+            // The client reads the balance before it starts the transaction. The transaction's compare fails if the
+            // balance has changed since this read.
             let now = self.amount(cluster, &key);
             let operations = encoded(&share(&key, now, now + change));
             Enlisted { name: cluster.to_string(), history: history(cluster), operations, ..Enlisted::default() }

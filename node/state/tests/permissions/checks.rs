@@ -18,8 +18,8 @@ use crate::{add_role, add_user, administer, apply, certificate, grant, grant_rol
 const NO_KEYS: i64 = 1;
 const READABLE: i64 = 2;
 const WRITABLE: i64 = 3;
-/// The ID of a lease whose keys are only partly accessible. The user may access its first keys, but its last key sorts just after a
-/// permitted range.
+/// The ID of a lease whose keys are only partly accessible. The user may access its first keys, but its last key sorts
+/// just after a permitted range.
 const PARTLY_PERMITTED: i64 = 4;
 
 fn with_leases() -> Machine {
@@ -121,8 +121,8 @@ fn begin(lock_key: Option<&'static str>) -> Command {
     })
 }
 
-/// Asserts that root may execute the command, that the user `app` may execute it only if `app_may` is true, and that callers without
-/// valid credentials may not. Also asserts that a denied command does not change the state.
+/// Asserts that root may execute the command, that the user `app` may execute it only if `app_may` is true, and that
+/// callers without valid credentials may not. Also asserts that a denied command does not change the state.
 fn assert_access(machine: &Machine, command: &Command, app_may: bool) {
     let overview = machine.overview();
     for (caller, expected) in [
@@ -394,9 +394,9 @@ fn decide(machine: &mut Machine, index: u64, is_executed: bool) -> Result<Respon
     }
 }
 
-/// If two requests have the same request ID and the same hash, the second request is treated as a retry of the first. The test
-/// constructs a hash collision by flipping bits of the key. The flips cancel out in the hash only at some alignments, so the test tries
-/// several keys and positions.
+/// If two requests have the same request ID and the same hash, the second request is treated as a retry of the first.
+/// The test constructs a hash collision by flipping bits of the key. The flips cancel out in the hash only at some
+/// alignments, so the test tries several keys and positions.
 #[test]
 fn a_request_hash_collision_does_not_disclose_unreadable_keys() {
     let (base, mut collisions) = (with_leases(), 0);

@@ -52,8 +52,8 @@ fn without_users() -> Machine {
     machine
 }
 
-/// Returns a machine with authentication enabled. The user `app` has the role `app`, which may read `r/`, write `w/`, and do both in
-/// `rw/`.
+/// Returns a machine with authentication enabled. The user `app` has the role `app`, which may read `r/`, write `w/`,
+/// and do both in `rw/`.
 fn secured() -> Machine {
     let mut machine = without_users();
     let commands = [

@@ -105,12 +105,13 @@ fn the_root_user_and_role_cannot_be_removed_while_authentication_is_enabled() {
     }
 }
 
-/// Returns a machine whose users and roles are one byte below their size limit, and a machine in which they have reached it.
+/// Returns a machine whose users and roles are one byte below their size limit, and a machine in which they have
+/// reached it.
 fn almost_full_and_full() -> (Machine, Machine) {
     let (base, padding) = (changed(&secured(), &[add_user("large")]), Bytes::from(vec![0; 16 << 20]));
     let with_hash_of = |bytes| changed(&base, &[set_password("large", padding.slice(..bytes))]);
-    // The state has five entries: the header, three users and a role. Subtract 5, because the size limit counts one byte less per entry
-    // than `size_bytes` does.
+    // The state has five entries: the header, three users and a role. Subtract 5, because the size limit counts one
+    // byte less per entry than `size_bytes` does.
     let trial = 2 << 20;
     let fitting = padding.len() - (usize::try_from(with_hash_of(trial).size_bytes()).unwrap() - 5 - trial);
     (with_hash_of(fitting - 1), with_hash_of(fitting))
@@ -215,8 +216,8 @@ fn only_the_newest_64_token_signing_keys_are_kept() {
 
 fn restore(target: &Machine, backup: &Machine) -> Machine {
     let (mut machine, view) = (target.clone(), backup.view());
-    // An incarnation number counts microseconds since the start of 2026. Choose a time just after the time of the target's current
-    // incarnation.
+    // An incarnation number counts microseconds since the start of 2026. Choose a time just after the time of the
+    // target's current incarnation.
     let stamp =
         RestoreStamp { unix_us: 1_767_225_600_000_000 + target.catalog().incarnation().max(1_000) + 1, nonce: 0 };
     let plan = RestorePlan { source: view.image_source(), stamp, ..RestorePlan::default() };

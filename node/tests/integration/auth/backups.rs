@@ -101,7 +101,8 @@ async fn an_overwriting_restore_keeps_users_and_settings_and_reports_its_effects
     assert_eq!(RpcCaller::to(other_url).ok("KV/Range", key("equal")).await["count"], "1");
 }
 
-/// The file was saved from etcd with `etcdctl snapshot save`. It contains the key `ro/k` and a user `app` who may read `ro/`.
+/// The file was saved from etcd with `etcdctl snapshot save`. It contains the key `ro/k` and a user `app` who may read
+/// `ro/`.
 #[tokio::test]
 async fn a_snapshot_of_etcd_keeps_its_users_and_passwords() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/auth/etcd-3.7.3.db");
@@ -115,8 +116,8 @@ async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     admin.ok("KV/Put", key("ro/k")).await;
     app.at(&bed.members[0].client_url).ok("KV/Range", key("ro/k")).await;
-    // A member can apply entries before it has flushed them. This write waits for all members, so all earlier entries become durable on
-    // the member that will survive.
+    // A member can apply entries before it has flushed them. This write waits for all members, so all earlier entries
+    // become durable on the member that will survive.
     app.with("quorate-ack", "ALL").ok("KV/Put", key("app/k")).await;
     // No client has logged in on a follower, so the log does not contain the key with which this follower signs tokens.
     let survivor = (bed.leader() + 1) % 3;
@@ -126,7 +127,8 @@ async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     let (url, user) = (&bed.members[survivor].client_url, format!("--user=root:{PASSWORD}"));
     backup_tool(url, &[&user, "--command-timeout=60s", "save", "--consistency=eventual", &file]);
     bed.members[survivor].kill();
-    // The surviving member has no checkpoint. After the restart, its applied state is therefore from before authentication was enabled.
+    // The surviving member has no checkpoint. After the restart, its applied state is therefore from before
+    // authentication was enabled.
     bed.members[0].start();
     quorate_testbed::wait_for("the survivor", || bed.members[0].get("/metrics"));
     let anonymous = RpcCaller::to(&bed.members[0].client_url).with("quorate-consistency", "eventual");

@@ -75,8 +75,8 @@ async fn a_token_works_on_lagging_and_restarted_members() {
     }
 }
 
-/// Logs in and makes a call with a token that lives for three seconds. The member may refuse the token only if it can have expired, in
-/// which case a client logs in again.
+/// Logs in and makes a call with a token that lives for three seconds. The member may refuse the token only if it can
+/// have expired, in which case a client logs in again.
 async fn with_new_token<T>(
     anonymous: &RpcCaller,
     call: impl AsyncFn(&RpcCaller) -> Result<T, String>,

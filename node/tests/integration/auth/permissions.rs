@@ -251,8 +251,8 @@ async fn lock_and_election_calls_do_not_bypass_an_enforced_policy() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     let created = app.ok("KV/Put", key("app/k")).await["header"]["revision"].clone();
     let before = app.ok("KV/Range", key("app/k")).await["kvs"].clone();
-    // The leader may have changed since the callers connected. Reconnect them to the current leader, so that the test does not kill the
-    // member that they use.
+    // The leader may have changed since the callers connected. Reconnect them to the current leader, so that the test
+    // does not kill the member that they use.
     let at = bed.leader();
     let (admin, app) = (admin.at(&bed.members[at].admin_url), app.at(&bed.members[at].client_url));
     bed.members[(at + 1) % 3].kill();

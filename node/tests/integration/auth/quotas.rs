@@ -1,5 +1,5 @@
-//! Tests quotas on real members. The state machine's tests cover the quota rules. This test checks that the rules are enforced for each
-//! kind of request.
+//! Tests quotas on real members. The state machine's tests cover the quota rules. This test checks that the rules are
+//! enforced for each kind of request.
 
 use futures::StreamExt;
 use futures::future::join_all;

@@ -37,7 +37,8 @@ async fn a_cross_cluster_write_needs_permission_in_both_clusters() {
     assert!(aborted["message"].as_str().unwrap().contains("participant-secret/NAME"), "{aborted}");
     settled(&a).await;
     b.admin.set("participant-secret/a", SHARED).await;
-    // The participant cluster has its own roles named `app` and `root`, but they do not apply to callers from another cluster.
+    // The participant cluster has its own roles named `app` and `root`, but they do not apply to callers from another
+    // cluster.
     for caller in [&a.app, &a.anonymous.log_in("root").await] {
         let aborted = caller.ok("Transactions/Execute", request.clone()).await;
         assert!(aborted["message"].as_str().unwrap().ends_with("permission denied"), "{aborted}");
@@ -69,8 +70,8 @@ async fn a_prepared_transaction_commits_after_its_permissions_are_revoked() {
     let (a, b) = linked().await;
     b.admin.set("participant-secret/a", SHARED).await;
     b.admin.add_role("*@a", &[("READWRITE", "app/")]).await;
-    // Lock the key in the coordinating cluster with another prepared transaction. This delays that cluster's vote until the test has
-    // revoked the permissions.
+    // Lock the key in the coordinating cluster with another prepared transaction. This delays that cluster's vote until
+    // the test has revoked the permissions.
     let to = a.admin.ok("Participant/Identify", json!({})).await;
     let blocker =
         a.admin.ok("Participant/Prepare", json!({"id": "1.1.1", "to": to, "share": share("a", "app/k")})).await;

@@ -22,7 +22,8 @@ use tonic::{Request, Status};
 
 /// A timeout that is reached only if a test hangs.
 const LIMIT: Duration = Duration::from_secs(90);
-/// The election timeout of tests in which no leader fails. No stall of a busy machine is long enough to start an election.
+/// The election timeout of tests in which no leader fails. No stall of a busy machine is long enough to start an
+/// election.
 pub const STEADY_ELECTION_MS: u64 = 5_000;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -177,8 +178,8 @@ pub struct Cluster {
     /// The election timeout in milliseconds for members that are started from now on.
     pub election_timeout: u64,
     pub members: Vec<Member>,
-    /// The cluster's directory. This field is declared last, so that the directory is deleted only after the members have printed their
-    /// logs.
+    /// The cluster's directory. This field is declared last, so that the directory is deleted only after the members
+    /// have printed their logs.
     dir: TempDir,
 }
 
@@ -202,7 +203,8 @@ impl Cluster {
         let mut cluster = Cluster {
             dir: tempfile::tempdir().expect("a temporary directory"),
             flags: flags.iter().map(|f| (*f).to_owned()).collect(),
-            // Use a long election timeout, because tests share few cores and CPU starvation must not trigger an election.
+            // Use a long election timeout, because tests share few cores and CPU starvation must not trigger an
+            // election.
             election_timeout: 600,
             members: Vec::new(),
         };
@@ -258,7 +260,8 @@ impl Cluster {
             quorate_testbed::Testbed::NO_OBJECTIONS.to_owned(),
         ];
         let member = &mut self.members[at];
-        // Kill the member's previous process, if any. A process that has logged its refusal to start may not have exited yet.
+        // Kill the member's previous process, if any. A process that has logged its refusal to start may not have
+        // exited yet.
         member.kill();
         member.wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
         member.set_flags(&initial, flags.iter().chain(&self.flags));

@@ -26,7 +26,8 @@ pub struct WireReply {
 }
 
 impl WireReply {
-    /// Whether the call took effect. The status code alone does not show this, because an aborted transaction also returns OK.
+    /// Whether the call took effect. The status code alone does not show this, because an aborted transaction also
+    /// returns OK.
     pub fn is_done(&self) -> bool {
         self.code == Code::Ok && self.body.get("state").is_none_or(|state| state == "COMMITTED")
     }

@@ -17,7 +17,8 @@ fn check_page(file: &str, title: &str, body: &str) {
     assert!(read(&path) == page, "{file} is out of date: run `{REGENERATE}`");
 }
 
-/// Returns the help text of a command and its subcommands. `words` is the command line, starting with the program's name.
+/// Returns the help text of a command and its subcommands. `words` is the command line, starting with the program's
+/// name.
 fn help_sections(program: &std::path::Path, words: &[&str]) -> String {
     // Clear the environment, because the help text shows the current values of environment variables.
     let output = Command::new(program).args(&words[1..]).arg("--help").env_clear().output().expect("the program runs");

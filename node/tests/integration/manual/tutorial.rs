@@ -1,6 +1,8 @@
-//! Runs the tutorial's `sh` code blocks in one shell. Each `text` block must match the output of the preceding `sh` block exactly.
+//! Runs the tutorial's `sh` code blocks in one shell. Each `text` block must match the output of the preceding `sh`
+//! block exactly.
 //!
-//! The test uses the built programs instead of the tutorial's installation step, and free ports instead of its fixed ports.
+//! The test uses the built programs instead of the tutorial's installation step, and free ports instead of its fixed
+//! ports.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
@@ -46,7 +48,8 @@ fn the_tutorial_commands_print_the_documented_output() {
         .current_dir(dir.path())
         .env_clear()
         .env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").expect("PATH is set")))
-        // Use a long election timeout, because tests share few cores and a leader that is starved of CPU must not be deposed.
+        // Use a long election timeout, because tests share few cores and a leader that is starved of CPU must not be
+        // deposed.
         .env("QUORATE_ELECTION_TIMEOUT", "1000")
         .stdin(Stdio::null())
         .output()

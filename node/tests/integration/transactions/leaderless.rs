@@ -27,7 +27,8 @@ async fn members_without_a_leader_do_not_use_up_the_time_for_a_vote() {
     b.await_count(follower, 1).await;
     drop(peer_proxies.remove(follower));
     until("the follower has no leader", || async { b.members[follower].get("k").await.err() }).await;
-    // A member without a leader holds an ordinary call for at least 3 s, so four such members outlast the 10 s allowed for a vote.
+    // A member without a leader holds an ordinary call for at least 3 s, so four such members outlast the 10 s allowed
+    // for a vote.
     let mut proxies = Vec::new();
     for _ in 0..4 {
         proxies.push(TcpProxy::start(b.members[follower].ports.client).await.expect("a proxy"));

@@ -9,8 +9,8 @@ const A: usize = 1;
 const B: usize = 2;
 const CLUSTERS: [&str; 3] = ["c", "a", "b"];
 const CLIENT_ID: &str = "00000000-0001-7000-8000-000000000001";
-/// The ID of a helper transaction whose coordinator is unknown. The helper holds a key lock in cluster `a`, which delays that cluster's
-/// vote on the transaction under test.
+/// The ID of a helper transaction whose coordinator is unknown. The helper holds a key lock in cluster `a`, which
+/// delays that cluster's vote on the transaction under test.
 const BLOCKER: &str = "1.1.1";
 
 /// A transaction that writes `x=new` in `a` and in `b`.
@@ -84,8 +84,8 @@ impl StalledTransaction {
         output
     }
 
-    /// Restores a cluster at its old address. If `token` is given, it is used as the initial cluster token, so the restored cluster
-    /// gets a different cluster ID.
+    /// Restores a cluster at its old address. If `token` is given, it is used as the initial cluster token, so the
+    /// restored cluster gets a different cluster ID.
     async fn restore(&mut self, at: usize, token: Option<&str>) {
         let cluster = &mut self.clusters[at];
         if cluster.members[0].is_running() {
@@ -133,7 +133,8 @@ async fn a_commit_completes_after_a_restore_even_if_the_backup_lacks_the_decisio
         let mut client = transactions(stalled.member(COORDINATOR));
         let again = client.execute(request()).await.unwrap().into_inner();
         assert_eq!((again.state(), &again.id), (TransactionState::Committed, &stalled.id));
-        // The cluster refuses this client ID, because a transaction with the ID may have run between the backup and the restore.
+        // The cluster refuses this client ID, because a transaction with the ID may have run between the backup and the
+        // restore.
         let unknown = pb::ExecuteRequest { client_id: CLIENT_ID.replace("-0001-", "-0002-"), ..request() };
         assert!(client.execute(unknown).await.unwrap_err().message().contains("too old"));
         stalled.expect(COORDINATOR, "a: if x=new put x=next b: if x=new put x=next", 0, "COMMITTED");

@@ -55,8 +55,8 @@ async fn count(member: &Member, limit: Duration) -> Result<i64, Status> {
     Ok(member.kv().range(within(limit, range)).await?.get_ref().count)
 }
 
-/// Whether a read was blocked by a prepared write. Returns `None` after an unrelated error, such as a deadline that a slow member
-/// missed.
+/// Whether a read was blocked by a prepared write. Returns `None` after an unrelated error, such as a deadline that a
+/// slow member missed.
 fn is_blocked<T>(result: Result<T, Status>) -> Option<bool> {
     result.map_or_else(|error| error.message().contains("key is locked").then_some(true), |_| Some(false))
 }
@@ -72,8 +72,8 @@ async fn a_read_skips_a_prepared_three_phase_write_only_while_a_vote_is_missing(
     for member in [b, c] {
         prepare(member, 1, "k/1", &acceptors).await;
     }
-    // All participants have voted, so the coordinator may already have checked the transaction's fence, and the read must wait. The
-    // wait can end only if the participants take over from the coordinator and abort the transaction.
+    // All participants have voted, so the coordinator may already have checked the transaction's fence, and the read
+    // must wait. The wait can end only if the participants take over from the coordinator and abort the transaction.
     let result = count(a, BRIEF).await;
     let inspected = ParticipantClient::new(a.client_channel()).inspect(pb::InspectRequest { id: id(1) }).await;
     assert!(result.is_err() || inspected.expect("it serves").get_ref().commit == Some(false), "{result:?}");
@@ -97,8 +97,8 @@ async fn a_restarted_read_delays_transaction_votes_on_other_members() {
     let cluster = Cluster::start(3, &[]);
     let (reader, voter) = (&cluster.members[0], &cluster.members[1]);
     let mut rounds = 0;
-    // A slow member may start the read so late that the read never has to restart. In that case, the test tries again with new
-    // transactions.
+    // A slow member may start the read so late that the read never has to restart. In that case, the test tries again
+    // with new transactions.
     until("a vote waits for a read", || {
         rounds += 1;
         let [first, second, third] = [1, 2, 3].map(|step| 3 * (rounds - 1) + step);

@@ -1,4 +1,5 @@
-//! Checks that the CRD's validation rules reject exactly the invalid specs, with messages that name the field and the remedy.
+//! Checks that the CRD's validation rules reject exactly the invalid specs, with messages that name the field and the
+//! remedy.
 
 use kube_cel::{ValidationErrors, Validator};
 use kube_core::CustomResourceExt;

@@ -32,7 +32,8 @@ fn examples_parse_without_unknown_fields() {
         let text = std::fs::read_to_string(&path).unwrap();
         (path, text)
     });
-    // Check only the examples that define a ConsistentCluster. The other examples are Jobs, which an end-to-end scenario applies.
+    // Check only the examples that define a ConsistentCluster. The other examples are Jobs, which an end-to-end
+    // scenario applies.
     let manifests: Vec<_> = texts.filter(|(_, text)| text.contains("\nkind: ConsistentCluster\n")).collect();
     assert!(manifests.len() >= 4);
     for (path, text) in manifests {
@@ -197,8 +198,8 @@ fn scale_subresource_and_printer_columns_refer_to_existing_fields() {
     }
 }
 
-/// When kustomize renames an object, it updates only the references that are listed in its configuration. A reference that is not
-/// listed keeps the old name, so pods would wait for a Secret that does not exist.
+/// When kustomize renames an object, it updates only the references that are listed in its configuration. A reference
+/// that is not listed keeps the old name, so pods would wait for a Secret that does not exist.
 #[test]
 fn kustomize_configuration_lists_every_name_reference() {
     const ENDS: [&str; 9] = [

@@ -10,18 +10,19 @@ use crate::model::backup::BackupProblem;
 
 /// The archiver's default for `--max-lag`.
 const DEFAULT_MAX_LAG_MS: u64 = 10_000;
-/// The minimum age at which an archiver pod is trusted to work. A younger pod may still report the restore window that its predecessor
-/// produced, before it has tried an upload itself.
+/// The minimum age at which an archiver pod is trusted to work. A younger pod may still report the restore window that
+/// its predecessor produced, before it has tried an upload itself.
 const PROVEN_AFTER_MS: u64 = 20_000;
-/// A pod whose credentials are rejected is replaced when it reaches this age, because a pod reads its credentials only at startup.
+/// A pod whose credentials are rejected is replaced when it reaches this age, because a pod reads its credentials only
+/// at startup.
 const RELOAD_AFTER_MS: u64 = 300_000;
 
 /// The response to `GET /status` of `quorate-backup archive`.
 #[derive(Deserialize, Debug, Clone, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiverReport {
-    /// The backup history to which the log is being archived. Each restore of the cluster begins a new history. This field is set once
-    /// the archiver has listed the repository.
+    /// The backup history to which the log is being archived. Each restore of the cluster begins a new history. This
+    /// field is set once the archiver has listed the repository.
     pub history: Option<String>,
     pub window: Option<PointInTimeWindow>,
     pub lag_seconds: Option<f64>,
@@ -60,8 +61,8 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
     }
     match &input.sources {
         Err(problem) if problem.reason == BackupProblem::CLUSTER_STOPPED => stop(None),
-        // Keep a running archiver while the cluster cannot be backed up, for example during an election or after an invalid spec
-        // change.
+        // Keep a running archiver while the cluster cannot be backed up, for example during an election or after an
+        // invalid spec change.
         Err(problem) => {
             let report = pods.first().map_or_else(|| Err(problem.clone()), |pod| pod.report.clone());
             ArchiverPlan { report: Some(report), ..ArchiverPlan::default() }
@@ -74,8 +75,8 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
     }
 }
 
-/// Returns the lag above which the archive counts as lagging. It is three times the archiver's `--max-lag` and at least 30 s, so that
-/// one slow upload does not change the condition Archiving.
+/// Returns the lag above which the archive counts as lagging. It is three times the archiver's `--max-lag` and at least
+/// 30 s, so that one slow upload does not change the condition Archiving.
 fn lag_seconds_max(input: &ScheduleInput<'_>) -> f64 {
     let requested = input.schedule.spec.archive.as_ref().and_then(|archive| archive.max_lag.as_deref());
     let max_lag_ms = requested.and_then(units::duration_ms).unwrap_or_default().max(DEFAULT_MAX_LAG_MS);
@@ -132,8 +133,8 @@ fn health(report: ArchiverReport, lag_max: f64) -> Result<(&'static str, String)
     }
 }
 
-/// Adds the point-in-time restore window and the condition Archiving to the status. While the archiver is down, the window comes from
-/// the last repository scan.
+/// Adds the point-in-time restore window and the condition Archiving to the status. While the archiver is down, the
+/// window comes from the last repository scan.
 pub fn report_archiver(input: &ScheduleInput<'_>, plan: ArchiverPlan, status: &mut ScheduledBackupStatus) {
     let Some(report) = plan.report else {
         status.window = None;

@@ -12,8 +12,8 @@ pub(super) struct ConditionWriter<'a> {
 }
 
 impl ConditionWriter<'_> {
-    /// Builds a condition. If `outcome` is `Ok`, the condition is True. If it is `Err`, the condition is False. In both cases,
-    /// `outcome` supplies the reason and the message.
+    /// Builds a condition. If `outcome` is `Ok`, the condition is True. If it is `Err`, the condition is False. In both
+    /// cases, `outcome` supplies the reason and the message.
     pub fn write(&self, kind: &str, outcome: Result<(&str, String), BackupProblem>) -> Condition {
         let (status, reason, message) = match outcome {
             Ok((reason, message)) => (ConditionStatus::True, reason.to_owned(), message),

@@ -55,9 +55,9 @@ pub fn start_refusal(backup: &ConsistentBackup, now_ms: u64) -> Option<BackupPro
     if backup.phase() == BackupPhase::Running {
         Some(BackupProblem::new("JobDeleted", format!("Job {} was deleted before it finished", backup_name(backup))))
     } else if schedule.is_some_and(|uid| meta.owner_references.iter().flatten().all(|owner| owner.uid != *uid)) {
-        // This backup has a schedule's label but is not owned by that schedule. It was probably recreated by a tool that restores a
-        // namespace, because such tools drop owner references and statuses. If every such ConsistentBackup ran again, the retention
-        // policy would delete the original backups.
+        // This backup has a schedule's label but is not owned by that schedule. It was probably recreated by a tool
+        // that restores a namespace, because such tools drop owner references and statuses. If every such
+        // ConsistentBackup ran again, the retention policy would delete the original backups.
         Some(BackupProblem::new(
             "Orphaned",
             "this resource is a copy of an earlier scheduled backup, so the backup is not run again",

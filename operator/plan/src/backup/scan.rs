@@ -1,8 +1,9 @@
 //! Checks that the backups listed in resource statuses still exist in the repository.
 //!
-//! The operator cannot access the backup storage itself. An archiver pod scans the backups that belong to the backup history to which
-//! it writes. For all other backups, a short-lived pod runs `quorate-backup scan`. Exactly one resource starts the scans of each
-//! repository folder: a schedule if the folder has one, and otherwise the newest completed ConsistentBackup.
+//! The operator cannot access the backup storage itself. An archiver pod scans the backups that belong to the backup
+//! history to which it writes. For all other backups, a short-lived pod runs `quorate-backup scan`. Exactly one
+//! resource starts the scans of each repository folder: a schedule if the folder has one, and otherwise the newest
+//! completed ConsistentBackup.
 //!
 //! The scans run at least this often:
 //!
@@ -28,15 +29,16 @@ use super::validate::check_settings;
 use crate::model::backup::{BackupOutput, BackupProblem, ScannedState};
 
 const MINUTE_MS: u64 = 60_000;
-/// The longest interval between scans of a backup that a schedule's status lists. The result of an archiver's scan also stays valid for
-/// this long.
+/// The longest interval between scans of a backup that a schedule's status lists. The result of an archiver's scan also
+/// stays valid for this long.
 const SCHEDULED_INTERVAL_MS: u64 = 5 * MINUTE_MS;
 /// The longest interval between scans of backups that are not in any schedule's status.
 const INTERVAL_MAX_MS: u64 = 60 * MINUTE_MS;
-/// The longest interval between scans of a backup that is not in any schedule's status, after its last check has failed.
+/// The longest interval between scans of a backup that is not in any schedule's status, after its last check has
+/// failed.
 const RETRY_INTERVAL_MS: u64 = 10 * MINUTE_MS;
-/// Maximum number of backups per scan. The results must fit in the pod's termination message, which has 2,000 bytes if the pod has
-/// sidecars.
+/// Maximum number of backups per scan. The results must fit in the pod's termination message, which has 2,000 bytes if
+/// the pod has sidecars.
 const PATHS_MAX: usize = 120;
 
 /// The response to `GET /backups` of `quorate-backup archive`.
@@ -78,7 +80,8 @@ pub struct ScanInput<'a> {
     pub backups: &'a [ConsistentBackup],
     pub archiver: Option<&'a ArchiverScan>,
     pub pod: Option<&'a ScanPod>,
-    /// The current time. It is read before the archiver is queried, so that the age of the archiver's scan is never understated.
+    /// The current time. It is read before the archiver is queried, so that the age of the archiver's scan is never
+    /// understated.
     pub now_ms: u64,
 }
 
@@ -121,8 +124,8 @@ pub fn plan_scan(input: &ScanInput<'_>) -> ScanPlan {
     folder.sort_by_key(created_ms);
     let mut known = Vec::new();
     if let Some(status) = &mut plan.schedule {
-        // If `spec.repository` has changed, the schedule's last backup is still in the previous repository. Do not search for it in the
-        // new repository.
+        // If `spec.repository` has changed, the schedule's last backup is still in the previous repository. Do not
+        // search for it in the new repository.
         let is_here =
             |last: &CheckedBackup| elsewhere.iter().all(|other| backup_name(other) != last.backup.backup_name);
         if let Some(last) = CheckedBackup::of_schedule(status).filter(is_here) {
@@ -204,8 +207,8 @@ impl ScanInput<'_> {
         Some((request.time_ms, result.as_ref().map_err(Clone::clone).and_then(|output| worst(output))))
     }
 
-    /// Updates the result of a backup's last check from the latest scan. A scan is ignored if it began before the last check, or before
-    /// the backup was complete.
+    /// Updates the result of a backup's last check from the latest scan. A scan is ignored if it began before the last
+    /// check, or before the backup was complete.
     fn rechecked(&self, known: CheckedBackup, folder: &[ConsistentBackup]) -> CheckedBackup {
         let findings = self.found_by_archiver(&known.backup).into_iter().chain(self.found_by_pod(&known.backup));
         // Add one second, because the times in a status are rounded down to whole seconds.
@@ -247,8 +250,8 @@ impl ScanInput<'_> {
         named.flatten().any(|backup| backup.backup_name == known.backup.backup_name)
     }
 
-    /// Whether a backup is due for a scan. The scan interval starts at one minute and doubles up to a maximum. The early scans let the
-    /// operator notice quickly if the storage loses new objects.
+    /// Whether a backup is due for a scan. The scan interval starts at one minute and doubles up to a maximum. The
+    /// early scans let the operator notice quickly if the storage loses new objects.
     fn is_due(&self, known: &CheckedBackup) -> bool {
         let longest_ms = if self.is_in_schedule_status(known) {
             SCHEDULED_INTERVAL_MS
@@ -261,8 +264,8 @@ impl ScanInput<'_> {
         self.now_ms >= known.checked_ms() + interval_ms
     }
 
-    /// Returns a scan request if any backup is due for a scan. The request also includes the backups that are not due, because checking
-    /// a backup costs only one read.
+    /// Returns a scan request if any backup is due for a scan. The request also includes the backups that are not due,
+    /// because checking a backup costs only one read.
     fn request(&self, mut known: Vec<CheckedBackup>) -> Option<ScanRequest> {
         known.retain(|known| !self.is_covered(known));
         known.iter().find(|known| self.is_due(known))?;

@@ -1,6 +1,7 @@
 //! Decides when a schedule starts a backup, which resources it deletes, and what its status reports.
 //!
-//! The next run is computed from the start of the previous run, so any number of missed runs results in a single backup.
+//! The next run is computed from the start of the previous run, so any number of missed runs results in a single
+//! backup.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +21,8 @@ use super::validate::{check_archive, check_settings, deadline_ms, invalid_spec};
 use super::{short_hash, suffixed};
 use crate::model::backup::BackupProblem;
 
-/// The number of finished ConsistentBackups that are kept. This number also limits how many times the retry delay doubles after
-/// consecutive failures.
+/// The number of finished ConsistentBackups that are kept. This number also limits how many times the retry delay
+/// doubles after consecutive failures.
 const HISTORY_MAX: usize = 7;
 const FIRST_RETRY_MS: u64 = 30_000;
 
@@ -50,11 +51,12 @@ pub struct ScheduledRun {
     pub source_hash: String,
 }
 
-/// Validates a schedule's spec, and checks the schedule for conflicts with `others`, the other schedules that the operator knows.
+/// Validates a schedule's spec, and checks the schedule for conflicts with `others`, the other schedules that the
+/// operator knows.
 ///
 /// # Errors
-/// Fails if the spec is invalid. Also fails if an older schedule writes to the same folder, because this schedule's retention policy
-/// would delete the older schedule's backups.
+/// Fails if the spec is invalid. Also fails if an older schedule writes to the same folder, because this schedule's
+/// retention policy would delete the older schedule's backups.
 pub fn check_schedule<'a>(
     schedule: &ConsistentScheduledBackup,
     mut others: impl Iterator<Item = &'a ConsistentScheduledBackup>,
@@ -85,9 +87,9 @@ pub fn check_schedule<'a>(
 /// Checks a backup for conflicts with the `schedules` that the operator knows.
 ///
 /// # Errors
-/// Fails if a schedule uses the same folder for a different set of clusters. Clusters that are backed up together must be restored to
-/// the same point. If this backup were stored in that folder, a restore of the newest state could combine backups of these clusters
-/// that were taken at different times.
+/// Fails if a schedule uses the same folder for a different set of clusters. Clusters that are backed up together must
+/// be restored to the same point. If this backup were stored in that folder, a restore of the newest state could
+/// combine backups of these clusters that were taken at different times.
 pub fn check_backup<'a>(
     backup: &ConsistentBackup,
     mut schedules: impl Iterator<Item = &'a ConsistentScheduledBackup>,
@@ -168,13 +170,14 @@ impl ScheduleInput<'_> {
         suffixed(meta.name.as_deref().unwrap_or_default(), &format!("{time}-{}", &schedule[4..]))
     }
 
-    /// Whether the backup has failed or is blocked, and the schedule's backup settings have changed since the backup was created.
+    /// Whether the backup has failed or is blocked, and the schedule's backup settings have changed since the backup
+    /// was created.
     fn is_superseded(&self, backup: &ConsistentBackup) -> bool {
         reported_problem(backup).is_some() && backup.spec.settings != self.schedule.spec.settings
     }
 
-    /// Whether a backup is in the current repository and belongs to each cluster's current backup history. Every restore of a cluster
-    /// begins a new backup history.
+    /// Whether a backup is in the current repository and belongs to each cluster's current backup history. Every
+    /// restore of a cluster begins a new backup history.
     fn is_current(&self, backup: &VerifiedBackup) -> bool {
         Some(&backup.source_hash) == self.source_hash().as_ref()
     }
@@ -227,7 +230,8 @@ impl ScheduleInput<'_> {
         due_ms.checked_add(deadline_ms(&self.schedule.spec.settings))
     }
 
-    /// Returns why no backup can start, or why the latest backup has failed. A failure is still reported while its retry runs.
+    /// Returns why no backup can start, or why the latest backup has failed. A failure is still reported while its
+    /// retry runs.
     fn obstacle(&self, status: &ScheduledBackupStatus) -> Option<BackupProblem> {
         let completed_ms = CheckedBackup::of_schedule(status).map(|newest| newest.started_ms());
         let later = self.backups.iter().rev().take_while(|backup| Some(created_ms(backup)) > completed_ms);
@@ -235,14 +239,15 @@ impl ScheduleInput<'_> {
         self.sources.clone().err().or_else(failure)
     }
 
-    /// Returns the problem to report if the schedule's newest backup is lost. It is reported until another backup is verified.
+    /// Returns the problem to report if the schedule's newest backup is lost. It is reported until another backup is
+    /// verified.
     fn loss(&self, status: &ScheduledBackupStatus) -> Option<BackupProblem> {
         status.lost_backup.as_ref().filter(|lost| self.sources.is_err() || self.is_current(lost))?;
         let BackupProblem { reason, message } = check_problem(status.last_check.as_ref()?)?;
         let next = match self.obstacle(status) {
             Some(obstacle) => format!("the replacement backup is blocked by {obstacle}"),
-            // A newer backup's Job has deleted this backup under the retention policy and is about to finish. Report that as progress
-            // instead of as a loss.
+            // A newer backup's Job has deleted this backup under the retention policy and is about to finish. Report
+            // that as progress instead of as a loss.
             None if reason == BackupCheck::EXPIRED && !self.backups.iter().all(ConsistentBackup::is_finished) => {
                 return Some(BackupProblem::in_progress(message));
             }

@@ -15,7 +15,8 @@ pub struct BackupSource {
 }
 
 impl BackupSource {
-    /// Builds the source from a cluster resource. `defaults` is the version of the defaults that the cluster was created with.
+    /// Builds the source from a cluster resource. `defaults` is the version of the defaults that the cluster was
+    /// created with.
     ///
     /// # Errors
     /// Fails if the cluster cannot be backed up now.
@@ -40,13 +41,14 @@ impl BackupSource {
         Ok(BackupSource { cluster: with_defaults(cluster, defaults), status })
     }
 
-    /// Whether the members stream their log and serve backups on the admin port, which requires no login. This is true for cluster
-    /// version 0.3 and later.
+    /// Whether the members stream their log and serve backups on the admin port, which requires no login. This is true
+    /// for cluster version 0.3 and later.
     pub fn has_backup_api(&self) -> bool {
         !matches!(self.status.cluster_version.as_deref(), None | Some("0.1" | "0.2"))
     }
 
-    /// Returns the name of the Secret with the client certificate for backup pods, or `None` if they connect without TLS.
+    /// Returns the name of the Secret with the client certificate for backup pods, or `None` if they connect without
+    /// TLS.
     pub fn tls_secret(&self) -> Option<String> {
         let (tls, name) = (&self.cluster.tls, &self.cluster.identity.name);
         if self.has_backup_api() {
@@ -57,7 +59,8 @@ impl BackupSource {
     }
 }
 
-/// Returns the cluster spec from which a pod that only reads the repository takes its scheduling settings and security context.
+/// Returns the cluster spec from which a pod that only reads the repository takes its scheduling settings and security
+/// context.
 ///
 /// Backups outlive their cluster, so the default spec is used if the cluster is deleted or its spec is invalid.
 pub fn pod_model(resource: Option<ConsistentCluster>, defaults: Option<Defaults>) -> ValidatedCluster {

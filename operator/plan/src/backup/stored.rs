@@ -32,7 +32,8 @@ impl CheckedBackup {
         Some(CheckedBackup { check: status.last_check.clone().unwrap_or_else(|| intact(verified_at)), backup })
     }
 
-    /// Returns the newest backup of a schedule. It stays in the schedule's status even if its ConsistentBackup has been deleted.
+    /// Returns the newest backup of a schedule. It stays in the schedule's status even if its ConsistentBackup has been
+    /// deleted.
     pub fn of_schedule(status: &ScheduledBackupStatus) -> Option<CheckedBackup> {
         let backup = status.lost_backup.clone().or_else(|| status.last_verified_backup.clone())?;
         Some(CheckedBackup { check: status.last_check.clone().unwrap_or_else(|| intact(&backup.time)), backup })
@@ -48,8 +49,8 @@ impl CheckedBackup {
 
     /// Whether the retention policy of a later backup in `folder` allows this backup to be deleted.
     pub fn is_expired(&self, folder: &[ConsistentBackup], now_ms: u64) -> bool {
-        // A Job applies its retention policy before it exits, so a backup that is still running may already have deleted this backup.
-        // The status of a running backup lists no backup history yet, so it matches any history.
+        // A Job applies its retention policy before it exits, so a backup that is still running may already have
+        // deleted this backup. The status of a running backup lists no backup history yet, so it matches any history.
         let has_same_history = |status: &ConsistentBackupStatus| {
             status.clusters.iter().all(|theirs| self.backup.clusters.iter().any(|own| own.history == theirs.history))
         };
@@ -98,7 +99,8 @@ pub(super) fn check_problem(check: &BackupCheck) -> Option<BackupProblem> {
         .then(|| BackupProblem::new(&check.reason, check.message.clone().unwrap_or_default()))
 }
 
-/// Stores the result of a repository check in a completed backup's status, and derives the condition Ready from that result.
+/// Stores the result of a repository check in a completed backup's status, and derives the condition Ready from that
+/// result.
 pub(super) fn record_check(resource: &mut ConsistentBackup, check: BackupCheck, now_ms: u64) {
     let (name, generation) = (backup_name(resource), resource.metadata.generation);
     let status = resource.status.get_or_insert_default();

@@ -8,8 +8,8 @@ use crate::parse::pods::{check_annotations, check_labels, is_name};
 use crate::parse::repository::{check_duration, check_repository, check_scratch_volume};
 
 const DEFAULT_DEADLINE_MS: u64 = 3_600_000;
-/// The allowed range of `maxLag`. With a longer lag, the restore window of an idle cluster would advance so rarely that the alert
-/// QuorateArchiveStalled would fire.
+/// The allowed range of `maxLag`. With a longer lag, the restore window of an idle cluster would advance so rarely that
+/// the alert QuorateArchiveStalled would fire.
 const MAX_LAG_MS: std::ops::RangeInclusive<u64> = 1_000..=60_000;
 /// The range of retention periods that the archiver accepts.
 const KEEP_FOR_MS: std::ops::RangeInclusive<u64> = 1_000..=36_500 * 86_400_000;

@@ -48,8 +48,8 @@ pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_
         let corrected = pass.record_of(leader.id()).and_then(|seed| fix_template(pass, seed));
         return corrected.or(Some(Decision::Wait(waiting)));
     }
-    // Report the wait without blocking the other planner rules, because another rule may have to upgrade the members before
-    // authentication can be changed.
+    // Report the wait without blocking the other planner rules, because another rule may have to upgrade the members
+    // before authentication can be changed.
     pass.aside.push(waiting);
     None
 }

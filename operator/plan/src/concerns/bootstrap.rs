@@ -1,5 +1,5 @@
-//! Bootstraps a cluster exactly once. The first member (the bootstrap member, or seed) serves no clients until the operator has durably
-//! recorded that the cluster exists. This record is the bootstrap marker.
+//! Bootstraps a cluster exactly once. The first member (the bootstrap member, or seed) serves no clients until the
+//! operator has durably recorded that the cluster exists. This record is the bootstrap marker.
 //!
 //! Once the bootstrap marker is written, a member with an empty disk counts as lost and never bootstraps a new cluster.
 
@@ -33,19 +33,20 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
     }
     if pass.cluster.identity.origin == DataOrigin::Volumes {
         pass.operate(Operation::Recover, None);
-        // Recreate all member records (StatefulSets) before any member starts. A member that has just restarted may report an outdated
-        // Raft configuration, which cannot be used to decide which records to recreate.
+        // Recreate all member records (StatefulSets) before any member starts. A member that has just restarted may
+        // report an outdated Raft configuration, which cannot be used to decide which records to recreate.
         return remember(pass);
     }
-    // A member record (StatefulSet) gets a member ID or `StartAs::Member` only after the bootstrap marker (an annotation on the peer
-    // Service) is written. If any record has a member ID or `StartAs::Member`, the cluster already exists and only the marker was lost.
+    // A member record (StatefulSet) gets a member ID or `StartAs::Member` only after the bootstrap marker (an
+    // annotation on the peer Service) is written. If any record has a member ID or `StartAs::Member`, the cluster
+    // already exists and only the marker was lost.
     if pass.view.records.values().any(|r| r.member_id.is_some() || r.start == Some(StartAs::Member)) {
         return None;
     }
     let mut records = pass.records();
     records.sort_by_key(|r| (r.deletion == Deletion::Requested, r.created_ms, r.name.as_str()));
-    // Remove all bootstrap members except the first, and any whose deletion was requested. They have never acknowledged a write, so no
-    // data is lost.
+    // Remove all bootstrap members except the first, and any whose deletion was requested. They have never acknowledged
+    // a write, so no data is lost.
     for extra in records.iter().filter(|r| r.deletion == Deletion::Requested).chain(records.iter().skip(1)) {
         let done = abort_restore(pass).or_else(|| clean_up(pass, extra));
         if done.is_some() {
@@ -73,7 +74,8 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
     let volume = pass.view.volume(seed);
     let is_usable = volume.is_some_and(|volume| volume.deletion == Deletion::No);
     if !is_usable && seed.running == Running::Started && pass.cluster.seed_source().is_some() {
-        // Stop the bootstrap member, or it would start on its new volume before the backup is restored into that volume.
+        // Stop the bootstrap member, or it would start on its new volume before the backup is restored into that
+        // volume.
         return act(ObjectStep::StopMember { record: record_ref(seed) });
     }
     let Some(volume) = volume else { return act(ObjectStep::CreateVolume { record: record_ref(seed) }) };

@@ -1,8 +1,9 @@
 //! Decides which member takes priority when existing voters and a new member compete for a node or for resource quota.
 //!
-//! An existing voter has priority. No learner starts while a voter's pod is unscheduled, and a learner that may have taken the voter's
-//! node or quota is removed. The exception is a voter that is being replaced: if there is no spare node, that voter is stopped to free
-//! its node for the learner. The voter is restarted if the learner still cannot run.
+//! An existing voter has priority. No learner starts while a voter's pod is unscheduled, and a learner that may have
+//! taken the voter's node or quota is removed. The exception is a voter that is being replaced: if there is no spare
+//! node, that voter is stopped to free its node for the learner. The voter is restarted if the learner still cannot
+//! run.
 //!
 //! - With required anti-affinity and no spare node, the operator stops the outgoing member after 15
 //!   s to free its node. This needs at least three voters, with all others caught up. If the
@@ -30,10 +31,12 @@ use crate::view::{ClusterView, ConfirmedLeader, DiskState};
 
 /// How long the scheduler may search for a spare node before another member must release its node.
 const SPARE_NODE_WAIT_MS: u64 = 15_000;
-/// A voter is stopped to free its node for a learner only if the learner's pod is at most this old. The limit gives the voter time to
-/// terminate before the age of the learner's pod reaches `RESTART_MS_MAX`, at which point the learner counts as failed.
+/// A voter is stopped to free its node for a learner only if the learner's pod is at most this old. The limit gives the
+/// voter time to terminate before the age of the learner's pod reaches `RESTART_MS_MAX`, at which point the learner
+/// counts as failed.
 const VACATE_UNTIL_MS: u64 = 75_000;
-/// Maximum time from when a member releases its node until its next pod is created. It equals one termination grace period.
+/// Maximum time from when a member releases its node until its next pod is created. It equals one termination grace
+/// period.
 const HANDOVER_MS: u64 = 30_000;
 
 fn age_ms(pass: &Pass<'_>, pod: &Pod) -> u64 {
@@ -44,7 +47,8 @@ fn silence_ms(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> u64 {
     record.member_id.map_or(0, |id| leader.silence_ms(id))
 }
 
-/// The time since the operator stopped this outgoing voter, if that is recorded. The voter may have been silent for longer.
+/// The time since the operator stopped this outgoing voter, if that is recorded. The voter may have been silent for
+/// longer.
 fn stopped_for_ms(pass: &Pass<'_>, voter: &MemberRecord) -> Option<u64> {
     voter.stopped_ms.filter(|_| voter.running == Running::Stopped).map(|at_ms| pass.now_ms.saturating_sub(at_ms))
 }
@@ -63,8 +67,8 @@ fn stays(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     voter.retirement.is_none() && pass.replaced.is_none_or(|replaced| replaced.record.name != voter.name)
 }
 
-/// Whether an unscheduled voter still has priority over learners. The priority expires after some time. Otherwise, a voter whose node
-/// no longer exists would block the replacement of all other members.
+/// Whether an unscheduled voter still has priority over learners. The priority expires after some time. Otherwise, a
+/// voter whose node no longer exists would block the replacement of all other members.
 fn has_priority(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, voter: &MemberRecord) -> bool {
     let limit_ms = pass.cluster.replace_after_ms.map_or(LEARNER_DEADLINE_MS, |ms| ms.min(LEARNER_DEADLINE_MS));
     silence_ms(leader, voter) < limit_ms
@@ -77,8 +81,8 @@ fn waiting_for(voter: &MemberRecord) -> Waiting {
 /// Returns a reason to wait if a voter's pod is unscheduled, because no new member may start before that voter.
 pub(crate) fn await_unscheduled_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<Waiting> {
     let voters = pass.voter_records(leader);
-    // If a removed member is about to free its node, reserve that node for an unscheduled voter, even if the voter's priority over
-    // learners has expired.
+    // If a removed member is about to free its node, reserve that node for an unscheduled voter, even if the voter's
+    // priority over learners has expired.
     let frees_node = pass.records().into_iter().any(|r| {
         r.retirement.is_some() && r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms) && !voters.contains(&r)
     });
@@ -97,8 +101,8 @@ fn may_displace(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRe
     !is_unplaced(learner) && pod.scheduled_ms.is_some_and(came_later) && may_share_domain(pass, leader, learner, voter)
 }
 
-/// Removes a learner that may be using the node or quota that an unscheduled voter needs. First waits up to `SPARE_NODE_WAIT_MS` for
-/// the voter to find another node, and does not promote the learner during that time.
+/// Removes a learner that may be using the node or quota that an unscheduled voter needs. First waits up to
+/// `SPARE_NODE_WAIT_MS` for the voter to find another node, and does not promote the learner during that time.
 pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> Next {
     let outranks = |voter: &MemberRecord| stays(pass, voter) || (was_resumed(pass, voter) && has_failed(pass, learner));
     let voter = unscheduled_voters(pass, leader).into_iter().find(|voter| {
@@ -110,8 +114,9 @@ pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, l
     Some(abandon(pass, leader, learner, displacement(voter)))
 }
 
-/// Returns a reason to remove a learner before its deadline. The caller has found that the learner's failure domain prevents its
-/// promotion. The learner is removed early if a voter is still unscheduled when the learner is older than `RESTART_MS_MAX`.
+/// Returns a reason to remove a learner before its deadline. The caller has found that the learner's failure domain
+/// prevents its promotion. The learner is removed early if a voter is still unscheduled when the learner is older than
+/// `RESTART_MS_MAX`.
 pub(crate) fn lasting_displacement(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -125,7 +130,8 @@ fn displacement(voter: &MemberRecord) -> String {
     format!("the learner may be occupying the Kubernetes node or the resource quota that voter {} needs", voter.name)
 }
 
-/// Whether the time allowed for starting the learner's pod has passed, and the pod still cannot be scheduled or cannot start.
+/// Whether the time allowed for starting the learner's pod has passed, and the pod still cannot be scheduled or cannot
+/// start.
 fn has_failed(pass: &Pass<'_>, learner: &MemberRecord) -> bool {
     ClusterView::refusal(learner).is_some()
         && learner.pod.as_ref().is_some_and(|pod| age_ms(pass, pod) > RESTART_MS_MAX)
@@ -140,8 +146,8 @@ fn can_resume(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
         && !pass.is_fenced(voter)
 }
 
-/// Whether a voter that is being replaced was stopped to free its node for a learner, and was recently restarted. This is assumed if
-/// the voter's pod was created more than `SPARE_NODE_WAIT_MS` after the voter was marked for removal.
+/// Whether a voter that is being replaced was stopped to free its node for a learner, and was recently restarted. This
+/// is assumed if the voter's pod was created more than `SPARE_NODE_WAIT_MS` after the voter was marked for removal.
 fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     let Some(pod) = &voter.pod else { return false };
     can_resume(pass, voter)
@@ -185,23 +191,24 @@ fn has_outdated_verdict(pass: &Pass<'_>, learner: &MemberRecord, pending: &Pod) 
         && !pass.records().into_iter().any(holds_node)
 }
 
-/// Whether the outgoing voter has freed its node, but the scheduler has not reconsidered the learner's older pod. If only the deleted
-/// pod's anti-affinity blocked that pod, kube-scheduler can take five minutes to do so (kubernetes/kubernetes#134393). A new pod is
-/// considered immediately.
+/// Whether the outgoing voter has freed its node, but the scheduler has not reconsidered the learner's older pod. If
+/// only the deleted pod's anti-affinity blocked that pod, kube-scheduler can take five minutes to do so
+/// (kubernetes/kubernetes#134393). A new pod is considered immediately.
 fn is_waiting_for_retry(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, pending: &Pod, outgoing: &MemberRecord) -> bool {
     // The StatefulSet of a lost member creates a pod that never gets a node. It does so when the old pod is gone.
     if let Some(pod) = &outgoing.pod {
         return pod.node.is_none() && !can_resume(pass, outgoing) && pending.created_ms <= pod.created_ms;
     }
-    // Without a recorded time, use the voter's silence, but only if this leader has heard from it. Otherwise each new leader would
-    // recreate the pod, and so postpone the deadline at which the voter is restarted.
+    // Without a recorded time, use the voter's silence, but only if this leader has heard from it. Otherwise each new
+    // leader would recreate the pod, and so postpone the deadline at which the voter is restarted.
     let was_heard = outgoing.member_id.is_some_and(|id| leader.matched(id) > 0);
     let down_ms = stopped_for_ms(pass, outgoing).or_else(|| was_heard.then(|| silence_ms(leader, outgoing)));
     down_ms.is_some_and(|ms| ms >= SPARE_NODE_WAIT_MS && age_ms(pass, pending) > ms)
 }
 
-/// Stops the member that is being replaced, to free its node. With required anti-affinity and no spare node, its pod would keep the
-/// replacement from being scheduled. The member is stopped only if all other voters are caught up and form a quorum.
+/// Stops the member that is being replaced, to free its node. With required anti-affinity and no spare node, its pod
+/// would keep the replacement from being scheduled. The member is stopped only if all other voters are caught up and
+/// form a quorum.
 pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, successor: &MemberRecord) -> Next {
     let pending = successor.pod.as_ref().filter(|pod| pod.termination == Termination::No)?;
     if !requires_own_node(pass) || !is_unplaced(successor) || age_ms(pass, pending) < SPARE_NODE_WAIT_MS {
@@ -209,7 +216,8 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     }
     let marked = pass.voter_records(leader).into_iter().find(|record| record.retirement.is_some());
     let outgoing = marked.or(pass.replaced.map(|replaced| replaced.record));
-    // A new pod would postpone the restart of a voter that was stopped for this learner, or compete with it for its node.
+    // A new pod would postpone the restart of a voter that was stopped for this learner, or compete with it for its
+    // node.
     let is_outdated =
         outgoing.is_none_or(|voter| !can_resume(pass, voter)) && has_outdated_verdict(pass, successor, pending);
     if is_outdated || outgoing.is_some_and(|voter| is_waiting_for_retry(pass, leader, pending, voter)) {
@@ -219,8 +227,8 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
     if is_bound_to_nodes(successor) && has_run {
-        // The learner has already run alongside the member that it replaces, so its volume is probably bound to another node. Freeing
-        // the old member's node would not help.
+        // The learner has already run alongside the member that it replaces, so its volume is probably bound to another
+        // node. Freeing the old member's node would not help.
         return Some(abandon(
             pass,
             leader,
@@ -248,8 +256,8 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     match (outgoing.deletion, outgoing.running) {
         (Deletion::Requested, _) => act(ObjectStep::DeletePod { record, pod_uid: pod.uid.clone() }),
         (Deletion::No, Running::Stopped) => None,
-        // The replacement's startup deadline counts from the creation of its pod. If that pod is already old, recreate it to restart
-        // the deadline before stopping the voter.
+        // The replacement's startup deadline counts from the creation of its pod. If that pod is already old, recreate
+        // it to restart the deadline before stopping the voter.
         (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
             recreate_pod(successor, pending)
         }

@@ -1,4 +1,5 @@
-//! Deletes a cluster. Deletion completes even without a quorum, while paused, with an invalid spec, or with an unreachable node.
+//! Deletes a cluster. Deletion completes even without a quorum, while paused, with an invalid spec, or with an
+//! unreachable node.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,13 @@ use crate::view::ClusterView;
 /// How long deletion waits for processes to exit. Longer than a pod's grace period.
 pub const STOP_WAIT_MS: u64 = 60_000;
 
-/// How long a stopping cluster waits for cross-cluster transactions. Transactions that are still open after that time remain in doubt
-/// in the other clusters.
+/// How long a stopping cluster waits for cross-cluster transactions. Transactions that are still open after that time
+/// remain in doubt in the other clusters.
 pub(crate) const TRANSACTIONS_WAIT_MS: u64 = 600_000;
 
 impl DeletionPolicy {
-    /// Whether the deletion uses `--cascade=orphan`. Checking for the `orphan` finalizer is not enough, because the garbage collector
-    /// removes that finalizer as soon as it has removed the owner references.
+    /// Whether the deletion uses `--cascade=orphan`. Checking for the `orphan` finalizer is not enough, because the
+    /// garbage collector removes that finalizer as soon as it has removed the owner references.
     pub fn orphans(&self, observed: &Observation) -> bool {
         let group = self.identity.group();
         let mut records = observed.inventory.iter().flat_map(|inventory| &inventory.records);
@@ -46,8 +47,8 @@ pub(crate) fn plan_deletion(policy: &DeletionPolicy, observed: &Observation, now
     Plan { next, upcoming, report }
 }
 
-/// Removes the finalizers immediately when the namespace is being deleted, because the operator may soon lose its permissions there. An
-/// orderly shutdown would preserve nothing, since the volumes are deleted too.
+/// Removes the finalizers immediately when the namespace is being deleted, because the operator may soon lose its
+/// permissions there. An orderly shutdown would preserve nothing, since the volumes are deleted too.
 pub(crate) fn plan_finalizer_removal(observed: &Observation) -> Plan {
     let next = match observed.records.iter().min_by_key(|r| r.name.as_str()) {
         Some(record) => Decision::act(ObjectStep::DeleteRecord { record: record_ref(record) }),
@@ -86,8 +87,8 @@ fn decide(
     if let Some(record) = records.values().find(|r| r.pod.is_some()).filter(|_| may_wait) {
         return Decision::Wait(Waiting::PodStopping { member: record.name.clone() });
     }
-    // Skip the volume of a pod that is stuck terminating. The volume cannot be deleted until the pod is gone, and the cluster's
-    // deletion does not wait for that pod.
+    // Skip the volume of a pod that is stuck terminating. The volume cannot be deleted until the pod is gone, and the
+    // cluster's deletion does not wait for that pod.
     let is_deletable = |volume: &&crate::model::member::Volume| {
         policy.volumes == ReclaimPolicy::Delete && volume.deletion == Deletion::No
     };
@@ -100,8 +101,8 @@ fn decide(
     Decision::act(ObjectStep::RemoveFinalizer)
 }
 
-/// Waits for open cross-cluster transactions. New transactions are disabled first, because they could delay the deletion indefinitely.
-/// Does not wait if there is no leader, because no transaction can finish then.
+/// Waits for open cross-cluster transactions. New transactions are disabled first, because they could delay the
+/// deletion indefinitely. Does not wait if there is no leader, because no transaction can finish then.
 fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Option<Decision> {
     let leader = ClusterView::new(observed).leader?;
     let left_ms = (policy.since_ms + TRANSACTIONS_WAIT_MS).checked_sub(now_ms).filter(|left| *left > 0)?;

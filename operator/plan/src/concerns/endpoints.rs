@@ -1,7 +1,7 @@
 //! Assigns voters to the endpoint Services, which give etcd clients a permanent list of redundant addresses.
 //!
-//! A Service keeps its member for as long as possible, because a client keeps its connection when the Service changes, and two of its
-//! connections could then lead to one member.
+//! A Service keeps its member for as long as possible, because a client keeps its connection when the Service changes,
+//! and two of its connections could then lead to one member.
 
 use quorate_api::names::ENDPOINT_SERVICES;
 

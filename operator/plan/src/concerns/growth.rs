@@ -1,7 +1,8 @@
-//! Adds and replaces members. The stages are: create the member record (StatefulSet) and volume, add a learner, start it, wait until it
-//! catches up, and promote it. The operator observes the cluster again after each stage.
+//! Adds and replaces members. The stages are: create the member record (StatefulSet) and volume, add a learner, start
+//! it, wait until it catches up, and promote it. The operator observes the cluster again after each stage.
 //!
-//! A replacement member catches up as a learner. One joint-consensus change then makes it a voter and removes the old member.
+//! A replacement member catches up as a learner. One joint-consensus change then makes it a voter and removes the old
+//! member.
 //!
 //! A learner is removed if it makes no progress for ten minutes, or cannot be scheduled with its
 //! existing volume. Total catch-up time is unlimited. A learner that waits for a node does not
@@ -42,7 +43,8 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let mut coming = pass.joiners(leader);
     coming.sort_by_key(|r| (r.member_id.is_none(), r.created_ms, r.name.as_str()));
     let wanted = usize::from(needs_voter(pass, leader));
-    // A stale observation can cause a second joining member to be created. Keep the member that has progressed furthest.
+    // A stale observation can cause a second joining member to be created. Keep the member that has progressed
+    // furthest.
     if let Some(unwanted) = coming.get(wanted) {
         pass.operate(Operation::ScaleIn, Some(&unwanted.name));
         return act(mark(unwanted, leader, RetireReason::Abandoned));
@@ -52,7 +54,8 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     }
     let replacing = replaced.is_some() || pass.voter_records(leader).iter().any(|r| r.retirement.is_some());
     let operation = if replacing { Operation::ReplaceMember } else { Operation::ScaleOut };
-    // Until the new member exists, the status reports the operation under the name of the member that is being replaced.
+    // Until the new member exists, the status reports the operation under the name of the member that is being
+    // replaced.
     let about = coming.first().copied().or(replaced.map(|r| r.record));
     pass.operate(operation, about.map(|r| r.name.as_str()));
     pass.replaced = replaced;
@@ -69,8 +72,9 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     match coming.first() {
         Some(record) => join_member(pass, leader, record),
         None => {
-            // The topology spread rules ignore a member that is marked for removal, but still count a member that is not marked yet.
-            // The replacement for an unmarked member therefore needs an explicit affinity for that member's failure domain.
+            // The topology spread rules ignore a member that is marked for removal, but still count a member that is
+            // not marked yet. The replacement for an unmarked member therefore needs an explicit affinity for that
+            // member's failure domain.
             let purpose = replaced.and_then(|r| r.record.member_id).map_or(RecordFor::Joiner, RecordFor::Successor);
             act(ObjectStep::CreateMember {
                 name: pass.fresh_name(),
@@ -108,11 +112,13 @@ fn join_member(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
     }
     match still_behind(pass, leader, record, id) {
         Some(waiting) => await_learner(pass, leader, record, waiting),
-        // Do not promote the learner yet. With one more voter, the current disruption budget would allow node drains to break the
-        // quorum. This case occurs only if the `budget` module has failed to raise the budget, and that module reports the error.
+        // Do not promote the learner yet. With one more voter, the current disruption budget would allow node drains to
+        // break the quorum. This case occurs only if the `budget` module has failed to raise the budget, and that
+        // module reports the error.
         None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
         None => Some(match make_voter(pass, leader, record, id) {
-            // The learner's failure domain prevents its promotion. A new learner may be scheduled in a more suitable domain.
+            // The learner's failure domain prevents its promotion. A new learner may be scheduled in a more suitable
+            // domain.
             Decision::Wait(waiting @ (Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })) => {
                 let misplaced = || {
                     is_old(pass, record)
@@ -173,12 +179,13 @@ fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// Whether the learner is blocked by a cause that must not delay a rolling update, such as a missing node or insufficient quota. Other
-/// failures may be caused by a new pod template. Until a voter runs that template, such a failure must block the rolling update,
-/// because the learner acts as the canary.
+/// Whether the learner is blocked by a cause that must not delay a rolling update, such as a missing node or
+/// insufficient quota. Other failures may be caused by a new pod template. Until a voter runs that template, such a
+/// failure must block the rolling update, because the learner acts as the canary.
 fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
-    // A rolling update must wait for the learner in two cases. First, a cluster with one or two voters tolerates no failure. Second, a
-    // voter that is marked for removal is no longer protected against node drains, so restarting another voter is unsafe.
+    // A rolling update must wait for the learner in two cases. First, a cluster with one or two voters tolerates no
+    // failure. Second, a voter that is marked for removal is no longer protected against node drains, so restarting
+    // another voter is unsafe.
     let can_spare_one =
         leader.voters().count() > 2 && pass.voter_records(leader).iter().all(|r| r.retirement.is_none());
     // Allow some time first, because a node or a volume for the learner may still be being provisioned.
@@ -189,9 +196,9 @@ fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRe
     can_spare_one && lasts && pass.view.is_idle(record) && (is_refused || is_unplaced(record) || is_proven())
 }
 
-/// Whether a running learner has made no progress for too long. The total time to catch up is not limited. A learner whose pod cannot
-/// be scheduled or cannot pull its image is not considered late, because a new learner would fail in the same way. However, a learner
-/// that is unschedulable because its volume restricts it to certain nodes can be late.
+/// Whether a running learner has made no progress for too long. The total time to catch up is not limited. A learner
+/// whose pod cannot be scheduled or cannot pull its image is not considered late, because a new learner would fail in
+/// the same way. However, a learner that is unschedulable because its volume restricts it to certain nodes can be late.
 fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let runs = is_bound_to_nodes(record) || (record.pod.is_some() && !pass.view.is_proven_down(record));
     let idle_ms = match (pass.view.report(record), record.member_id) {
@@ -205,8 +212,8 @@ fn is_old(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     pass.now_ms.saturating_sub(record.created_ms) > LEARNER_DEADLINE_MS
 }
 
-/// Whether the leader is being removed and no other voter can take over. In that case its replacement is first promoted as an
-/// additional voter, instead of being swapped for the leader.
+/// Whether the leader is being removed and no other voter can take over. In that case its replacement is first promoted
+/// as an additional voter, instead of being swapped for the leader.
 fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     let wanted = pass.kept_voters(leader).len() < pass.cluster.replicas;
@@ -216,17 +223,19 @@ fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool 
         && successor(pass, leader).is_none()
 }
 
-/// Promotes the learner, or swaps it for a voter that is marked for removal so that the number of voters does not change.
+/// Promotes the learner, or swaps it for a voter that is marked for removal so that the number of voters does not
+/// change.
 fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Decision {
     let mut leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     leaving.sort_by_key(|r| (r.member_id == Some(leader.id()), r.member_id.is_some_and(|id| leader.is_caught_up(id))));
-    // If several voters must be replaced, choose a voter that this learner can replace without giving any failure domain a majority.
+    // If several voters must be replaced, choose a voter that this learner can replace without giving any failure
+    // domain a majority.
     let suits = |r: &Replaced<'_>| r.record.member_id.is_some_and(|old| crowds_domain(pass, leader, id, old).is_none());
     let replaced = pass.replaced.filter(|_| leaving.is_empty());
     let replaced = replaced.and_then(|first| replaceable(pass, leader).into_iter().find(suits).or(Some(first)));
-    // Several voters can be marked for removal, for example by two operator processes. Prefer a voter that this learner can replace
-    // without giving any failure domain a majority. Choose the leader last, because it must first transfer leadership, and the transfer
-    // can fail.
+    // Several voters can be marked for removal, for example by two operator processes. Prefer a voter that this learner
+    // can replace without giving any failure domain a majority. Choose the leader last, because it must first transfer
+    // leadership, and the transfer can fail.
     let fits = |r: &&&MemberRecord| {
         r.member_id.is_some_and(|old| old != leader.id() && crowds_domain(pass, leader, id, old).is_none())
     };
@@ -244,7 +253,8 @@ fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
     if let Some(waiting) = old.and_then(|old| crowds_domain(pass, leader, id, old)) {
         return Decision::Wait(waiting);
     }
-    // Mark the old member for removal before removing it. The mark makes the replacement final, even if the old member returns.
+    // Mark the old member for removal before removing it. The mark makes the replacement final, even if the old member
+    // returns.
     if let Some(Replaced { record, reason }) = replaced {
         return Decision::act(mark(record, leader, reason));
     }

@@ -20,8 +20,8 @@ pub(crate) fn is_unplaced(record: &MemberRecord) -> bool {
     reason == Some(UNSCHEDULABLE) || is_bound_to_nodes(record)
 }
 
-/// Whether the pod is unschedulable and its volume's node affinity excludes some nodes. In that case, a replacement member with a new
-/// volume might fit on one of the excluded nodes.
+/// Whether the pod is unschedulable and its volume's node affinity excludes some nodes. In that case, a replacement
+/// member with a new volume might fit on one of the excluded nodes.
 pub(crate) fn is_bound_to_nodes(record: &MemberRecord) -> bool {
     record.pod.as_ref().is_some_and(|pod| pod.waiting_reason.as_deref() == Some(VOLUME_ELSEWHERE))
 }

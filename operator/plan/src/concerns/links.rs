@@ -1,6 +1,7 @@
 //! Keeps a voter running while the others need it to form a quorum, because they cannot reach each other.
 //!
-//! The leader's replication progress does not show a broken link between two followers, but the members' diagnosis does.
+//! The leader's replication progress does not show a broken link between two followers, but the members' diagnosis
+//! does.
 
 use crate::model::finding::{is_about_link, separates};
 use crate::model::member::MemberRecord;

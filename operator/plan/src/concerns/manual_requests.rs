@@ -1,7 +1,7 @@
 //! Executes the user's requests to transfer leadership, to fence a member (keep it stopped), or to restart a pod.
 //!
-//! The usual safety rules apply: a quorum must remain, at most one voter is down at a time, and a leader transfers leadership before it
-//! stops. A request that has to wait does not block repairs.
+//! The usual safety rules apply: a quorum must remain, at most one voter is down at a time, and a leader transfers
+//! leadership before it stops. A request that has to wait does not block repairs.
 
 use super::health::{is_up, runs};
 use super::links::needed_as_link;
@@ -22,7 +22,8 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     }
     let record = pass.kept_voters(leader).into_iter().find(|r| r.name == asked.to)?;
     let to = record.member_id.filter(|id| *id != leader.id())?;
-    // If the target is behind or unreachable, `await_members` reports it, and the transfer happens once the target has caught up.
+    // If the target is behind or unreachable, `await_members` reports it, and the transfer happens once the target has
+    // caught up.
     let able = pass.view.report(record).is_some() && leader.is_caught_up(to) && !pass.is_fenced(record);
     if !able {
         return None;
@@ -30,12 +31,13 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
 }
 
-/// Stops a voter that the user asked to keep stopped (fenced), provided that a quorum remains without that voter. This rule is stricter
-/// than the rule for restarts, which may briefly break the quorum of a cluster with one or two voters, because fencing can last
-/// indefinitely.
+/// Stops a voter that the user asked to keep stopped (fenced), provided that a quorum remains without that voter. This
+/// rule is stricter than the rule for restarts, which may briefly break the quorum of a cluster with one or two voters,
+/// because fencing can last indefinitely.
 pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.kept_voters(leader) {
-        // Stopping a member whose volume or StatefulSet was deleted would destroy its data, so such a member is replaced instead.
+        // Stopping a member whose volume or StatefulSet was deleted would destroy its data, so such a member is
+        // replaced instead.
         if !pass.is_fenced(record) || record.running == Running::Stopped || pending_loss(pass, leader, record).is_some()
         {
             continue;
@@ -65,7 +67,8 @@ fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
 /// Restarts the requested pods, the leader last.
 pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let rank = |r: &&MemberRecord| restart_rank(pass, leader, r);
-    // Do not restart a member whose volume or StatefulSet was deleted. It would lose its data before its replacement has a copy.
+    // Do not restart a member whose volume or StatefulSet was deleted. It would lose its data before its replacement
+    // has a copy.
     let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && pending_loss(pass, leader, r).is_none();
     let record = pass.kept_voters(leader).into_iter().filter(may_restart).min_by_key(rank)?;
     let decision = match other_down(pass, leader, record) {
@@ -81,13 +84,13 @@ pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
     }
 }
 
-/// Whether a restart of the member is pending: the pod named in the request still runs, or `kubectl rollout restart` has changed the
-/// template. The request is fulfilled once there is a newer pod.
+/// Whether a restart of the member is pending: the pod named in the request still runs, or `kubectl rollout restart`
+/// has changed the template. The request is fulfilled once there is a newer pod.
 pub(crate) fn restart_is_asked(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let Some(pod) = &record.pod else { return false };
     let is_named = pass.cluster.asked.restarts.get(&record.name) == Some(&pod.uid);
-    // Count a `kubectl rollout restart` only if the member already has the current pod template. Otherwise, the rolling update restarts
-    // the member anyway.
+    // Count a `kubectl rollout restart` only if the member already has the current pod template. Otherwise, the rolling
+    // update restarts the member anyway.
     let is_current = record.template_hash == pass.template_hash && runs(record, &pass.template_hash);
     // A member whose volume is being deleted does not need a restart, because it is being replaced.
     let is_sound = pass.view.disk(record) != DiskState::Lost;

@@ -1,5 +1,5 @@
-//! The planner rules, grouped into modules called concerns. Each rule returns nothing, a step, or a reason to wait. The `planner`
-//! module sets their order.
+//! The planner rules, grouped into modules called concerns. Each rule returns nothing, a step, or a reason to wait. The
+//! `planner` module sets their order.
 
 pub(crate) mod authentication;
 pub(crate) mod bootstrap;

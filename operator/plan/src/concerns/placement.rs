@@ -9,8 +9,8 @@ use crate::pass::Pass;
 use crate::topology::{VoterPlace, builds_majority, domain_of, is_no_worse};
 use crate::view::{ConfirmedLeader, quorum};
 
-/// Returns the failure domain in which the member last ran, at the widest configured level (for example, its zone). The domain is
-/// stored in the cluster settings, so it is known even while the member has no node.
+/// Returns the failure domain in which the member last ran, at the widest configured level (for example, its zone). The
+/// domain is stored in the cluster settings, so it is known even while the member has no node.
 pub(crate) fn recorded_domain<'a>(leader: ConfirmedLeader<'a>, id: MemberId) -> Option<&'a str> {
     leader.report.settings.as_ref()?.get(&format!("{FAILURE_DOMAIN}{id}")).map(String::as_str)
 }
@@ -27,8 +27,8 @@ pub(crate) fn may_share_domain(
     current.zip(recorded).is_none_or(|(current, recorded)| current == recorded)
 }
 
-/// Reports a failure domain that would gain a majority of the voters if `new` replaced `old`, either now or after all voters that are
-/// marked for removal have left.
+/// Reports a failure domain that would gain a majority of the voters if `new` replaced `old`, either now or after all
+/// voters that are marked for removal have left.
 pub(crate) fn crowds_domain(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -39,8 +39,8 @@ pub(crate) fn crowds_domain(
     let swapped: Vec<MemberId> = voters().filter(|id| *id != old).chain([new]).collect();
     let leaves = |id: &MemberId| pass.record_of(*id).is_some_and(|r| r.retirement.is_some());
     let stay: Vec<MemberId> = voters().filter(|id| *id != old && !leaves(id)).chain([new]).collect();
-    // Check the final placement of the voters only if this is the last new member. While more members remain to be added, the final
-    // placement is unknown.
+    // Check the final placement of the voters only if this is the last new member. While more members remain to be
+    // added, the final placement is unknown.
     let kept_voters = pass.kept_voters(leader).into_iter().filter(|r| r.member_id != Some(old));
     let is_last = kept_voters.count() + 1 >= pass.cluster.replicas;
     crowded_after(pass, leader, new, &swapped)
@@ -63,8 +63,8 @@ fn crowded_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, new: MemberId, af
             };
             let places = |ids: &[MemberId]| ids.iter().map(place).collect::<Vec<_>>();
             let (before, after) = (places(&before), places(after));
-            // A scale-out passes through sizes at which some domain must hold a majority, such as four voters in three zones. Which
-            // domain holds it makes no difference.
+            // A scale-out passes through sizes at which some domain must hold a majority, such as four voters in three
+            // zones. Which domain holds it makes no difference.
             builds_majority(&before, &after).filter(|_| !(is_growing && is_no_worse(&before, &after)))
         };
         if let Some((domain, inside)) = majority(None) {

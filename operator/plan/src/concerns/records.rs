@@ -9,20 +9,20 @@ use crate::model::step::{Eviction, ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ConfirmedLeader, DiskState};
 
-/// Deletes the pod, so that its StatefulSet creates a new one. This bypasses the disruption budget, so no quorum may depend on the
-/// member.
+/// Deletes the pod, so that its StatefulSet creates a new one. This bypasses the disruption budget, so no quorum may
+/// depend on the member.
 pub(crate) fn recreate_pod(record: &MemberRecord, pod: &Pod) -> Next {
     act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
 }
 
-/// Starts members that were stopped manually or by scaling to zero, or whose StatefulSet was recreated. Each such member reads its
-/// identity from its own disk.
+/// Starts members that were stopped manually or by scaling to zero, or whose StatefulSet was recreated. Each such
+/// member reads its identity from its own disk.
 pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     for record in pass.view.records.values() {
         let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
         if record.start == Some(StartAs::Seed) && record.running == Running::Stopped && stays {
-            // A bootstrap member that still has permission to bootstrap has never served clients or acknowledged a write, so it may
-            // bootstrap again.
+            // A bootstrap member that still has permission to bootstrap has never served clients or acknowledged a
+            // write, so it may bootstrap again.
             if pass.view.disk(record) == DiskState::Sound {
                 return act(start_as(record, pass, StartAs::Seed));
             }
@@ -39,7 +39,8 @@ pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     None
 }
 
-/// A member that is marked for removal votes until its removal is committed, so a cluster without a leader may need it for a quorum.
+/// A member that is marked for removal votes until its removal is committed, so a cluster without a leader may need it
+/// for a quorum.
 pub(crate) fn is_needed_to_wake(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let votes_still =
         |report: &MemberReport| report.members.iter().any(|m| Some(m.id) == record.member_id && !m.is_learner);
@@ -82,7 +83,8 @@ pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
     None
 }
 
-/// Recreates the missing member record (StatefulSet) of a member that the operator added. Any other member is only reported.
+/// Recreates the missing member record (StatefulSet) of a member that the operator added. Any other member is only
+/// reported.
 pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for member in leader.report.members.iter().filter(|m| !m.is_outgoing) {
         if pass.record_of(member.id).is_some() {
@@ -101,8 +103,9 @@ pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     None
 }
 
-/// While there is no leader, recreates the member record (StatefulSet) for each volume that has none, because a quorum may need that
-/// member. This is safe: such a member cannot bootstrap a cluster, and it votes with the log on its volume.
+/// While there is no leader, recreates the member record (StatefulSet) for each volume that has none, because a quorum
+/// may need that member. This is safe: such a member cannot bootstrap a cluster, and it votes with the log on its
+/// volume.
 pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     if pass.view.observed.objects.bootstrapped.is_none() && pass.cluster.identity.origin != DataOrigin::Volumes {
         return None;
@@ -111,7 +114,8 @@ pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     let is_theirs =
         |name: &str| names::is_member_of(&pass.cluster.identity.name, name) && !pass.view.records.contains_key(name);
     let left = pass.view.observed.volumes.iter().filter(|v| v.deletion == Deletion::No && is_theirs(&v.record));
-    // If a member is missing from the newest reported Raft configuration, it has been removed, so do not recreate its record.
+    // If a member is missing from the newest reported Raft configuration, it has been removed, so do not recreate its
+    // record.
     let purpose = |name: &str| match config_report {
         Some(report) => report.members.iter().find(|m| m.name == name).map(|m| RecordFor::Returning(m.id)),
         None => Some(RecordFor::Remembered),

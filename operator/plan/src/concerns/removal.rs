@@ -1,9 +1,9 @@
-//! Removes members. The stages are: mark the member for removal, transfer leadership, remove the member from the configuration, stop
-//! it, wait until its pod is gone, delete its volume, and delete its member record (StatefulSet). The operator observes the cluster
-//! again after each stage.
+//! Removes members. The stages are: mark the member for removal, transfer leadership, remove the member from the
+//! configuration, stop it, wait until its pod is gone, delete its volume, and delete its member record (StatefulSet).
+//! The operator observes the cluster again after each stage.
 //!
-//! The operator never removes a member merely because there are too many. A removal requires a durable mark on the member's
-//! StatefulSet, and the mark names the member ID.
+//! The operator never removes a member merely because there are too many. A removal requires a durable mark on the
+//! member's StatefulSet, and the mark names the member ID.
 
 use quorate_api::{ChangePolicy, ReclaimPolicy};
 
@@ -17,9 +17,10 @@ use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// Marks members for removal if they must leave regardless of the spec: members that are lost, whose StatefulSet was deleted, or that
-/// were manually removed from the Raft configuration. A marked voter is no longer covered by the disruption budget. A voter that still
-/// serves is therefore marked only when its replacement has caught up (see `repair`).
+/// Marks members for removal if they must leave regardless of the spec: members that are lost, whose StatefulSet was
+/// deleted, or that were manually removed from the Raft configuration. A marked voter is no longer covered by the
+/// disruption budget. A voter that still serves is therefore marked only when its replacement has caught up (see
+/// `repair`).
 pub(crate) fn mark_departing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_none()) {
         let in_configuration = record.member_id.map(|id| leader.report.members.iter().any(|m| m.id == id));
@@ -39,8 +40,8 @@ pub(crate) fn mark_departing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     replace_asked(pass, leader)
 }
 
-/// Marks a member for removal if the user requested its replacement. Only one member is marked at a time, because each may need a
-/// leadership transfer.
+/// Marks a member for removal if the user requested its replacement. Only one member is marked at a time, because each
+/// may need a leadership transfer.
 fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     if is_any_leaving(pass, leader) {
         return None;
@@ -54,16 +55,16 @@ fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     act(mark(record, leader, RetireReason::Requested))
 }
 
-/// Whether a member that is marked for removal is still in the configuration or is terminating. A removed member with a stuck pod or
-/// volume does not count.
+/// Whether a member that is marked for removal is still in the configuration or is terminating. A removed member with a
+/// stuck pod or volume does not count.
 fn is_any_leaving(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let is_inside = |r: &MemberRecord| r.member_id.is_some_and(|id| leader.report.members.iter().any(|m| m.id == id));
     let ends = |r: &MemberRecord| r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms);
     pass.view.records.values().any(|r| r.retirement.is_some() && (is_inside(r) || ends(r)))
 }
 
-/// Replaces members whose volume is larger than the spec requests or has a different storage class. Members are replaced one at a time,
-/// the leader last.
+/// Replaces members whose volume is larger than the spec requests or has a different storage class. Members are
+/// replaced one at a time, the leader last.
 pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let storage = &pass.cluster.storage;
     if storage.change != ChangePolicy::Replace {
@@ -72,11 +73,13 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     if is_any_leaving(pass, leader) {
         return None;
     }
-    // Do not start another replacement while one is pending. Whatever delays the pending replacement would delay the second one too.
+    // Do not start another replacement while one is pending. Whatever delays the pending replacement would delay the
+    // second one too.
     if pass.replaced.is_some() || pass.kept_voters(leader).len() < pass.cluster.replicas {
         return None;
     }
-    // Use the size that the operator requested, so that a volume that was expanded manually is not replaced for being too large.
+    // Use the size that the operator requested, so that a volume that was expanded manually is not replaced for being
+    // too large.
     let asked_bytes = |v: &Volume| v.asked_bytes.unwrap_or(v.size_bytes);
     let is_wrong = |r: &&MemberRecord| {
         let volume = pass.view.volume(r);
@@ -131,21 +134,22 @@ pub(crate) fn clean_up_removed(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>)
     None
 }
 
-/// Stops the member, waits until its pod is gone, and then deletes its volume and its member record (StatefulSet). Waiting does not
-/// block other planner rules.
+/// Stops the member, waits until its pod is gone, and then deletes its volume and its member record (StatefulSet).
+/// Waiting does not block other planner rules.
 pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
     let member = || record.name.clone();
     if record.running == Running::Started && record.deletion == Deletion::No {
         return act(ObjectStep::StopMember { record: record_ref(record) });
     }
     if let Some(pod) = &record.pod {
-        // Delete the pod directly, because the StatefulSet controller ignores `replicas: 0` on a StatefulSet that is being deleted.
+        // Delete the pod directly, because the StatefulSet controller ignores `replicas: 0` on a StatefulSet that is
+        // being deleted.
         if record.deletion == Deletion::Requested && pod.termination == Termination::No {
             return act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() });
         }
         let waiting = Waiting::PodStopping { member: member() };
-        // Mention a stuck pod in the status instead of waiting for it. Otherwise the cluster would be unready for as long as the dead
-        // node exists.
+        // Mention a stuck pod in the status instead of waiting for it. Otherwise the cluster would be unready for as
+        // long as the dead node exists.
         if ClusterView::hangs(record, pass.now_ms) {
             pass.report.notes.push(format!("{waiting}: the pod's node is not responding"));
         } else {
@@ -172,7 +176,8 @@ fn was_never_voter(record: &MemberRecord) -> bool {
     record.start.is_none() || record.retirement.as_ref().is_some_and(is_abandoned)
 }
 
-/// Removes the members that are marked for removal from the Raft configuration. A voter stays while its replacement is pending.
+/// Removes the members that are marked for removal from the Raft configuration. A voter stays while its replacement is
+/// pending.
 pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let enough = pass.kept_voters(leader).len() >= pass.cluster.replicas;
     for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
@@ -208,8 +213,8 @@ fn remove_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// Returns a reason to wait unless both configurations have a live, caught-up majority. A membership change needs the old
-/// configuration's majority to commit, and the new configuration's majority to keep serving.
+/// Returns a reason to wait unless both configurations have a live, caught-up majority. A membership change needs the
+/// old configuration's majority to commit, and the new configuration's majority to keep serving.
 pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &str) -> Option<Waiting> {
     let caught_up_after = after.iter().filter(|id| leader.is_caught_up(**id)).count();
     let now = leader.caught_up_count() >= quorum(leader.voters().count());
@@ -220,8 +225,8 @@ pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &
     })
 }
 
-/// When scaling in, removes a voter that is down or deleted. This runs before any rolling update, because that voter may be blocking
-/// the update. A voter that the rolling update itself is restarting does not count as down.
+/// When scaling in, removes a voter that is down or deleted. This runs before any rolling update, because that voter
+/// may be blocking the update. A voter that the rolling update itself is restarting does not count as down.
 pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_lost = |r: &MemberRecord| is_down(leader, r) && !is_coming_back(pass, leader, r);
     let victim = victim(pass, leader, |r| is_lost(r) || pending_loss(pass, leader, r).is_some())?;
@@ -231,9 +236,9 @@ pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
 /// Marks one voter for removal if there are more voters than the spec requires.
 pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let victim = victim(pass, leader, |_| true)?;
-    // If the chosen voter is only restarting, wait for it to return, because it is the preferred voter to remove only while it is down.
-    // If it were marked now and the write of the mark were delayed, a later reconcile pass could mark another voter, and both voters
-    // would be removed.
+    // If the chosen voter is only restarting, wait for it to return, because it is the preferred voter to remove only
+    // while it is down. If it were marked now and the write of the mark were delayed, a later reconcile pass could mark
+    // another voter, and both voters would be removed.
     if is_down(leader, victim) && is_coming_back(pass, leader, victim) {
         pass.operate(Operation::ScaleIn, Some(&victim.name));
         return Some(Decision::Wait(awaited(pass, leader, victim)));
@@ -250,8 +255,8 @@ fn is_down(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     record.member_id.is_some_and(|id| !leader.is_caught_up(id))
 }
 
-/// Chooses the voter to remove. The order of preference is: a voter that is down, a voter whose StatefulSet or volume was deleted, a
-/// voter in the zone with the most voters, and the newest voter. The leader is chosen last.
+/// Chooses the voter to remove. The order of preference is: a voter that is down, a voter whose StatefulSet or volume
+/// was deleted, a voter in the zone with the most voters, and the newest voter. The leader is chosen last.
 fn victim<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,

@@ -1,9 +1,10 @@
-//! Selects voters to replace: those that are unreachable or slow, and those whose volume or member record (StatefulSet) was deleted.
+//! Selects voters to replace: those that are unreachable or slow, and those whose volume or member record (StatefulSet)
+//! was deleted.
 //!
-//! A voter that is known to be lost is handled immediately by `removal::mark_departing`. An unreachable voter may still return, so it is
-//! marked for removal and replaced only after a new learner has caught up. If the voter returns or the spec changes before then, the
-//! learner is removed instead. A voter whose volume or StatefulSet was deleted is replaced in the same way, and counts toward the
-//! disruption budget until it is marked.
+//! A voter that is known to be lost is handled immediately by `removal::mark_departing`. An unreachable voter may still
+//! return, so it is marked for removal and replaced only after a new learner has caught up. If the voter returns or the
+//! spec changes before then, the learner is removed instead. A voter whose volume or StatefulSet was deleted is
+//! replaced in the same way, and counts toward the disruption budget until it is marked.
 
 use super::health::{is_up, runs};
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running};
@@ -11,8 +12,8 @@ use crate::model::report::Waiting;
 use crate::pass::{Pass, Replaced};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// A member that has not responded for this long counts as down, and is reported as unreachable. The limit is longer than a normal pod
-/// restart.
+/// A member that has not responded for this long counts as down, and is reported as unreachable. The limit is longer
+/// than a normal pod restart.
 const DOWN_AFTER_MS_MIN: u64 = 30_000;
 /// A pod older than this is no longer considered to be starting.
 pub(crate) const RESTART_MS_MAX: u64 = 120_000;
@@ -22,8 +23,9 @@ pub(crate) fn replaced<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Opti
     replaceable(pass, leader).into_iter().next()
 }
 
-/// Returns the voters that need replacement. If a voter has been unreachable for too long, returns only that voter. Otherwise, returns
-/// all voters whose volume or StatefulSet was deleted, with the leader last, or else a voter that has been slow for too long.
+/// Returns the voters that need replacement. If a voter has been unreachable for too long, returns only that voter.
+/// Otherwise, returns all voters whose volume or StatefulSet was deleted, with the leader last, or else a voter that
+/// has been slow for too long.
 pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<Replaced<'a>> {
     let kept_voters = pass.kept_voters(leader);
     // A surplus voter is removed rather than replaced.
@@ -45,9 +47,10 @@ pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> V
     pending_loss
 }
 
-/// Returns a voter that has been slow for longer than `spec.repair.replaceSlowAfter`. The member still serves, so it is replaced only
-/// while all other voters are caught up. A pending rolling update goes first, because new resources may be the remedy.
-/// The leader is never selected: a slow member that still leads is probably slow because it leads, and so would be its successor.
+/// Returns a voter that has been slow for longer than `spec.repair.replaceSlowAfter`. The member still serves, so it is
+/// replaced only while all other voters are caught up. A pending rolling update goes first, because new resources may
+/// be the remedy. The leader is never selected: a slow member that still leads is probably slow because it leads, and
+/// so would be its successor.
 fn too_slow<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,
@@ -64,8 +67,8 @@ fn too_slow<'a>(
     late.min_by_key(|r| r.name.as_str()).filter(|_| kept_voters.iter().all(is_settled))
 }
 
-/// Returns the reason for replacing a serving voter whose StatefulSet or volume was deleted. Such a voter is lost as soon as its pod
-/// exits.
+/// Returns the reason for replacing a serving voter whose StatefulSet or volume was deleted. Such a voter is lost as
+/// soon as its pod exits.
 pub(crate) fn pending_loss(
     pass: &Pass<'_>,
     leader: ConfirmedLeader<'_>,
@@ -86,8 +89,8 @@ pub(crate) fn pending_loss(
 
 /// Returns a voter that has been unreachable for longer than `spec.repair.replaceUnhealthyAfter`, if there is one.
 ///
-/// Three further conditions must hold. A confirmed leader must have lost contact with the voter. The other voters must form a caught-up
-/// quorum. At least one voter must already run the pod template that the replacement will get.
+/// Three further conditions must hold. A confirmed leader must have lost contact with the voter. The other voters must
+/// form a caught-up quorum. At least one voter must already run the pod template that the replacement will get.
 fn overdue<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,
@@ -103,8 +106,8 @@ fn overdue<'a>(
     kept_voters.iter().any(proven).then_some(silent)
 }
 
-/// Returns how long a member has been unreachable from both the leader and the operator. Returns 0 if the member is not supposed to be
-/// running, or has lost its disk.
+/// Returns how long a member has been unreachable from both the leader and the operator. Returns 0 if the member is not
+/// supposed to be running, or has lost its disk.
 fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> u64 {
     let awaited = record.running == Running::Started
         && !pass.is_fenced(record)
@@ -115,9 +118,9 @@ fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
 
 /// Whether the member is restarting with the current template, and nothing prevents its return.
 ///
-/// Only contact with the leader is considered, because a member that responds only to the operator cannot replicate. A member whose pod
-/// is older than `RESTART_MS_MAX` no longer counts as restarting. Otherwise, a member that never catches up would block other work
-/// indefinitely.
+/// Only contact with the leader is considered, because a member that responds only to the operator cannot replicate. A
+/// member whose pod is older than `RESTART_MS_MAX` no longer counts as restarting. Otherwise, a member that never
+/// catches up would block other work indefinitely.
 pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let is_young = |pod: &Pod| pass.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX;
     // The age of a terminating pod does not tell how long the restart has taken.

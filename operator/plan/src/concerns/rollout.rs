@@ -1,9 +1,9 @@
-//! Rolls out a changed pod template. Unhealthy members are restarted first, then the followers. The leader is restarted last, after it
-//! has transferred leadership.
+//! Rolls out a changed pod template. Unhealthy members are restarted first, then the followers. The leader is restarted
+//! last, after it has transferred leadership.
 //!
-//! Each member must run the new template and catch up before the next member restarts. A bad template therefore affects only one
-//! member, which recovers automatically when the spec is reverted. If only CPU or memory changed, members are resized in place instead.
-//! A member is skipped if its next pod is known to be unable to run.
+//! Each member must run the new template and catch up before the next member restarts. A bad template therefore affects
+//! only one member, which recovers automatically when the spec is reverted. If only CPU or memory changed, members are
+//! resized in place instead. A member is skipped if its next pod is known to be unable to run.
 
 use super::health::{is_bound_to_nodes, is_up, runs};
 use super::links::needed_as_link;
@@ -18,12 +18,13 @@ use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, quorum};
 
-/// With at most this many voters, restarting a member interrupts service. A user who edits the spec is assumed to accept that
-/// interruption.
+/// With at most this many voters, restarting a member interrupts service. A user who edits the spec is assumed to
+/// accept that interruption.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
 pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    // Skip members whose volume or StatefulSet was deleted. A restart would destroy their data, so they are replaced instead.
+    // Skip members whose volume or StatefulSet was deleted. A restart would destroy their data, so they are replaced
+    // instead.
     let members: Vec<_> =
         pass.kept_voters(leader).into_iter().filter(|r| pending_loss(pass, leader, r).is_none()).collect();
     let works = members.iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
@@ -57,7 +58,8 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
         }
         let proven = runs(record, &pass.template_hash) && is_up(pass, leader, record);
         if pass.is_fenced(record) && record.running == Running::Stopped {
-            // This member is kept stopped (fenced), and only one voter may be down at a time, so the rolling update must wait.
+            // This member is kept stopped (fenced), and only one voter may be down at a time, so the rolling update
+            // must wait.
             if let Some(next) = outdated.first() {
                 pass.operate(Operation::Upgrade, Some(&next.name));
                 let (member, other) = (next.name.clone(), record.name.clone());
@@ -120,8 +122,9 @@ pub(crate) fn report_skipped(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
 
 /// Returns the step that resizes the member's pod, if that brings it to the current template.
 ///
-/// A lower memory limit needs a restart, because the kernel would kill a member that has not yet shrunk its buffers. So does a CPU limit
-/// that changes the number of threads, and a pod that has run out of memory, because its status would not show whether that happened with the new limit.
+/// A lower memory limit needs a restart, because the kernel would kill a member that has not yet shrunk its buffers. So
+/// does a CPU limit that changes the number of threads, and a pod that has run out of memory, because its status would
+/// not show whether that happened with the new limit.
 pub(crate) fn resize(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     let pod = record.pod.as_ref().filter(|pod| pod.termination == Termination::No && !pod.is_restart_asked)?;
     let keeps_memory =
@@ -138,8 +141,8 @@ pub(crate) fn resize(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     act(ObjectStep::ResizeMember { record: record_ref(record), pod_uid, template_hash })
 }
 
-/// Returns the decision to take while a member on the new template is not caught up yet, or cannot start. The spec is not at fault if
-/// another member `works` with it and only this one lacks a node, or if the node is down or cordoned.
+/// Returns the decision to take while a member on the new template is not caught up yet, or cannot start. The spec is
+/// not at fault if another member `works` with it and only this one lacks a node, or if the node is down or cordoned.
 fn canary(record: &MemberRecord, works: bool) -> Decision {
     let reason = ClusterView::why_down(record);
     let member = record.name.clone();
@@ -175,8 +178,8 @@ pub(crate) fn restart(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
 
 /// Returns the step or wait that must precede stopping this member, or `None` if it may be stopped now.
 ///
-/// A member that is not caught up may be restarted if the other voters form a caught-up quorum, or if the member's process is not
-/// running.
+/// A member that is not caught up may be restarted if the other voters form a caught-up quorum, or if the member's
+/// process is not running.
 fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Decision> {
     let voters = leader.voters().count();
     let caught_up = leader.caught_up_count();
@@ -197,8 +200,8 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
     (leads && voters > 1).then(|| pass.transfer_away(leader))
 }
 
-/// Updates a member to the current pod template. This is used for members on which no quorum depends, such as a learner, or the first
-/// member before it has bootstrapped the cluster.
+/// Updates a member to the current pod template. This is used for members on which no quorum depends, such as a
+/// learner, or the first member before it has bootstrapped the cluster.
 pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     if record.template_hash != pass.template_hash {
         return act(ObjectStep::ApplyTemplate {
@@ -211,9 +214,10 @@ pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     recreate_pod(record, pod)
 }
 
-/// Applies the pod template updates that do not interrupt a running member. If a member's pod already runs the current template but its
-/// StatefulSet has another template, the StatefulSet is reverted. `works` means that members are known to start with the current
-/// template. In that case, members whose process is not running are updated to that template too.
+/// Applies the pod template updates that do not interrupt a running member. If a member's pod already runs the current
+/// template but its StatefulSet has another template, the StatefulSet is reverted. `works` means that members are known
+/// to start with the current template. In that case, members whose process is not running are updated to that template
+/// too.
 fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     let is_taken_back = |r: &MemberRecord| r.template_hash != pass.template_hash && runs(r, &pass.template_hash);
     let is_down = |r: &MemberRecord| r.running == Running::Started && pass.view.is_idle(r);
@@ -225,8 +229,9 @@ fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     })
 }
 
-/// Updates the pod template while there is no leader, but only on members that are not running. An untested template is tried on one
-/// member first. The template counts as working once any member has started with it, even if that member is unreachable now.
+/// Updates the pod template while there is no leader, but only on members that are not running. An untested template is
+/// tried on one member first. The template counts as working once any member has started with it, even if that member
+/// is unreachable now.
 pub(crate) fn heal_without_leader(pass: &mut Pass<'_>) -> Next {
     let stays = |r: &&MemberRecord| r.retirement.is_none() || is_needed_to_wake(pass, r);
     let members: Vec<_> = pass.records().into_iter().filter(stays).collect();

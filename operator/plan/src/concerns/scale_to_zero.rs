@@ -18,8 +18,8 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
         return None;
     }
     pass.operate(Operation::ScaleToZero, None);
-    // Finish any membership change or bootstrap before stopping members. Both are quick, and both are harder to resume if they are
-    // interrupted.
+    // Finish any membership change or bootstrap before stopping members. Both are quick, and both are harder to resume
+    // if they are interrupted.
     if let Some(leader) = pass.view.leader {
         let first = record_ids(pass, leader).or_else(|| finish_bootstrap(pass));
         if first.is_some() {
@@ -45,8 +45,8 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
 }
 
 /// Waits for open transactions, because a stopped cluster can neither send nor receive their outcomes. The wait ends
-/// `TRANSACTIONS_WAIT_MS` after the start of the newest transaction. A transaction that is still open by then is waiting for an
-/// unavailable cluster, and can resume later.
+/// `TRANSACTIONS_WAIT_MS` after the start of the newest transaction. A transaction that is still open by then is
+/// waiting for an unavailable cluster, and can resume later.
 fn open_transactions(leader: ConfirmedLeader<'_>, now_ms: u64) -> Option<Waiting> {
     let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, newest_ms, .. } =
         leader.report.transactions.as_ref()?;
@@ -65,7 +65,8 @@ fn finish_bootstrap(pass: &mut Pass<'_>) -> Next {
 
 fn is_to_stop(record: &MemberRecord) -> bool {
     let running = record.running == Running::Started && record.deletion == Deletion::No;
-    // The StatefulSet controller ignores `replicas: 0` on a StatefulSet that is being deleted, so its pod must be deleted directly.
+    // The StatefulSet controller ignores `replicas: 0` on a StatefulSet that is being deleted, so its pod must be
+    // deleted directly.
     let orphaned = record.deletion == Deletion::Requested
         && record.pod.as_ref().is_some_and(|pod| pod.termination == Termination::No);
     running || orphaned

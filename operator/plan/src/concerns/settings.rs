@@ -22,17 +22,17 @@ const TRANSACTIONS: &str = "transactions";
 
 const REFUSED: &str = "refused";
 
-/// Applies changed cluster settings. This rule runs before membership changes, because a replication policy that names a lost zone may
-/// be blocking all writes. The settings of each transaction participant are applied in a separate step, so that one rejected step does
-/// not block the others.
+/// Applies changed cluster settings. This rule runs before membership changes, because a replication policy that names
+/// a lost zone may be blocking all writes. The settings of each transaction participant are applied in a separate step,
+/// so that one rejected step does not block the others.
 pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let applied = leader.report.settings.as_ref()?;
     let of_spec = pass.cluster.settings.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
     let awaited = leader.report.transactions.as_ref().map(|report| report.awaited.clone()).unwrap_or_default();
     let participants = participants::settings(pass.cluster, pass.view.observed, applied, &awaited);
     let domains = failure_domains(pass, leader.report, applied);
-    // If the cluster was rebuilt in place, restore the transaction participants that it had before. The values from the spec are
-    // applied afterward and take precedence.
+    // If the cluster was rebuilt in place, restore the transaction participants that it had before. The values from the
+    // spec are applied afterward and take precedence.
     let unconfirmed = participants::unconfirmed(&pass.cluster.identity, leader.report);
     let former = unconfirmed.iter().filter(|participant| participant.was_in_use);
     let former = former.map(|participant| (format!("{PARTICIPANT}{}", participant.name), participant.urls.to_owned()));
@@ -55,8 +55,8 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let changed = changed.map(|(name, value)| (name.clone(), value.clone())).chain(to_default);
     let mut steps = BTreeMap::<Option<String>, BTreeMap<String, String>>::new();
     for (name, value) in changed {
-        // Apply `replication-overrides` in a separate step, because older members reject that setting and the rejection must not block
-        // the other settings.
+        // Apply `replication-overrides` in a separate step, because older members reject that setting and the rejection
+        // must not block the other settings.
         let group = participant_of(&name).or((name == OVERRIDES).then_some(OVERRIDES));
         steps.entry(group.map(str::to_owned)).or_default().insert(name, value);
     }
@@ -74,8 +74,9 @@ pub(crate) fn refuses_transactions(leader: ConfirmedLeader<'_>) -> bool {
         .is_some_and(|applied| applied == REFUSED)
 }
 
-/// Returns the step that disables new transactions on a stopping cluster. Other clusters would otherwise keep keys locked while they
-/// wait for those transactions. Returns `None` if the cluster has no participants or transactions are already disabled.
+/// Returns the step that disables new transactions on a stopping cluster. Other clusters would otherwise keep keys
+/// locked while they wait for those transactions. Returns `None` if the cluster has no participants or transactions are
+/// already disabled.
 pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
     let applied = leader.report.settings.as_ref()?;
     let has_participants = applied.keys().any(|name| participant_of(name).is_some());

@@ -26,7 +26,8 @@ pub(super) fn first_worse(
 
 fn symptom(pass: &Pass<'_>, record: &MemberRecord, outdated: &[&MemberRecord]) -> Option<String> {
     let created_ms = |record: &MemberRecord| record.pod.as_ref().map(|pod| pod.created_ms);
-    // After a revert, the pods that were never updated count as updated. Their earlier crashes must not stop the revert.
+    // After a revert, the pods that were never updated count as updated. Their earlier crashes must not stop the
+    // revert.
     let is_recent = created_ms(record) >= outdated.iter().map(|old| created_ms(old)).min()?;
     let is_new = |has: &dyn Fn(&MemberRecord) -> bool| has(record) && !outdated.iter().any(|old| has(old));
     let full = |record: &MemberRecord| {

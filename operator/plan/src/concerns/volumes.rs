@@ -1,5 +1,5 @@
-//! Expands volumes. Expansion does not wait for a new member or for a leader, because a full disk may be the reason why the cluster has
-//! no leader.
+//! Expands volumes. Expansion does not wait for a new member or for a leader, because a full disk may be the reason why
+//! the cluster has no leader.
 
 use quorate_api::{Approval, ChangePolicy};
 
@@ -15,11 +15,13 @@ use crate::model::step::{ObjectStep, Step};
 use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
-/// A file system that supports online expansion finishes growing within this time. After that, the volume is assumed to need a remount.
+/// A file system that supports online expansion finishes growing within this time. After that, the volume is assumed to
+/// need a remount.
 const REMOUNT_AFTER_MS: u64 = 300_000;
 
-/// Requests the expansion of volumes that are too small. If `spec.approval` is Manual, this rule does nothing, and `finish_volumes`
-/// requests the expansion after the other rules have run. Waiting for the approval then does not block an operation in progress.
+/// Requests the expansion of volumes that are too small. If `spec.approval` is Manual, this rule does nothing, and
+/// `finish_volumes` requests the expansion after the other rules have run. Waiting for the approval then does not block
+/// an operation in progress.
 pub(crate) fn grow_volumes(pass: &mut Pass<'_>) -> Next {
     if pass.cluster.approval == Approval::Manual { None } else { ask_for_more(pass) }
 }
@@ -45,8 +47,8 @@ fn ask_for_more(pass: &mut Pass<'_>) -> Next {
     None
 }
 
-/// If an expansion to more than `wanted` bytes has not finished, returns a lower storage request that cancels it. Kubernetes requires
-/// the request to stay above the volume's current capacity.
+/// If an expansion to more than `wanted` bytes has not finished, returns a lower storage request that cancels it.
+/// Kubernetes requires the request to stay above the volume's current capacity.
 fn lowered_request(volume: &Volume, wanted: u64) -> Option<u64> {
     let capacity = volume.capacity_bytes.filter(|capacity| *capacity <= wanted)?;
     let lowered = if wanted > capacity { wanted } else { capacity.saturating_add(1 << 20) };
@@ -67,7 +69,8 @@ pub(crate) fn expanding_from(intent: &Intent, observed: &Observation) -> Option<
         .then_some(largest)
 }
 
-/// Expands the volumes that `grow_volumes` skipped, and restarts members whose file system grows only when it is mounted again.
+/// Expands the volumes that `grow_volumes` skipped, and restarts members whose file system grows only when it is
+/// mounted again.
 pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     if pass.cluster.approval == Approval::Manual
         && let Some(decision) = ask_for_more(pass)
@@ -76,8 +79,8 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     }
     let waits = |r: &&MemberRecord| {
         let since_ms = pass.view.volume(r).and_then(|v| v.remount_since_ms);
-        // Consider only a pod that is older than the need for a remount. A newer pod has already mounted the volume again, so another
-        // restart would not help.
+        // Consider only a pod that is older than the need for a remount. A newer pod has already mounted the volume
+        // again, so another restart would not help.
         let is_older = |since_ms: &u64| r.pod.as_ref().is_some_and(|pod| pod.created_ms < *since_ms);
         since_ms.filter(is_older).is_some_and(|ms| pass.now_ms.saturating_sub(ms) > REMOUNT_AFTER_MS)
     };
@@ -118,8 +121,8 @@ pub(crate) fn cannot_expand(pass: &Pass<'_>, volume: &Volume) -> bool {
 && refused.any(|tried| matches!(&tried.step, Step::Object(ObjectStep::GrowVolume { volume: of, .. }) if of.uid == volume.uid))
 }
 
-/// Whether the claim was never bound and no longer matches `spec.storage`. Such a claim must be recreated, because the class and size
-/// of an unbound claim are immutable.
+/// Whether the claim was never bound and no longer matches `spec.storage`. Such a claim must be recreated, because the
+/// class and size of an unbound claim are immutable.
 pub(crate) fn is_misprovisioned(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let storage = &pass.cluster.storage;
     let unbound = pass.view.volume(record).filter(|v| v.capacity_bytes.is_none() && pass.view.is_idle(record));

@@ -21,8 +21,8 @@ const VOLUME_FIELDS: &[&str] = &["storage.size"];
 const POLICY_FIELDS: &[&str] = &["replication", "topology"];
 
 impl Intent {
-    /// Applies the defaults, and holds the edit if it is unsafe. `observed` must have the members' reports. Calling this
-    /// function again does not change the result.
+    /// Applies the defaults, and holds the edit if it is unsafe. `observed` must have the members' reports. Calling
+    /// this function again does not change the result.
     #[must_use]
     pub fn judged(&self, observed: &Observation) -> Intent {
         match self {

@@ -48,8 +48,8 @@ fn is_unmet(spec: &ValidatedCluster, view: &ClusterView<'_>, counts: impl Fn(&Co
 /// Explains why writes would wait for failure domains that have no voter.
 fn shortfall(spec: &ValidatedCluster, view: &ClusterView<'_>) -> Option<String> {
     let PolicyCoverage { policy, domains, found, needed } = coverage(spec, view, |_| true)?;
-    // A scale-in empties a domain only when each has a single voter, but it may then choose any of them. Scaling to zero
-    // removes no voter.
+    // A scale-in empties a domain only when each has a single voter, but it may then choose any of them. Scaling to
+    // zero removes no voter.
     let emptied = if spec.replicas == 0 { 0 } else { domains.len().saturating_sub(spec.replicas) };
     let remaining = found.saturating_sub(emptied);
     (remaining < needed).then(|| {

@@ -49,8 +49,8 @@ fn violation_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatu
     (is_violated(now) && !is_violated(before)).then(|| EventDraft::new(EventReason::ConsistencyViolated, message))
 }
 
-/// Returns an Event when transactions become in doubt, when participants become unready, or when a cluster that is stopping
-/// begins to wait for its transactions.
+/// Returns an Event when transactions become in doubt, when participants become unready, or when a cluster that is
+/// stopping begins to wait for its transactions.
 fn transactions_notes(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -> Vec<EventDraft> {
     let on_transition = |kind: &str, bad: ConditionStatus, reason: EventReason| {
         let is_bad = |status: &ConsistentClusterStatus| status.condition(kind).filter(|c| c.status == bad).cloned();
@@ -70,7 +70,8 @@ fn transactions_notes(before: &ConsistentClusterStatus, pass: &EventInput<'_>) -
     doubt.into_iter().chain(participants).chain(waits).collect()
 }
 
-/// Warns when a storage fault begins, when a member becomes slow or is kept down by its node or DNS, and when the progress deadline passes.
+/// Warns when a storage fault begins, when a member becomes slow or is kept down by its node or DNS, and when the
+/// progress deadline passes.
 fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> impl Iterator<Item = EventDraft> {
     let with_new_reason = |kind: &str| {
         now.condition(kind).filter(|now| before.condition(kind).is_none_or(|before| before.reason != now.reason))

@@ -1,5 +1,5 @@
-//! Derives Events from the step that a pass executed and from changes in the status. On Kubernetes they are published as
-//! Events, and local mode prints them.
+//! Derives Events from the step that a pass executed and from changes in the status. On Kubernetes they are published
+//! as Events, and local mode prints them.
 //!
 //! An operation that goes as planned emits no warning, even if it stops the cluster. A fault emits one warning, however
 //! often its symptoms come and go.

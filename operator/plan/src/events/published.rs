@@ -16,8 +16,9 @@ const REMEMBERED_MAX: usize = 32;
 /// A fault that returns after the cluster was healthy for this long counts as a new one.
 const HEALTHY_MS: u64 = 300_000;
 
-/// Tracks the Events that were published about a cluster. The stored status is not enough for this purpose: it omits the
-/// leader and the operation during an election, it shows only the current symptom of a fault, and its write can fail.
+/// Tracks the Events that were published about a cluster. The stored status is not enough for this purpose: it omits
+/// the leader and the operation during an election, it shows only the current symptom of a fault, and its write can
+/// fail.
 #[derive(Debug, Default)]
 pub struct Published {
     /// The Events published since the status was last written, newest first.

@@ -59,7 +59,8 @@ fn member_step_note(step: &MemberStep, member: &str, observed: &Observation) -> 
     })
 }
 
-/// Describes the settings, except for the failure domains, which the operator records for every member that joins or leaves.
+/// Describes the settings, except for the failure domains, which the operator records for every member that joins or
+/// leaves.
 fn changed_settings(settings: &BTreeMap<String, String>) -> Option<String> {
     let shown = settings.iter().filter(|(name, _)| !name.starts_with(FAILURE_DOMAIN));
     let each = shown.map(|(name, value)| match value.as_str() {
@@ -102,8 +103,8 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
                 EventReason::NoBackupFound,
                 "the repository has no data of this cluster, so it starts empty",
             ),
-            // A bootstrap from a backup also sets the origin to `Volumes` when it finishes. No volumes are adopted in that case, so no
-            // Event is emitted.
+            // A bootstrap from a backup also sets the origin to `Volumes` when it finishes. No volumes are adopted in
+            // that case, so no Event is emitted.
             DataOrigin::Volumes if report.operation != Some(Operation::Recover) => return None,
             DataOrigin::Volumes => {
                 EventDraft::new(EventReason::VolumesAdopted, "the cluster continues with the data on its volumes")

@@ -108,7 +108,8 @@ pub struct BackupOutput {
     /// The state of each backup that was scanned.
     pub states: Vec<ScannedState>,
     pub window: Option<PointInTimeWindow>,
-    /// The backup history from which the `fetch` command read. This field and the following fields describe the fetched data.
+    /// The backup history from which the `fetch` command read. This field and the following fields describe the fetched
+    /// data.
     pub history: Option<String>,
     pub revision: i64,
     pub time: Option<String>,
@@ -133,7 +134,8 @@ pub struct BackupOutputEntry {
 }
 
 impl BackupOutput {
-    /// Returns the result of a terminated container. `reason` is the termination reason that the kubelet reports, such as `OOMKilled`.
+    /// Returns the result of a terminated container. `reason` is the termination reason that the kubelet reports, such
+    /// as `OOMKilled`.
     ///
     /// # Errors
     /// Fails if the command failed, was killed, or left no result.

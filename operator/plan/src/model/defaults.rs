@@ -2,8 +2,8 @@
 
 use quorate_api::{Options, ResourceAmounts, TlsMode};
 
-/// The version of the defaults for unset fields. It is recorded when the cluster is created, so that upgrading the operator changes
-/// no running cluster. See `quorate_api::names::ANNOTATION_DEFAULTS`.
+/// The version of the defaults for unset fields. It is recorded when the cluster is created, so that upgrading the
+/// operator changes no running cluster. See `quorate_api::names::ANNOTATION_DEFAULTS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Defaults {
     /// No TLS, no NetworkPolicy.
@@ -11,11 +11,11 @@ pub enum Defaults {
     V1,
     /// TLS is required, and a NetworkPolicy is created.
     V2,
-    /// Like `V2`, but members also request CPU. A pod without a CPU request gets only the CPU time that other pods leave unused, so a
-    /// leader could send its heartbeats late and lose its leadership.
+    /// Like `V2`, but members also request CPU. A pod without a CPU request gets only the CPU time that other pods
+    /// leave unused, so a leader could send its heartbeats late and lose its leadership.
     V3,
-    /// Like `V3`, but members also request memory and compact old revisions automatically. Without compaction, all members would run
-    /// out of memory at the same time, because they hold the same state.
+    /// Like `V3`, but members also request memory and compact old revisions automatically. Without compaction, all
+    /// members would run out of memory at the same time, because they hold the same state.
     V4,
     /// Like `V4`, but with endpoint Services.
     V5,
@@ -24,21 +24,22 @@ pub enum Defaults {
     V6,
 }
 
-/// The default CPU request, which is the same as Kubernetes requests for its own etcd. It guarantees this much CPU time on a busy node,
-/// and is not a limit.
+/// The default CPU request, which is the same as Kubernetes requests for its own etcd. It guarantees this much CPU time
+/// on a busy node, and is not a limit.
 pub(crate) const CPU_REQUEST: &str = "100m";
 
 /// The default memory request, which is enough for a small cluster. Pods without a request are evicted first.
 const MEMORY_REQUEST: &str = "256Mi";
-/// The default retention of old key revisions. It determines for how long a disconnected watcher can resume; after that, the watcher
-/// must read the keys again.
+/// The default retention of old key revisions. It determines for how long a disconnected watcher can resume; after
+/// that, the watcher must read the keys again.
 const RETENTION: &str = "30m";
 
 impl Defaults {
     /// The defaults of new clusters.
     pub const NEWEST: Defaults = Defaults::V6;
 
-    /// Returns this version's number as it is written in the annotation. Returns `None` for the first version, which had no annotation.
+    /// Returns this version's number as it is written in the annotation. Returns `None` for the first version, which
+    /// had no annotation.
     pub fn number(self) -> Option<&'static str> {
         match self {
             Defaults::V1 => None,
@@ -50,7 +51,8 @@ impl Defaults {
         }
     }
 
-    /// Parses the annotation. An unknown number was written by a newer operator, so it maps to the newest known version.
+    /// Parses the annotation. An unknown number was written by a newer operator, so it maps to the newest known
+    /// version.
     pub fn parse(text: Option<&str>) -> Defaults {
         match text {
             None | Some("1") => Defaults::V1,

@@ -1,7 +1,8 @@
 //! The user's intent, parsed and validated once. Later code reads a `ValidatedCluster` and never the spec.
 //!
-//! The schema and CEL rules reject most mistakes, but stored objects can predate a rule, and local mode has no API server. An invalid
-//! spec is rejected as a whole, with the field, the value and the remedy, and the last valid spec stays in effect.
+//! The schema and CEL rules reject most mistakes, but stored objects can predate a rule, and local mode has no API
+//! server. An invalid spec is rejected as a whole, with the field, the value and the remedy, and the last valid spec
+//! stays in effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -48,8 +49,8 @@ pub struct RefusedSpec {
     pub identity: ClusterIdentity,
     /// One message for each invalid field, with its name, its value and the remedy. Never empty.
     pub problems: Vec<String>,
-    /// The spec to use for certificate renewal, if its TLS settings are valid. Renewal must continue while the rest of the spec is
-    /// invalid, or the certificates would expire.
+    /// The spec to use for certificate renewal, if its TLS settings are valid. Renewal must continue while the rest of
+    /// the spec is invalid, or the certificates would expire.
     pub certified: Option<Box<ValidatedCluster>>,
 }
 
@@ -109,7 +110,8 @@ impl ClusterIdentity {
         }
     }
 
-    /// The token that the members of this cluster and incarnation share. Members check it at startup, when joining and between peers.
+    /// The token that the members of this cluster and incarnation share. Members check it at startup, when joining and
+    /// between peers.
     pub fn token(&self) -> String {
         names::token(&self.lineage, self.incarnation)
     }
@@ -174,7 +176,8 @@ pub struct ValidatedCluster {
     pub network: NetworkIntent,
     /// Cluster settings that differ from their default, by name. They do not affect the pod template.
     pub settings: BTreeMap<&'static str, String>,
-    /// The transaction participants. The operator applies them as cluster settings, so they do not affect the pod template.
+    /// The transaction participants. The operator applies them as cluster settings, so they do not affect the pod
+    /// template.
     pub transactions: TransactionsIntent,
     /// The user's one-time requests, from annotations. They do not affect the pod template.
     pub asked: Requests,
@@ -250,8 +253,8 @@ pub struct StorageIntent {
     pub size_bytes: u64,
     /// `spec.storage.size`, as the user wrote it.
     pub size: String,
-    /// The size of new claims. If volumes can only grow, this value is raised to the size of the largest existing volume when the
-    /// defaults are applied.
+    /// The size of new claims. If volumes can only grow, this value is raised to the size of the largest existing
+    /// volume when the defaults are applied.
     pub new_size: String,
     pub class: Option<String>,
     pub change: ChangePolicy,
@@ -284,8 +287,8 @@ pub fn worker_threads_at(cpu_limit: &str) -> Option<usize> {
 }
 
 impl ValidatedCluster {
-    /// The sizing of an empty member with a volume of `volume_bytes`, at the given cluster version. Without a memory limit, the member
-    /// depends on its node, which is assumed to have enough memory.
+    /// The sizing of an empty member with a volume of `volume_bytes`, at the given cluster version. Without a memory
+    /// limit, the member depends on its node, which is assumed to have enough memory.
     pub fn sizing(&self, volume_bytes: u64, cluster_version: ClusterVersion) -> Sizing {
         let limits = MemberLimits {
             memory_bytes: self.memory_limit().unwrap_or(u64::MAX / 2),
@@ -405,8 +408,8 @@ impl TlsIntent {
         [&self.client, &self.peer].into_iter().any(|listener| listener.mode != listener.goal)
     }
 
-    /// Whether the certificates are known to contain a role name, such as `peer` or `client`. Certificates that the user provides may
-    /// lack a role name.
+    /// Whether the certificates are known to contain a role name, such as `peer` or `client`. Certificates that the
+    /// user provides may lack a role name.
     pub fn has_roles(&self) -> bool {
         [&self.client, &self.peer].into_iter().all(|listener| !matches!(listener.source, CertificateSource::Secret(_)))
     }
@@ -427,8 +430,8 @@ pub struct NetworkIntent {
 }
 
 impl NetworkIntent {
-    /// Whether the client Service is reachable from outside the Kubernetes cluster, and the spec does not restrict which clients may
-    /// connect.
+    /// Whether the client Service is reachable from outside the Kubernetes cluster, and the spec does not restrict
+    /// which clients may connect.
     pub fn is_open(&self) -> bool {
         self.allow_from.is_empty() && self.client_service.is_external()
     }
@@ -469,7 +472,8 @@ impl TransactionsIntent {
         *self == TransactionsIntent::default()
     }
 
-    /// Returns the other clusters that may connect to this cluster's members, and the namespaces in which every cluster may connect.
+    /// Returns the other clusters that may connect to this cluster's members, and the namespaces in which every cluster
+    /// may connect.
     pub fn callers(&self) -> (impl Iterator<Item = &ClusterKey>, impl Iterator<Item = &String>) {
         (self.clusters.iter(), self.allowed_namespaces.iter())
     }

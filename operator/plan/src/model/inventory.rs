@@ -1,5 +1,5 @@
-//! Describes all objects that are labeled with a cluster's name, including those of deleted ConsistentClusters with that name and those
-//! of earlier incarnations.
+//! Describes all objects that are labeled with a cluster's name, including those of deleted ConsistentClusters with
+//! that name and those of earlier incarnations.
 
 use quorate_api::{ConsistentRecovery, RestoredData, units};
 use serde::{Deserialize, Deserializer};
@@ -7,7 +7,8 @@ use serde::{Deserialize, Deserializer};
 use super::backup::{BackupOutput, BackupProblem};
 use super::member::{Deletion, RecordRef, Termination, Volume};
 
-/// The objects in the namespace that carry the cluster's name. Each list is sorted by name, except `requests`, which is sorted by age.
+/// The objects in the namespace that carry the cluster's name. Each list is sorted by name, except `requests`, which is
+/// sorted by age.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct NamespaceInventory {
     pub records: Vec<FoundRecord>,
@@ -21,8 +22,8 @@ pub struct NamespaceInventory {
     pub seed_admission: SeedAdmission,
 }
 
-/// Whether the API server would admit the objects of a rebuilt cluster's first member. This is checked while a recovery request is
-/// pending.
+/// Whether the API server would admit the objects of a rebuilt cluster's first member. This is checked while a recovery
+/// request is pending.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum SeedAdmission {
     #[default]
@@ -32,8 +33,8 @@ pub enum SeedAdmission {
     Refused(String),
 }
 
-/// The cluster that an object belongs to, according to its labels. It consists of the lineage (the UID of the ConsistentCluster that
-/// first created the cluster) and the incarnation.
+/// The cluster that an object belongs to, according to its labels. It consists of the lineage (the UID of the
+/// ConsistentCluster that first created the cluster) and the incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectGroup {
     pub lineage: String,
@@ -69,8 +70,8 @@ pub struct FoundPod {
     pub termination: Termination,
     /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
     pub ends_ms: Option<u64>,
-    /// Whether the pod's init containers are still running. Backup tools add an init container that waits until the volume's files have
-    /// been restored.
+    /// Whether the pod's init containers are still running. Backup tools add an init container that waits until the
+    /// volume's files have been restored.
     pub is_initializing: bool,
 }
 
@@ -120,7 +121,8 @@ pub enum VolumeTaskState {
     /// The pod has succeeded, with this termination message.
     Succeeded(String),
     Failed(String),
-    /// The result of reading a backup repository. A restore task is in this state only if the repository has no data to restore.
+    /// The result of reading a backup repository. A restore task is in this state only if the repository has no data to
+    /// restore.
     Fetched(Result<Box<BackupOutput>, BackupProblem>),
 }
 
@@ -206,7 +208,8 @@ impl CopyContents {
     }
 }
 
-/// Extracts the dataset ID and the cluster ID from the name of a backup history, which has the form `DATASET-CLUSTER-INCARNATION`.
+/// Extracts the dataset ID and the cluster ID from the name of a backup history, which has the form
+/// `DATASET-CLUSTER-INCARNATION`.
 pub(crate) fn ids_of_history(history: &str) -> Option<(&str, &str)> {
     history.rsplit_once('-')?.0.split_once('-')
 }

@@ -70,7 +70,8 @@ pub struct MemberRecord {
     pub created_ms: u64,
     /// The TLS modes with which the member's next pod will start.
     pub tls_modes: TlsModes,
-    /// The API server's reason for rejecting the member's pod, or the scheduler's or kubelet's reason for not starting it.
+    /// The API server's reason for rejecting the member's pod, or the scheduler's or kubelet's reason for not starting
+    /// it.
     pub refused: Option<String>,
     pub pod: Option<Pod>,
 }
@@ -107,8 +108,8 @@ pub enum Deletion {
 pub enum StartAs {
     /// The member may bootstrap a one-member cluster on an empty disk. It refuses clients until it is activated.
     Seed,
-    /// The member joins or rejoins under a known member ID. An empty disk is rejected, unless the member is a learner that has never
-    /// run.
+    /// The member joins or rejoins under a known member ID. An empty disk is rejected, unless the member is a learner
+    /// that has never run.
     Member,
 }
 
@@ -186,7 +187,8 @@ pub struct Pod {
     pub termination: Termination,
     /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
     pub ends_ms: Option<u64>,
-    /// Why the member is not running, as reported by its container or the scheduler, such as "ImagePullBackOff" or "Unschedulable".
+    /// Why the member is not running, as reported by its container or the scheduler, such as "ImagePullBackOff" or
+    /// "Unschedulable".
     pub waiting_reason: Option<String>,
     /// The member's process has started and not exited, according to the kubelet.
     pub has_started: bool,
@@ -194,7 +196,8 @@ pub struct Pod {
     pub restarts: u32,
     /// The reason for the last exit of the member's process, such as "OOMKilled".
     pub last_exit: Option<String>,
-    /// Why the member's admin port did not answer the operator. `None` if the port answered, or if the member is not listening yet.
+    /// Why the member's admin port did not answer the operator. `None` if the port answered, or if the member is not
+    /// listening yet.
     pub out_of_reach: Option<String>,
     /// Whether `kubectl rollout restart` has changed the StatefulSet's template since this pod was created.
     pub is_restart_asked: bool,
@@ -262,8 +265,8 @@ pub struct Volume {
     pub name: String,
     pub uid: String,
     pub resource_version: String,
-    /// The UID of the member record (StatefulSet) for which the volume was created. If the record is recreated and gets a new UID, it
-    /// must adopt the volume before using it.
+    /// The UID of the member record (StatefulSet) for which the volume was created. If the record is recreated and gets
+    /// a new UID, it must adopt the volume before using it.
     pub record_uid: String,
     /// The claim's requested size. A platform without sizes reports the size in the spec.
     pub size_bytes: u64,
@@ -271,7 +274,8 @@ pub struct Volume {
     pub asked_bytes: Option<u64>,
     /// The provisioned capacity, if known.
     pub capacity_bytes: Option<u64>,
-    /// The time since which the file system has needed a remount to complete an expansion, in milliseconds since the Unix epoch.
+    /// The time since which the file system has needed a remount to complete an expansion, in milliseconds since the
+    /// Unix epoch.
     pub remount_since_ms: Option<u64>,
     /// Storage class of the claim; absent where there is none.
     pub class: Option<String>,
@@ -280,8 +284,8 @@ pub struct Volume {
     pub deletion: Deletion,
 }
 
-/// Identifies the version of a member record (StatefulSet) that was read. A write succeeds only if the UID and resource version still
-/// match.
+/// Identifies the version of a member record (StatefulSet) that was read. A write succeeds only if the UID and resource
+/// version still match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordRef {
     pub name: String,

@@ -21,10 +21,11 @@ pub struct MemberReport {
     pub age_ms: u64,
     pub cluster_id: ClusterId,
     pub member_id: MemberId,
-    /// The incarnation of the data, which increases with every restore. It is independent of the incarnations in `config_at` and in
-    /// `ClusterIdentity`.
+    /// The incarnation of the data, which increases with every restore. It is independent of the incarnations in
+    /// `config_at` and in `ClusterIdentity`.
     pub incarnation: u64,
-    /// An ID that stays the same when the data is restored. It is 0 before the first backup, and for members that do not report it.
+    /// An ID that stays the same when the data is restored. It is 0 before the first backup, and for members that do
+    /// not report it.
     pub dataset_id: u64,
     /// The latest restore, or `None` if the cluster was not restored at cluster version 0.4 or later.
     pub last_restore: Option<RestoreReport>,
@@ -41,10 +42,11 @@ pub struct MemberReport {
     pub last_index: u64,
     /// How long ago the member last received a log entry or a snapshot chunk, as observed by the operator.
     pub idle_ms: u64,
-    /// How long the member has had log entries waiting for the disk without making any entry durable, as observed by the operator.
+    /// How long the member has had log entries waiting for the disk without making any entry durable, as observed by
+    /// the operator.
     pub flush_wait_ms: u64,
-    /// Leader only: how long the leader has had log entries waiting for a majority without committing any entry, as observed by the
-    /// operator.
+    /// Leader only: how long the leader has had log entries waiting for a majority without committing any entry, as
+    /// observed by the operator.
     pub commit_wait_ms: u64,
     pub pending_entries: u64,
     /// Follower only: the time since the last message from the leader.
@@ -71,7 +73,8 @@ pub struct MemberReport {
     /// The result of the member's readiness check.
     pub ready: bool,
     pub not_ready_reason: String,
-    /// Why the member must not take part in the cluster, such as corruption or a lost identity. Empty if there is no fault.
+    /// Why the member must not take part in the cluster, such as corruption or a lost identity. Empty if there is no
+    /// fault.
     pub fault: String,
     /// The member's disk is nearly full. A leader in this state refuses writes that add data.
     pub disk_low: bool,
@@ -81,13 +84,14 @@ pub struct MemberReport {
     pub slow: Option<SlowReport>,
     /// Leader only: whether the replication policy can be met.
     pub replication: Option<ReplicationHealth>,
-    /// The latest consistency violation that the member's audits found while the member was the leader. Empty if they found no
-    /// violation.
+    /// The latest consistency violation that the member's audits found while the member was the leader. Empty if they
+    /// found no violation.
     pub consistency_violation: String,
-    /// The time since the member last ran a consistency audit as the leader, or `u64::MAX` if it never has. `None` for older members
-    /// that do not report it.
+    /// The time since the member last ran a consistency audit as the leader, or `u64::MAX` if it never has. `None` for
+    /// older members that do not report it.
     pub audit_age_ms: Option<u64>,
-    /// The cluster settings that the member has applied, except settings at their default. None below cluster version 0.1.
+    /// The cluster settings that the member has applied, except settings at their default. None below cluster version
+    /// 0.1.
     pub settings: Option<BTreeMap<String, String>>,
     /// The unfinished cross-cluster transactions, or `None` for members that do not report them.
     pub transactions: Option<TransactionsReport>,
@@ -96,8 +100,8 @@ pub struct MemberReport {
 }
 
 impl MemberReport {
-    /// Whether the data's incarnation is still the incarnation in which the Raft log was created. The two differ after a restore
-    /// through the client API, which starts a new incarnation of the data without replacing the log.
+    /// Whether the data's incarnation is still the incarnation in which the Raft log was created. The two differ after
+    /// a restore through the client API, which starts a new incarnation of the data without replacing the log.
     pub(crate) fn has_initial_data(&self) -> bool {
         self.incarnation == self.config_at.incarnation
     }
@@ -131,8 +135,8 @@ pub struct AlarmReport {
     pub no_space: Vec<MemberId>,
     /// The members that have a CORRUPT alarm.
     pub corrupt: Vec<MemberId>,
-    /// Whether an administrator raised a CORRUPT alarm, which stops all writes. A CORRUPT alarm from the auditor only quarantines the
-    /// member that it names.
+    /// Whether an administrator raised a CORRUPT alarm, which stops all writes. A CORRUPT alarm from the auditor only
+    /// quarantines the member that it names.
     pub is_write_protected: bool,
     pub size_bytes: u64,
     pub quota_bytes: u64,
@@ -171,7 +175,8 @@ pub struct TransactionsReport {
 pub struct ReplicationHealth {
     pub policy: String,
     pub is_satisfied: bool,
-    /// Whether writes are acknowledged without waiting for the missing replicas. If false, writes wait for those replicas.
+    /// Whether writes are acknowledged without waiting for the missing replicas. If false, writes wait for those
+    /// replicas.
     pub is_degraded: bool,
     /// The failure domains of the missing replicas.
     pub missing: Vec<String>,
@@ -229,7 +234,8 @@ pub struct MemberProgress {
     /// Whether the member responded within the election timeout.
     pub active: bool,
     pub snapshotting: bool,
-    /// The size of the log entries that the member lacks, and the age of the oldest such entry. None if the leader does not report them.
+    /// The size of the log entries that the member lacks, and the age of the oldest such entry. None if the leader does
+    /// not report them.
     pub behind_bytes: Option<u64>,
     pub behind_ms: Option<u64>,
 }

@@ -1,8 +1,9 @@
-//! The planner's input: the facts that the caller has read about a cluster. Each fact identifies the object from which it was read and,
-//! where that matters, includes the age of the reading.
+//! The planner's input: the facts that the caller has read about a cluster. Each fact identifies the object from which
+//! it was read and, where that matters, includes the age of the reading.
 //!
-//! The caller fills in these types and makes no decisions. From these types, the `view` module derives the leader, the lost members and
-//! the failure tolerance. The same types describe StatefulSets and claims on Kubernetes, and processes and directories in local mode.
+//! The caller fills in these types and makes no decisions. From these types, the `view` module derives the leader, the
+//! lost members and the failure tolerance. The same types describe StatefulSets and claims on Kubernetes, and processes
+//! and directories in local mode.
 
 use std::collections::BTreeMap;
 
@@ -17,18 +18,19 @@ use super::member_report::{AuthenticationReport, MemberReport, Probe};
 use super::replica::ObservedFollowers;
 use super::step::Step;
 
-/// One observation of a cluster. Objects are read before the members' reports, so that a member's report is never older than the
-/// objects that describe the member.
+/// One observation of a cluster. Objects are read before the members' reports, so that a member's report is never older
+/// than the objects that describe the member.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Observation {
-    /// Describes each read that failed, such as "member records: timeout". If this list is not empty, an object that is missing from
-    /// the observation may still exist.
+    /// Describes each read that failed, such as "member records: timeout". If this list is not empty, an object that is
+    /// missing from the observation may still exist.
     pub unread: Vec<String>,
     pub objects: SharedObjects,
-    /// Every member record (StatefulSet) that is labeled with this cluster's UID and incarnation, in any order. The planner sorts them
-    /// by name.
+    /// Every member record (StatefulSet) that is labeled with this cluster's UID and incarnation, in any order. The
+    /// planner sorts them by name.
     pub records: Vec<MemberRecord>,
-    /// Every volume that is labeled with this cluster's UID and incarnation, whether or not its member record (StatefulSet) exists.
+    /// Every volume that is labeled with this cluster's UID and incarnation, whether or not its member record
+    /// (StatefulSet) exists.
     pub volumes: Vec<Volume>,
     /// The node of each member that has one, by member name. Empty in local mode.
     pub hosts: BTreeMap<String, MemberHost>,
@@ -52,13 +54,14 @@ pub struct Observation {
     pub followers: ObservedFollowers,
 }
 
-/// A postponed step. The step was refused, or another actor repeatedly undid it. It is retried later, and other steps proceed in the
-/// meantime.
+/// A postponed step. The step was refused, or another actor repeatedly undid it. It is retried later, and other steps
+/// proceed in the meantime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeferredStep {
     pub step: Step,
     pub why: String,
-    /// Whether the step was a `GrowVolume` step and the storage class does not allow expansion. In that case, no retry can succeed.
+    /// Whether the step was a `GrowVolume` step and the storage class does not allow expansion. In that case, no retry
+    /// can succeed.
     pub is_not_expandable: bool,
 }
 
@@ -78,12 +81,13 @@ pub struct TlsReport {
 /// Objects that belong to the cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SharedObjects {
-    /// The hash annotation of the shared objects. It is set only if all of these objects exist and are unchanged since the operator
-    /// last applied them. See `Intent::objects_hash`.
+    /// The hash annotation of the shared objects. It is set only if all of these objects exist and are unchanged since
+    /// the operator last applied them. See `Intent::objects_hash`.
     pub applied_hash: Option<String>,
     /// The names of the members that lack the Service through which their peers reach them.
     pub unserved: Vec<String>,
-    /// The member that each existing endpoint Service leads to, by the Service's number. Empty if the Service was edited.
+    /// The member that each existing endpoint Service leads to, by the Service's number. Empty if the Service was
+    /// edited.
     pub endpoints: BTreeMap<usize, String>,
     /// The hash annotation of the NetworkPolicy. None if the cluster owns no policy.
     pub policy_hash: Option<String>,
@@ -97,8 +101,9 @@ pub struct SharedObjects {
     pub operator_image: String,
     /// The image of the operator that created the cluster, as recorded on the peer Service.
     pub founding_image: Option<String>,
-    /// The cluster ID from the bootstrap marker, which is the annotation that records that the cluster was bootstrapped. The marker is
-    /// stored on an object that the cluster owns, because the ConsistentCluster's status can be lost.
+    /// The cluster ID from the bootstrap marker, which is the annotation that records that the cluster was
+    /// bootstrapped. The marker is stored on an object that the cluster owns, because the ConsistentCluster's status
+    /// can be lost.
     pub bootstrapped: Option<ClusterId>,
     /// `minAvailable` of the existing PodDisruptionBudget; absent when there is none.
     pub budget_min_available: Option<u32>,

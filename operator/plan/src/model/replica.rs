@@ -1,5 +1,5 @@
-//! The data types for replica clusters: the validated `spec.replica`, the role that members report, the follower pods, and the role
-//! changes.
+//! The data types for replica clusters: the validated `spec.replica`, the role that members report, the follower pods,
+//! and the role changes.
 
 use quorate_api::replica::{ObservedRole, RemoteCluster, ReplicaRole};
 use quorate_api::repository::BackupRepository;
@@ -39,7 +39,8 @@ pub enum SourceIntent {
 }
 
 impl SourceIntent {
-    /// Whether the source is a running Quorate cluster, which is the only kind of source that can exchange roles with its replica.
+    /// Whether the source is a running Quorate cluster, which is the only kind of source that can exchange roles with
+    /// its replica.
     pub(crate) fn can_switch_over(&self) -> bool {
         matches!(self, SourceIntent::Local(_) | SourceIntent::Quorate(_))
     }
@@ -59,12 +60,13 @@ impl SourceIntent {
 pub struct ReplicaReport {
     pub role: ObservedRole,
     pub revision: i64,
-    /// Whether the cluster is a primary that has not been used yet. Such a cluster can become a replica without discarding any data.
+    /// Whether the cluster is a primary that has not been used yet. Such a cluster can become a replica without
+    /// discarding any data.
     pub is_empty: bool,
     /// Whether a replica has installed its first copy of the source.
     pub is_seeded: bool,
-    /// Whether the cluster is a replica that has not copied its source yet and still has its own earlier data. Copying the source will
-    /// replace that data.
+    /// Whether the cluster is a replica that has not copied its source yet and still has its own earlier data. Copying
+    /// the source will replace that data.
     pub has_earlier_data: bool,
     /// The log index at which the cluster last became the primary, or 0.
     pub primary_since: u64,
@@ -75,22 +77,23 @@ pub struct ReplicaReport {
     /// The time since the replica last had every write of its source. It includes `delay_ms`.
     pub lag_ms: Option<u64>,
     pub delay_ms: u64,
-    /// The time at which the replica last had every write of its source, in microseconds since the Unix epoch, or 0. `lag_ms` is
-    /// measured from this time. It advances only while the source responds.
+    /// The time at which the replica last had every write of its source, in microseconds since the Unix epoch, or 0.
+    /// `lag_ms` is measured from this time. It advances only while the source responds.
     pub complete_us: u64,
     /// The time at which a follower pod last reached the source, in microseconds since the Unix epoch, or 0.
     pub contact_us: u64,
     pub halt: Option<HaltCause>,
     /// The explanation of `halt`, or the follower pod's latest error. Empty while replication works.
     pub problem: String,
-    /// The handover token of a switchover. On a demoted cluster, it is the token that the demotion created. On a replica, it is the
-    /// token of its source's demotion, if that demotion names this replica as the successor.
+    /// The handover token of a switchover. On a demoted cluster, it is the token that the demotion created. On a
+    /// replica, it is the token of its source's demotion, if that demotion names this replica as the successor.
     pub token: Option<String>,
 }
 
 impl ReplicaReport {
-    /// Returns the part of the lag that the configured replication delay does not explain. The delay never explains the time since the
-    /// last contact with the source. Otherwise, the loss of an idle source would go unnoticed for the whole delay.
+    /// Returns the part of the lag that the configured replication delay does not explain. The delay never explains the
+    /// time since the last contact with the source. Otherwise, the loss of an idle source would go unnoticed for the
+    /// whole delay.
     pub fn excess_lag_ms(&self) -> Option<u64> {
         let lag_ms = self.lag_ms?;
         Some(quorate_member::health::excess_lag_ms(lag_ms, self.delay_ms, self.complete_us, self.contact_us))
@@ -124,7 +127,8 @@ pub enum HaltCause {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ObservedFollowers {
     pub pods: Vec<FollowerPod>,
-    /// The admin endpoints of the source, if the source is a ConsistentCluster in this namespace that the operator has reconciled.
+    /// The admin endpoints of the source, if the source is a ConsistentCluster in this namespace that the operator has
+    /// reconciled.
     pub local_source: Option<AdminEndpoints>,
 }
 
@@ -172,7 +176,8 @@ pub struct FollowerError {
 pub struct SourceReport {
     pub role: SourceRole,
     pub cluster_id: u64,
-    /// The source's replica ID. When this cluster is demoted, the demotion uses this ID to name the source as its successor.
+    /// The source's replica ID. When this cluster is demoted, the demotion uses this ID to name the source as its
+    /// successor.
     pub replica_id: u64,
     pub incarnation: u64,
     #[serde(default)]
@@ -196,29 +201,31 @@ pub enum SourceRole {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowerTemplate {
     pub name: String,
-    /// Two hashes in the form `SETTINGS-ENDPOINTS`. The first covers the pod's settings. The second covers `discard_revision` and the
-    /// members that the pod connects to.
+    /// Two hashes in the form `SETTINGS-ENDPOINTS`. The first covers the pod's settings. The second covers
+    /// `discard_revision` and the members that the pod connects to.
     pub hash: String,
     pub image: String,
     pub own: AdminEndpoints,
     pub local_source: Option<AdminEndpoints>,
-    /// Allows the follower pod to replace the data of a halted replica, provided that the replica is still at this revision.
+    /// Allows the follower pod to replace the data of a halted replica, provided that the replica is still at this
+    /// revision.
     pub discard_revision: Option<i64>,
 }
 
 /// One call of the members' `Replica` service. The members check each precondition when they apply the change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RoleChange {
-    /// Makes the cluster a replica that waits for a copy of its source. The cluster must be empty, or still be at `discard_revision`.
+    /// Makes the cluster a replica that waits for a copy of its source. The cluster must be empty, or still be at
+    /// `discard_revision`.
     BecomeReplica { discard_revision: Option<i64> },
-    /// Makes the primary stop accepting writes, and names the only replica that may take over. The change is rejected if the cluster's
-    /// `primary_since` differs from the given value.
+    /// Makes the primary stop accepting writes, and names the only replica that may take over. The change is rejected
+    /// if the cluster's `primary_since` differs from the given value.
     Demote { successor: u64, leave_registers: bool, primary_since: u64 },
     /// Makes a replica the primary after its source has been demoted, which completes a switchover.
     Promote { token: String },
     /// Promotes a replica without a prior demotion of its primary, provided that the replica is still at this revision.
     Failover { revision: i64 },
-    /// Makes a cluster writable again. This applies to a demoted cluster, in which case its successor is not consulted. It also applies
-    /// to a replica that has not copied its source yet.
+    /// Makes a cluster writable again. This applies to a demoted cluster, in which case its successor is not consulted.
+    /// It also applies to a replica that has not copied its source yet.
     Resume { token: Option<String> },
 }

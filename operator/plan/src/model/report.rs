@@ -13,8 +13,8 @@ use super::step::{Step, StepName};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub next: Decision,
-    /// The steps that are expected to follow, in order. There are at most `UPCOMING_MAX`. They are only displayed in the status, and
-    /// are not executed from this list.
+    /// The steps that are expected to follow, in order. There are at most `UPCOMING_MAX`. They are only displayed in
+    /// the status, and are not executed from this list.
     pub upcoming: Vec<PlannedStep>,
     pub report: Report,
 }
@@ -90,13 +90,15 @@ pub struct Report {
     pub foreign: Vec<MemberId>,
     /// Identifies the change that waits for approval, or that was approved.
     pub plan_hash: Option<String>,
-    /// The token with which a user can request a failover. It is set while the cluster waits for a source that does not respond.
+    /// The token with which a user can request a failover. It is set while the cluster waits for a source that does not
+    /// respond.
     pub failover_token: Option<String>,
-    /// The token with which a user can request a new copy of the source's data. It is set while the cluster cannot follow its source.
+    /// The token with which a user can request a new copy of the source's data. It is set while the cluster cannot
+    /// follow its source.
     pub reseed_token: Option<String>,
-    /// The ID of this cluster's leader. It is set only if this cluster is a replica that will be promoted as soon as it receives its
-    /// source's demotion. Neither cluster accepts writes between the demotion and the promotion, so the controller should poll this
-    /// member between reconcile passes.
+    /// The ID of this cluster's leader. It is set only if this cluster is a replica that will be promoted as soon as it
+    /// receives its source's demotion. Neither cluster accepts writes between the demotion and the promotion, so the
+    /// controller should poll this member between reconcile passes.
     pub awaits_handover_at: Option<MemberId>,
     /// Describes the first step that was skipped because it failed recently, and includes that step's error.
     pub refused: Option<String>,
@@ -129,7 +131,8 @@ pub enum Waiting {
     MemberStarting { member: String, reason: String },
     /// The kubelet has not finished resizing the member's pod.
     Resizing { member: String },
-    /// The member is unreachable. It is replaced after `replaced_after_ms`, provided that the other voters form a quorum.
+    /// The member is unreachable. It is replaced after `replaced_after_ms`, provided that the other voters form a
+    /// quorum.
     MemberSilent { member: String, silent_ms: u64, replaced_after_ms: u64, reason: String },
     /// The learner is behind.
     LearnerBehind { member: String, entries_behind: u64, entries_max: u64 },
@@ -141,11 +144,11 @@ pub enum Waiting {
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
     /// The new member would give one failure domain a majority.
     DomainMajority { member: String, domain: String, inside: usize, inside_max: usize },
-    /// A voter's pod is unscheduled. It may be scheduled in the same failure domain as the new member, which would give that domain a
-    /// majority of the voters.
+    /// A voter's pod is unscheduled. It may be scheduled in the same failure domain as the new member, which would give
+    /// that domain a majority of the voters.
     PlacementUnknown { member: String, other: String },
-    /// A voter is waiting for a node or for resource quota. No member is added meanwhile, because a new member could take that node or
-    /// quota.
+    /// A voter is waiting for a node or for resource quota. No member is added meanwhile, because a new member could
+    /// take that node or quota.
     VoterUnscheduled { voter: String, reason: String },
     /// Another voter is already down, and only one may be down at a time.
     OneAtATime { member: String, other: String },
@@ -165,12 +168,13 @@ pub enum Waiting {
     RecordDeleting { member: String },
     /// A step failed or was undone, and will be retried.
     StepRefused { step: StepName, why: String },
-    /// Some cross-cluster transactions are unfinished. If this cluster stopped now, the other clusters would keep their keys locked
-    /// while they wait for it.
+    /// Some cross-cluster transactions are unfinished. If this cluster stopped now, the other clusters would keep their
+    /// keys locked while they wait for it.
     TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
     /// A recovery or restore waits for a pod.
     Recovering { what: String },
-    /// `spec.replica.role` is not in effect yet, usually because the change is waiting for the other cluster in the switchover.
+    /// `spec.replica.role` is not in effect yet, usually because the change is waiting for the other cluster in the
+    /// switchover.
     RolePending { why: String },
 }
 
@@ -334,8 +338,8 @@ pub enum Blocked {
     QuorumLost { with_disk: usize, quorum: usize },
     /// Two members of the Raft configuration have the same name, so both match one member record (StatefulSet).
     AmbiguousMember { name: String },
-    /// The cluster has a learner that the operator did not add. The operator cannot add another learner, because a cluster can have
-    /// only one.
+    /// The cluster has a learner that the operator did not add. The operator cannot add another learner, because a
+    /// cluster can have only one.
     ForeignLearner { member: String },
     /// The member did not start with the new template, so the rolling update stopped.
     CanaryFailed { member: String, reason: String },
@@ -349,7 +353,8 @@ pub enum Blocked {
     MemberFenced { members: Vec<String> },
     /// A request in an annotation cannot be read.
     RequestRefused { problems: Vec<String> },
-    /// Several earlier clusters with this name left volumes behind, or the cluster that was selected for adoption left no volumes.
+    /// Several earlier clusters with this name left volumes behind, or the cluster that was selected for adoption left
+    /// no volumes.
     AdoptionAmbiguous { choices: Vec<String> },
     /// A recovery cannot be planned, for the given reason.
     RecoveryBlocked { why: String },

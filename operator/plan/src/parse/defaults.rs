@@ -9,8 +9,8 @@ use crate::model::member::TlsModes;
 use crate::model::observation::Observation;
 
 impl Intent {
-    /// Fills in unset fields, and chooses TLS modes that are compatible with all running members. Calling this function again does not
-    /// change the result.
+    /// Fills in unset fields, and chooses TLS modes that are compatible with all running members. Calling this function
+    /// again does not change the result.
     #[must_use]
     pub fn with_defaults(&self, observed: &Observation) -> Intent {
         match self {
@@ -21,7 +21,8 @@ impl Intent {
 }
 
 impl StorageIntent {
-    /// Makes new volumes as large as an existing volume that was expanded manually or by an autoscaler, so that the data fits on them.
+    /// Makes new volumes as large as an existing volume that was expanded manually or by an autoscaler, so that the
+    /// data fits on them.
     fn fit_new_volumes(&mut self, observed: &Observation, lineage: &str) {
         let claims = observed.inventory.iter().flat_map(|inventory| &inventory.claims);
         let superseded = claims.filter(|claim| claim.group.lineage == lineage).map(|claim| &claim.volume);
@@ -47,8 +48,8 @@ impl ValidatedCluster {
         self
     }
 
-    /// Decides whether the cluster has endpoint Services, and adds their names to the members' certificates. The operator cannot add
-    /// names to a certificate that the user provides, so the Services are not the default there.
+    /// Decides whether the cluster has endpoint Services, and adds their names to the members' certificates. The
+    /// operator cannot add names to a certificate that the user provides, so the Services are not the default there.
     fn choose_endpoints(&mut self, observed: &Observation) {
         let can_name = !matches!(self.tls.client.source, CertificateSource::Secret(_));
         let is_default = (self.defaults >= Defaults::V5 && can_name) || !observed.objects.endpoints.is_empty();
@@ -59,8 +60,8 @@ impl ValidatedCluster {
         self.tls.client.extra_names.extend(hosts);
     }
 
-    /// Chooses the members' image if the spec has none. The first choice is the image that was recorded at bootstrap, and the second is
-    /// the image of the oldest pod. An operator upgrade therefore never changes a cluster's image.
+    /// Chooses the members' image if the spec has none. The first choice is the image that was recorded at bootstrap,
+    /// and the second is the image of the oldest pod. An operator upgrade therefore never changes a cluster's image.
     fn fill_image(&mut self, observed: &Observation) {
         let objects = &observed.objects;
         let own = Some(&objects.operator_image).filter(|image| !image.is_empty());
@@ -80,8 +81,8 @@ impl ValidatedCluster {
 }
 
 impl Defaults {
-    /// Returns the version of the defaults with which the cluster was bootstrapped. If the Service that records this version was
-    /// deleted, infers the version from the members' TLS modes.
+    /// Returns the version of the defaults with which the cluster was bootstrapped. If the Service that records this
+    /// version was deleted, infers the version from the members' TLS modes.
     pub(crate) fn of(observed: &Observation) -> Defaults {
         if let Some(defaults) = observed.objects.defaults {
             return defaults;
@@ -196,8 +197,8 @@ mod tests {
     fn hashes_computed_by_earlier_operators_are_unchanged() {
         let old = with_defaults(None, Some(Defaults::V1), &[PLAIN]);
         let old = ValidatedCluster { image: "registry.example/node:1".to_owned(), is_image_open: false, ..old };
-        // An earlier operator release computed these hashes. If they change, upgrading the operator restarts members or rewrites
-        // objects.
+        // An earlier operator release computed these hashes. If they change, upgrading the operator restarts members or
+        // rewrites objects.
         assert_eq!(old.template_hash(), "c3fb928ec21eb37a");
         assert_eq!(old.objects_hash(), "79b0edd67d2d4e4a");
         assert_eq!(old.policy_hash("quorate-system"), None);

@@ -1,8 +1,9 @@
-//! Computes hashes of the inputs from which Kubernetes objects are rendered. The hashes are stored on the objects of running clusters,
-//! and a changed hash restarts members. A hash must therefore not depend on Rust type names or on the number of fields in a type.
+//! Computes hashes of the inputs from which Kubernetes objects are rendered. The hashes are stored on the objects of
+//! running clusters, and a changed hash restarts members. A hash must therefore not depend on Rust type names or on the
+//! number of fields in a type.
 //!
-//! The fields that existed in the first release are hashed in their original text form, which the module `first` defines. A newer field
-//! is hashed under its name in the spec, and only if it is set; see `Text::field`.
+//! The fields that existed in the first release are hashed in their original text form, which the module `first`
+//! defines. A newer field is hashed under its name in the spec, and only if it is set; see `Text::field`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,12 +15,12 @@ use crate::model::defaults::Defaults;
 use crate::model::intent::ValidatedCluster;
 
 impl ValidatedCluster {
-    /// Returns a hash of everything that affects a member's pod, such as the image, timing and resources. Labels, disruption budgets
-    /// and volume sizes are excluded, so changing them restarts nothing.
+    /// Returns a hash of everything that affects a member's pod, such as the image, timing and resources. Labels,
+    /// disruption budgets and volume sizes are excluded, so changing them restarts nothing.
     pub fn template_hash(&self) -> String {
         let apart = match self.apart {
-            // For the default value, hash the same text as releases without `podAntiAffinity` did, so that existing members do not
-            // restart.
+            // For the default value, hash the same text as releases without `podAntiAffinity` did, so that existing
+            // members do not restart.
             PodAntiAffinity::Preferred => "template/1",
             PodAntiAffinity::Required => "template/1/apart",
         };
@@ -27,7 +28,8 @@ impl ValidatedCluster {
         text.part(apart).part(&self.image);
         text.part(&self.timing.heartbeat_ms.to_string()).part(&self.timing.election_ms.to_string());
         text.part(&first::amounts(&self.requests)).part(&first::amounts(&self.limits));
-        // Hash the TLS settings only if TLS is enabled, so that members created by releases without TLS support do not restart.
+        // Hash the TLS settings only if TLS is enabled, so that members created by releases without TLS support do not
+        // restart.
         if self.tls.admin() != TlsMode::Disabled {
             text.part(&first::tls(&self.tls));
         }
@@ -68,7 +70,8 @@ impl ValidatedCluster {
         base.template_hash()
     }
 
-    /// Hash of the inputs from which the Services are rendered. The disruption budget is handled separately, by `SetBudget`.
+    /// Hash of the inputs from which the Services are rendered. The disruption budget is handled separately, by
+    /// `SetBudget`.
     pub fn objects_hash(&self) -> String {
         let mut text = Text::default();
         text.part("objects/2").part(&self.identity.name).part(&self.identity.lineage);
@@ -78,8 +81,8 @@ impl ValidatedCluster {
         }
         text.field("network.clientService", &json!(self.network.client_service));
         text.field("commonLabels", &json!(self.identity.common_labels));
-        // If the spec names no image, also hash the image that the operator chose. When that changes the hash, the operator applies the
-        // peer Service again, which records the image on it.
+        // If the spec names no image, also hash the image that the operator chose. When that changes the hash, the
+        // operator applies the peer Service again, which records the image on it.
         if self.is_image_open {
             text.field("foundingImage", &json!(self.founding_image));
         }
@@ -111,8 +114,9 @@ impl ValidatedCluster {
         self.network.has_policy.then(|| text.hash())
     }
 
-    /// Returns the hash that identifies a planned change, so that a user can approve the change. The hash covers the spec's generation.
-    /// It also covers the operation and the member, because a member can be replaced without any change to the spec.
+    /// Returns the hash that identifies a planned change, so that a user can approve the change. The hash covers the
+    /// spec's generation. It also covers the operation and the member, because a member can be replaced without any
+    /// change to the spec.
     pub fn plan_hash(&self, operation: &str, member: &str) -> String {
         let mut text = Text::default();
         text.part("plan/1").part(&self.identity.uid).part(&self.identity.generation.to_string());
@@ -135,8 +139,8 @@ impl Text {
         self
     }
 
-    /// Appends a field under its name in the spec. An unset field is skipped, so that clusters created before the field existed keep
-    /// their hash. For the same reason, nested types must omit unset fields from their JSON.
+    /// Appends a field under its name in the spec. An unset field is skipped, so that clusters created before the field
+    /// existed keep their hash. For the same reason, nested types must omit unset fields from their JSON.
     fn field(&mut self, name: &str, value: &Value) -> &mut Text {
         let is_set = match value {
             Value::Null | Value::Bool(false) => false,
@@ -148,8 +152,8 @@ impl Text {
         if is_set { self.part(&format!("{name}={}", canonical(value))) } else { self }
     }
 
-    /// Appends all fields of an object except the fields listed in `before`. Those fields existed in the first release, and the module
-    /// `first` hashes them.
+    /// Appends all fields of an object except the fields listed in `before`. Those fields existed in the first release,
+    /// and the module `first` hashes them.
     fn fields(&mut self, name: &str, value: Value, before: &[&str]) {
         let Value::Object(fields) = value else { return };
         // Sort by name, so that the declaration order does not affect the hash.
@@ -179,8 +183,8 @@ fn canonical(value: &Value) -> String {
     }
 }
 
-/// The text form in which the first release's fields are hashed. It must never change, because the objects of running members store the
-/// resulting hash.
+/// The text form in which the first release's fields are hashed. It must never change, because the objects of running
+/// members store the resulting hash.
 mod first {
     use std::collections::BTreeMap;
 
@@ -333,8 +337,8 @@ mod tests {
         })
     }
 
-    /// Running clusters store these hashes. If a hash changed, an operator upgrade would restart all their members. If this test fails,
-    /// revert the change to the text that is hashed. Never update the expected values.
+    /// Running clusters store these hashes. If a hash changed, an operator upgrade would restart all their members. If
+    /// this test fails, revert the change to the text that is hashed. Never update the expected values.
     #[test]
     fn the_template_object_and_policy_hashes_of_running_clusters_never_change() {
         let plain = json!({"image": "registry.example/node:1"});

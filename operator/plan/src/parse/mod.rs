@@ -1,5 +1,5 @@
-//! Parses a ConsistentCluster into an [`Intent`]. Validation reports all problems at once. Each message names the field, its value and
-//! the remedy.
+//! Parses a ConsistentCluster into an [`Intent`]. Validation reports all problems at once. Each message names the
+//! field, its value and the remedy.
 
 pub(crate) mod authentication;
 mod defaults;
@@ -39,13 +39,13 @@ const WAN: TimingIntent = TimingIntent { heartbeat_ms: 100, election_ms: 1_000 }
 const ELECTION_MS_MAX: u64 = 50_000;
 /// The minimum storage quota. A smaller quota would hold only a few requests of the maximum size.
 const QUOTA_BYTES_MIN: u64 = 16 << 20;
-/// The allowed range of the request size limit. Members reject a limit above this range, and etcd's own tools fail with a limit below
-/// it.
+/// The allowed range of the request size limit. Members reject a limit above this range, and etcd's own tools fail with
+/// a limit below it.
 const REQUEST_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=8 << 20;
 /// Upper limit for the options that count log entries or operations.
 const COUNT_MAX: i64 = 100_000_000;
-/// The minimum of `replaceUnhealthyAfter`. A member is briefly unreachable whenever its pod is recreated. With a shorter time, that
-/// could trigger a replacement, which would copy all data unnecessarily.
+/// The minimum of `replaceUnhealthyAfter`. A member is briefly unreachable whenever its pod is recreated. With a
+/// shorter time, that could trigger a replacement, which would copy all data unnecessarily.
 const REPLACE_AFTER_MS_MIN: u64 = 60_000;
 /// The minimum heartbeat interval. With a shorter interval, CPU scheduling delays alone would start elections.
 const HEARTBEAT_MS_MIN: u64 = 5;
@@ -56,8 +56,8 @@ impl Intent {
         let (meta, identity) = (&cluster.metadata, ClusterIdentity::of(cluster));
         if let Some(since) = &meta.deletion_timestamp {
             let since_ms = u64::try_from(since.0.as_millisecond()).unwrap_or_default();
-            // With `DataOrigin::Copies`, this ConsistentCluster has found existing volumes but has not adopted them. Never delete those
-            // volumes.
+            // With `DataOrigin::Copies`, this ConsistentCluster has found existing volumes but has not adopted them.
+            // Never delete those volumes.
             let volumes = if identity.origin == DataOrigin::Copies {
                 ReclaimPolicy::Retain
             } else {
@@ -454,8 +454,8 @@ fn check_amounts(path: &str, amounts: &ResourceAmounts, problems: &mut Vec<Strin
     }
 }
 
-/// Checks that resource requests do not exceed their limits. Without this check, the error would appear only during the rollout, when
-/// Kubernetes rejects the pod.
+/// Checks that resource requests do not exceed their limits. Without this check, the error would appear only during the
+/// rollout, when Kubernetes rejects the pod.
 fn check_requests_within_limits(field: &str, Resources { requests, limits }: &Resources, problems: &mut Vec<String>) {
     let parse: fn(&str) -> Option<u64> = units::cpu_millis;
     let pairs = [
@@ -479,7 +479,8 @@ mod tests {
     use crate::model::observation::Observation;
     use crate::model::observation::SharedObjects;
 
-    /// Returns the chosen image and the image recorded at bootstrap, given the spec's image and the images of the running pods.
+    /// Returns the chosen image and the image recorded at bootstrap, given the spec's image and the images of the
+    /// running pods.
     fn image(spec: &str, records: &[&str], objects: SharedObjects) -> (String, Option<String>) {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         spec.clone_into(&mut cluster.spec.image);

@@ -1,5 +1,5 @@
-//! Validates `spec.podTemplate`. It rejects values that would break members, and values that Kubernetes would not reject until the
-//! rollout.
+//! Validates `spec.podTemplate`. It rejects values that would break members, and values that Kubernetes would not
+//! reject until the rollout.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use quorate_api::{PodTemplate, TaintEffect, Toleration, TolerationOperator};
 const PLACEMENTS_MAX: usize = 16;
 
 pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
-    // Destructure without `..`, so that a new field causes a compile error here. Then either validate the new field, or ignore it
-    // explicitly if the CRD schema validates it fully.
+    // Destructure without `..`, so that a new field causes a compile error here. Then either validate the new field, or
+    // ignore it explicitly if the CRD schema validates it fully.
     let PodTemplate {
         metadata,
         node_selector,

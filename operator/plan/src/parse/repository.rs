@@ -19,7 +19,8 @@ pub(crate) fn check_location(field: &str, location: &BackupLocation, problems: &
     if let Some(repository) = repository {
         check_repository(&format!("{field}.repository"), repository, problems);
     } else if claim_name.is_empty() {
-        // An empty claim name is valid in local mode, which has no claims. On Kubernetes, the CRD requires a claim or a repository.
+        // An empty claim name is valid in local mode, which has no claims. On Kubernetes, the CRD requires a claim or a
+        // repository.
         return;
     } else if !is_name(claim_name) {
         problems.push(format!("{field}.claimName is {claim_name:?}; name a PersistentVolumeClaim in this namespace"));

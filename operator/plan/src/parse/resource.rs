@@ -46,8 +46,8 @@ pub(super) fn history(resource: &ConsistentCluster, edit: &ConsistentClusterSpec
 }
 
 /// Copies the fields that take effect at once, whatever else an edit has. A mistake elsewhere must not keep a user from
-/// pausing the operator, keeping volumes or withdrawing a grant. A grant with an invalid quota keeps its previous quota,
-/// and one with invalid permissions keeps its previous value.
+/// pausing the operator, keeping volumes or withdrawing a grant. A grant with an invalid quota keeps its previous
+/// quota, and one with invalid permissions keeps its previous value.
 fn with_urgent_fields(mut previous: ConsistentClusterSpec, edit: &ConsistentClusterSpec) -> ConsistentClusterSpec {
     (previous.paused, previous.approval) = (edit.paused, edit.approval);
     previous.storage.removed_member = edit.storage.removed_member;

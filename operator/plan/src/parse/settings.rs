@@ -7,7 +7,8 @@ use quorate_member::ReplicationPolicy;
 
 pub(crate) const OVERRIDES: &str = "replication-overrides";
 
-/// The longest replication timeout that members accept. If the timeout is longer, members reject the whole settings update.
+/// The longest replication timeout that members accept. If the timeout is longer, members reject the whole settings
+/// update.
 const TIMEOUT_MS_MAX: u64 = 600_000;
 
 /// The cluster settings that the spec controls. The operator does not change any other setting.
@@ -75,8 +76,8 @@ pub(crate) fn of_spec(
     OF_SPEC.into_iter().zip(texts).filter_map(|(name, text)| Some((name, text?))).collect()
 }
 
-/// Whether `text` is a read consistency level that can be the cluster-wide default. Levels that need a client's session token cannot be
-/// the default.
+/// Whether `text` is a read consistency level that can be the cluster-wide default. Levels that need a client's session
+/// token cannot be the default.
 fn is_level(text: &str) -> bool {
     match text.strip_prefix("bounded=") {
         Some(age) => units::duration_ms(age).is_some_and(|ms| ms > 0),

@@ -10,7 +10,8 @@ use crate::model::member::{Running, TlsModes};
 use crate::model::observation::Observation;
 
 impl TlsIntent {
-    /// Whether clients should connect with TLS. This is true if every member accepts TLS now, and the spec does not disable TLS.
+    /// Whether clients should connect with TLS. This is true if every member accepts TLS now, and the spec does not
+    /// disable TLS.
     pub fn serves_clients(&self, observed: &Observation) -> bool {
         let mut pods = observed.records.iter().filter_map(|record| record.pod.as_ref());
         self.client.goal != TlsMode::Disabled && pods.all(|pod| pod.tls_modes.client != TlsMode::Disabled)

@@ -1,4 +1,5 @@
-//! Finds settings that contradict each other or have no effect. Earlier releases accepted them, so they are only reported.
+//! Finds settings that contradict each other or have no effect. Earlier releases accepted them, so they are only
+//! reported.
 
 use quorate_api::{ConsistentClusterSpec, NetworkPolicyMode, TlsMode, units};
 

@@ -1,7 +1,7 @@
 //! Decides which steps need approval under `spec.approval`.
 //!
-//! Only the first step of a change needs approval, so that no change is left half done. An approval is valid for one change and one
-//! generation of the spec, so it expires when the spec is edited.
+//! Only the first step of a change needs approval, so that no change is left half done. An approval is valid for one
+//! change and one generation of the spec, so it expires when the spec is edited.
 
 use quorate_api::Approval;
 
@@ -53,7 +53,8 @@ fn subject(pass: &Pass<'_>, step: &Step) -> String {
 /// Whether the step stops a healthy voter, moves leadership, or marks a voter for removal.
 pub(super) fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // A leadership transfer that is not part of an operation was requested by the user, so it needs no further approval.
+        // A leadership transfer that is not part of an operation was requested by the user, so it needs no further
+        // approval.
         Step::Member(MemberStep::TransferLeader { .. }) => pass.report.operation.is_some(),
         Step::Member(
             MemberStep::AddLearner { .. }
@@ -106,8 +107,8 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
 /// Whether the step is the first of a change.
 fn begins(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // These steps do not begin a change. Most of them continue a change that began when a member record (StatefulSet) was created
-        // or a member was marked for removal.
+        // These steps do not begin a change. Most of them continue a change that began when a member record
+        // (StatefulSet) was created or a member was marked for removal.
         Step::Member(
             MemberStep::AddLearner { .. }
             | MemberStep::Promote { .. }
@@ -125,9 +126,11 @@ fn begins(pass: &Pass<'_>, step: &Step) -> bool {
 
 fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     match step {
-        // Recreating a member record (StatefulSet) does not start a change, because its member is already in the configuration.
+        // Recreating a member record (StatefulSet) does not start a change, because its member is already in the
+        // configuration.
         ObjectStep::CreateMember { purpose, .. } => !matches!(purpose, RecordFor::Returning(_) | RecordFor::Remembered),
-        // Marking a voter for removal begins a change, unless the change began earlier with the creation of the voter's replacement.
+        // Marking a voter for removal begins a change, unless the change began earlier with the creation of the voter's
+        // replacement.
         ObjectStep::MarkRetiring { reason, .. } => *reason != RetireReason::Abandoned && pass.replaced.is_none(),
         ObjectStep::GrowVolume { .. } => true,
         ObjectStep::AddFinalizer

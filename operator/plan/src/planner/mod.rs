@@ -1,8 +1,9 @@
-//! Runs one planning pass. The planner rules are grouped into rule sets, called concerns, which run in order of precedence. The first
-//! rule set that has something to do makes the decision.
+//! Runs one planning pass. The planner rules are grouped into rule sets, called concerns, which run in order of
+//! precedence. The first rule set that has something to do makes the decision.
 //!
-//! Each rule set returns nothing, a step, or a reason to wait. Some waits do not have to block the other rule sets, for example a wait
-//! for a pod that terminates slowly. Such a wait is set aside, and becomes the decision only if no rule set returns a decision.
+//! Each rule set returns nothing, a step, or a reason to wait. Some waits do not have to block the other rule sets, for
+//! example a wait for a pod that terminates slowly. Such a wait is set aside, and becomes the decision only if no rule
+//! set returns a decision.
 
 mod approval;
 mod holds;
@@ -44,9 +45,9 @@ use preview::{preview, restart_warning};
 
 /// Chooses at most one step that moves the cluster toward the intent.
 ///
-/// The function is deterministic. `now_ms` is in milliseconds since the Unix epoch. `seed` is `quorate_api::names::seed(uid)`, and
-/// determines the names of new members. Two planners with the same observation therefore choose the same name, so the second attempt to
-/// create the member fails with a conflict.
+/// The function is deterministic. `now_ms` is in milliseconds since the Unix epoch. `seed` is
+/// `quorate_api::names::seed(uid)`, and determines the names of new members. Two planners with the same observation
+/// therefore choose the same name, so the second attempt to create the member fails with a conflict.
 pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
     match intent {
         _ if observed.objects.namespace_ends => plan_finalizer_removal(observed),
@@ -93,8 +94,8 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     Plan { next, upcoming, report: pass.report }
 }
 
-/// Adds a note to the status that scaling in leaves fewer members that store the unfinished cross-cluster transactions. Scaling in is
-/// still safe as long as a majority remains.
+/// Adds a note to the status that scaling in leaves fewer members that store the unfinished cross-cluster transactions.
+/// Scaling in is still safe as long as a majority remains.
 fn note_transactions(pass: &mut Pass<'_>) {
     let report = pass.view.leader.and_then(|leader| leader.report.transactions.as_ref());
     let count = report.map_or(0, |report| report.in_doubt + report.open);
@@ -169,8 +170,8 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
     decided.unwrap_or_else(|| pass.aside.first().cloned().map_or(Decision::Steady, Decision::Wait))
 }
 
-/// Plans a pass while there is no leader. The membership is then uncertain, so the planner takes only steps that are safe for any
-/// membership.
+/// Plans a pass while there is no leader. The membership is then uncertain, so the planner takes only steps that are
+/// safe for any membership.
 fn without_leader(pass: &mut Pass<'_>) -> Decision {
     if let Some(decision) = heal_without_leader(pass).or_else(|| remember(pass)) {
         return decision;
@@ -179,9 +180,9 @@ fn without_leader(pass: &mut Pass<'_>) -> Decision {
     let records = pass.records();
     let answering = records.iter().filter(|r| pass.view.report(r).is_some()).count();
     let Some(report) = pass.view.configuration() else {
-        // Estimate the number of voters from the member records (StatefulSets), because there is no leader to report it. One of these
-        // members may be a learner, and that learner may be one of the lost members, so the number of voters may be one less than the
-        // number of records.
+        // Estimate the number of voters from the member records (StatefulSets), because there is no leader to report
+        // it. One of these members may be a learner, and that learner may be one of the lost members, so the number of
+        // voters may be one less than the number of records.
         let may_vote = |r: &&MemberRecord| r.start.is_some() && !(r.retirement.is_some() && lost(r));
         let started: Vec<_> = records.iter().copied().filter(may_vote).collect();
         let with_disk = started.iter().filter(|r| !lost(r)).count();

@@ -29,7 +29,8 @@ const REPLACE: [StepName; 10] = [
     DeleteVolume,
     DeleteRecord,
 ];
-/// The steps for replacing a member that keeps serving. It is marked for removal only after its replacement has caught up.
+/// The steps for replacing a member that keeps serving. It is marked for removal only after its replacement has caught
+/// up.
 const REPLACE_BESIDE: [StepName; 10] = [
     CreateMember,
     CreateVolume,
@@ -119,8 +120,8 @@ fn rest_of_operation(pass: &Pass<'_>, lines: &mut Vec<PlannedStep>) {
         Some(Operation::ScaleOut | Operation::ScaleIn | Operation::Upgrade | Operation::Delete) => {
             &[&ADD, &REMOVE, roll_of(pass, first.member.as_deref().unwrap_or_default())]
         }
-        // These operations have a single step, such as stopping a fenced member or recreating a StatefulSet, so there is nothing to
-        // preview.
+        // These operations have a single step, such as stopping a fenced member or recreating a StatefulSet, so there
+        // is nothing to preview.
         Some(Operation::Recover | Operation::ExpandVolume | Operation::ChangeRole) | None => return,
     };
     for chain in chains {

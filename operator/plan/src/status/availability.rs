@@ -7,8 +7,8 @@ use crate::model::member::MemberRecord;
 use crate::model::member_report::Role;
 use crate::model::report::{Blocked, Decision, Operation};
 
-/// The maximum age of the result of the linearizable read that probes the cluster. An older result is not evidence of the cluster's
-/// current state.
+/// The maximum age of the result of the linearizable read that probes the cluster. An older result is not evidence of
+/// the cluster's current state.
 const PROBE_AGE_MS_MAX: u64 = 10_000;
 
 pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {
@@ -35,7 +35,8 @@ pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {
     }
 }
 
-/// The message for a cluster in which no member responds. It includes the connection error if a running member is unreachable.
+/// The message for a cluster in which no member responds. It includes the connection error if a running member is
+/// unreachable.
 fn no_answer(facts: &StatusFacts<'_>) -> String {
     let text = "no member answers the operator";
     let reason = |r: &MemberRecord| {

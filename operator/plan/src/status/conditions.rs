@@ -130,8 +130,8 @@ fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText
     if let Some(of_replica) = replica::ready(facts) {
         return of_replica;
     }
-    // Members report alarms on the admin port only in releases that support authentication. A cluster with older members must still
-    // become Ready, although its alarms are unknown.
+    // Members report alarms on the admin port only in releases that support authentication. A cluster with older
+    // members must still become Ready, although its alarms are unknown.
     let has_alarms = facts.leader.is_some_and(|leader| supports_authentication(&leader.report.cluster_version));
     match writable {
         ConditionStatus::False => no(Reason::WritesRefused, why.clone()),
@@ -317,11 +317,12 @@ fn participants_ready(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     }
 }
 
-/// Lists the transaction participants that were restored from a backup and are not confirmed yet. Omits the participants that the
-/// operator is about to confirm.
+/// Lists the transaction participants that were restored from a backup and are not confirmed yet. Omits the
+/// participants that the operator is about to confirm.
 fn unconfirmed_participants(facts: &StatusFacts<'_>) -> Option<String> {
     let identity = facts.input.intent.identity();
-    // The cluster's own name also counts as being in the spec, because a cluster with participants is listed as its own participant.
+    // The cluster's own name also counts as being in the spec, because a cluster with participants is listed as its own
+    // participant.
     let is_in_spec = |name: &str| facts.participants.iter().any(|found| found.name == name || identity.name == name);
     let inherited = unconfirmed(identity, facts.leader?.report);
     let left = inherited.iter().filter(|participant| !participant.was_in_use && !is_in_spec(participant.name));
@@ -376,8 +377,8 @@ fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
 }
 
 /// Whether the cluster counts as recently audited. After a leader change, the previous leader's audit stays valid for
-/// `AUDIT_AGE_MS_MAX`. A leader of an earlier release always counts as audited, because it runs audits but does not report when it last
-/// did so.
+/// `AUDIT_AGE_MS_MAX`. A leader of an earlier release always counts as audited, because it runs audits but does not
+/// report when it last did so.
 fn is_audited(facts: &StatusFacts<'_>, leader: &MemberReport) -> bool {
     let before = facts.input.previous.and_then(|p| p.condition(ConditionType::DataConsistent.as_str()));
     let was_audited = before.is_some_and(|c| c.status == ConditionStatus::True);
@@ -443,8 +444,8 @@ fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Condi
     if let (ConditionStatus::True, _, message) = transactions_in_doubt(facts) {
         return yes(Reason::TransactionsInDoubt, message);
     }
-    // Report a certificate fault as Degraded. The fault does not affect clients until the certificates expire, so it would otherwise go
-    // unnoticed.
+    // Report a certificate fault as Degraded. The fault does not affect clients until the certificates expire, so it
+    // would otherwise go unnoticed.
     match facts.input.observed.tls.as_ref().and_then(|report| report.fault.clone()) {
         Some(fault) => yes(Reason::CertificateFault, fault),
         None if let Some(found) = findings::faults(facts).next() => yes(Reason::FaultDiagnosed, found.message.clone()),

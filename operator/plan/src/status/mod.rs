@@ -1,8 +1,8 @@
 //! Builds the status from the observation on which the plan was made.
 //!
-//! Data about a member from different sources is matched by member ID. A state that could not be observed is reported as `Unknown`,
-//! never as healthy. A field that could not be observed keeps its previous value only if it states a committed fact, such as the number
-//! of voters.
+//! Data about a member from different sources is matched by member ID. A state that could not be observed is reported
+//! as `Unknown`, never as healthy. A field that could not be observed keeps its previous value only if it states a
+//! committed fact, such as the number of voters.
 
 mod availability;
 mod conditions;
@@ -145,7 +145,8 @@ impl<'a> StatusFacts<'a> {
         zero && self.input.plan.report.is_settled
     }
 
-    /// Returns the names of the members whose reports satisfy `matches`, in order. Returns `None` if there is no such member.
+    /// Returns the names of the members whose reports satisfy `matches`, in order. Returns `None` if there is no such
+    /// member.
     fn members_that(&self, matches: impl Fn(&MemberReport) -> bool) -> Option<String> {
         let mut names: Vec<_> = self.fresh_reports().filter(|w| matches(w)).map(|w| w.record.as_str()).collect();
         names.sort_unstable();
@@ -269,8 +270,8 @@ fn places<'a>(
 
 fn failover(facts: &StatusFacts<'_>) -> Option<FailoverStatus> {
     let previous = facts.input.previous.and_then(|p| p.failover.clone()).unwrap_or_default();
-    // Each member counts the failovers in which it became the leader. A restart resets that count, so the status keeps the highest
-    // total that it has seen.
+    // Each member counts the failovers in which it became the leader. A restart resets that count, so the status keeps
+    // the highest total that it has seen.
     let reported: i64 = facts.fresh_reports().map(|w| number(w.failover_count)).sum();
     let count = reported.max(previous.count);
     if count == 0 {
@@ -300,8 +301,8 @@ fn planned(step: &crate::model::report::PlannedStep) -> PlannedStepStatus {
     }
 }
 
-/// Returns the status of each member of the Raft configuration, and of each member record (StatefulSet) that is not in the
-/// configuration, sorted by name.
+/// Returns the status of each member of the Raft configuration, and of each member record (StatefulSet) that is not in
+/// the configuration, sorted by name.
 fn members(facts: &StatusFacts<'_>) -> Vec<MemberStatus> {
     let inside = facts.config_report.map_or(&[][..], |w| w.members.as_slice()).iter().filter(|m| !m.is_outgoing);
     let mut all: Vec<MemberStatus> = inside.map(|m| member(facts, m)).collect();

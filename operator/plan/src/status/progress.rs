@@ -1,6 +1,7 @@
 //! Reports what the operator is doing, and whether it has made progress within `spec.progressDeadline`.
 //!
-//! The start times of the current step and of a repair are carried from one status to the next, so they survive a restart of the operator.
+//! The start times of the current step and of a repair are carried from one status to the next, so they survive a
+//! restart of the operator.
 
 use quorate_api::{AwaitedVoterStatus, ConditionReason as Reason, OperationStatus, names, units};
 
@@ -26,8 +27,9 @@ pub(super) fn operation(facts: &StatusFacts<'_>) -> Option<OperationStatus> {
     Some(OperationStatus { kind, step, member, since: Some(since) })
 }
 
-/// Tracks how long a scale-out or repair has waited for a new voter. The timer is reset only when the set of voters changes. Adding a
-/// new learner does not reset the timer, because a new learner is only another attempt to gain the same voter.
+/// Tracks how long a scale-out or repair has waited for a new voter. The timer is reset only when the set of voters
+/// changes. Adding a new learner does not reset the timer, because a new learner is only another attempt to gain the
+/// same voter.
 pub(super) fn awaited_voter(facts: &StatusFacts<'_>) -> Option<AwaitedVoterStatus> {
     let plan = facts.input.plan;
     let Intent::Run(cluster) = facts.input.intent else { return None };
@@ -81,8 +83,8 @@ fn overdue(facts: &StatusFacts<'_>) -> Option<String> {
 
 pub(super) fn stalled(facts: &StatusFacts<'_>) -> ConditionText {
     match (&facts.input.plan.next, overdue(facts)) {
-        // The user caused these waits by pausing the cluster, fencing a member or requiring approval, so the cluster does not count as
-        // stalled.
+        // The user caused these waits by pausing the cluster, fencing a member or requiring approval, so the cluster
+        // does not count as stalled.
         (
             Decision::Blocked(
                 blocked @ (Blocked::Paused { .. } | Blocked::MemberFenced { .. } | Blocked::ApprovalNeeded { .. }),

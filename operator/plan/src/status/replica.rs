@@ -1,7 +1,7 @@
 //! Builds `status.replica` and the condition `Following`, and adjusts the other conditions for a replica.
 //!
-//! A replica refuses writes by design, so its `Writable` condition is False. `Ready` and `Degraded` report whether the replica keeps up
-//! with its source.
+//! A replica refuses writes by design, so its `Writable` condition is False. `Ready` and `Degraded` report whether the
+//! replica keeps up with its source.
 
 use quorate_api::replica::{ClusterReplicaStatus, ObservedRole};
 use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, units};
@@ -102,8 +102,8 @@ fn of_primary(facts: &StatusFacts<'_>, cluster: &ValidatedCluster, leader: &Memb
             ),
         );
     }
-    // For a few seconds after this cluster is promoted, the source can still be reported with the role that it had before the
-    // switchover. Wait for that time to pass before reporting two primaries.
+    // For a few seconds after this cluster is promoted, the source can still be reported with the role that it had
+    // before the switchover. Wait for that time to pass before reporting two primaries.
     let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Following.as_str()));
     let since_ms = before
         .filter(|before| before.status == ConditionStatus::False)
@@ -173,8 +173,8 @@ fn of_replica(facts: &StatusFacts<'_>, state: &ReplicaReport) -> ConditionText {
     }
 }
 
-/// Returns the follower process's error. The members also store that error, so it is known even if the follower process is not run by
-/// the operator.
+/// Returns the follower process's error. The members also store that error, so it is known even if the follower process
+/// is not run by the operator.
 fn failure(facts: &StatusFacts<'_>, state: &ReplicaReport) -> Option<(Reason, String)> {
     let observed = facts.input.observed;
     let stored = || (!state.problem.is_empty()).then(|| (Reason::FollowerFailing, state.problem.clone()));
@@ -195,7 +195,8 @@ fn failure(facts: &StatusFacts<'_>, state: &ReplicaReport) -> Option<(Reason, St
     error.map(with_reason).or_else(stored)
 }
 
-/// Returns the reason and message of `Degraded` if this cluster is a replica with a fault, or a primary that a failover has replaced.
+/// Returns the reason and message of `Degraded` if this cluster is a replica with a fault, or a primary that a failover
+/// has replaced.
 pub(super) fn fault(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     match following(facts)? {
         (ConditionStatus::False, Reason::Superseded, message) => Some(yes(Reason::Superseded, message)),

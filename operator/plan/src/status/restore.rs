@@ -9,19 +9,20 @@ use crate::model::intent::Intent;
 use crate::model::inventory::{ids_of_history, parse_id};
 use crate::model::member_report::MemberReport;
 
-/// Builds `status.lastRestore` when the leader first reports a new incarnation, which a restore or a failover starts. The value is kept
-/// until the next restore.
+/// Builds `status.lastRestore` when the leader first reports a new incarnation, which a restore or a failover starts.
+/// The value is kept until the next restore.
 pub(super) fn last_restore(facts: &StatusFacts<'_>) -> Option<RestoreStatus> {
     let previous = facts.input.previous;
     let Some(report) = in_new_incarnation(facts) else { return previous?.last_restore.clone() };
-    // A replica takes its incarnation from its source, so a new incarnation does not mean that the replica was restored.
+    // A replica takes its incarnation from its source, so a new incarnation does not mean that the replica was
+    // restored.
     if report.incarnation == names::FIRST_INCARNATION || facts.replica().is_some() {
         return None;
     }
     let recorded = report.last_restore.as_ref().filter(|recorded| recorded.incarnation == report.incarnation);
     let mut data = restored_by_operator(facts, report).or_else(|| failed_over(previous?)).or_else(|| {
-        // If the previous status has no incarnation, the cluster was adopted. The restore may then have happened long ago, so it is not
-        // reported.
+        // If the previous status has no incarnation, the cluster was adopted. The restore may then have happened long
+        // ago, so it is not reported.
         previous?.incarnation?;
         let name = recorded.map(|recorded| recorded.source.as_str()).filter(|name| !name.is_empty());
         let source = format!("{}, uploaded by a client", name.unwrap_or("a backup"));
@@ -57,14 +58,14 @@ fn in_new_incarnation<'a>(facts: &StatusFacts<'a>) -> Option<&'a MemberReport> {
 
 fn restored_by_operator(facts: &StatusFacts<'_>, report: &MemberReport) -> Option<RestoredData> {
     let Intent::Run(cluster) = facts.input.intent else { return None };
-    // Without an object inventory (local mode), nothing records that a restore has finished. The restore then counts as recent only
-    // until the first member is activated.
+    // Without an object inventory (local mode), nothing records that a restore has finished. The restore then counts as
+    // recent only until the first member is activated.
     let is_recent = facts.input.observed.inventory.is_some() || !report.activated;
     restored_data(cluster, facts.input.observed).filter(|_| is_recent && report.has_initial_data())
 }
 
-/// Returns the dataset ID. Members older than 0.4 do not report this ID. If such a cluster was restored from a repository, the ID is
-/// taken from the name of the restored backup history.
+/// Returns the dataset ID. Members older than 0.4 do not report this ID. If such a cluster was restored from a
+/// repository, the ID is taken from the name of the restored backup history.
 pub(super) fn dataset_id(facts: &StatusFacts<'_>, last_restore: Option<&RestoreStatus>) -> Option<String> {
     let reported = facts.leader.map(|leader| leader.report.dataset_id).filter(|id| *id != 0);
     let of_history = || parse_id(ids_of_history(last_restore?.data.history.as_deref()?)?.0);

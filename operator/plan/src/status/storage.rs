@@ -48,21 +48,22 @@ pub(super) fn stalled_disks(facts: &StatusFacts<'_>) -> Option<String> {
     Some(format!("the disk does not complete writes on {names}; check the node and its storage"))
 }
 
-/// Returns the alarms that the voters report, because the voters serve the clients. A learner's alarm affects clients only if the
-/// leader also has that alarm.
+/// Returns the alarms that the voters report, because the voters serve the clients. A learner's alarm affects clients
+/// only if the leader also has that alarm.
 pub(super) fn voters_alarms<'a>(facts: &StatusFacts<'a>) -> impl Iterator<Item = &'a AlarmReport> {
     let serves = |report: &&MemberReport| !matches!(report.role, Role::Learner | Role::Removed);
     facts.fresh_reports().filter(serves).filter_map(|report| report.alarms.as_ref())
 }
 
-/// Describes the NOSPACE alarms. An alarm on a single voter is enough, because the Service sends some clients to that voter.
+/// Describes the NOSPACE alarms. An alarm on a single voter is enough, because the Service sends some clients to that
+/// voter.
 pub(super) fn no_space(facts: &StatusFacts<'_>) -> Option<String> {
     let alarmed = || voters_alarms(facts).filter(|alarms| !alarms.no_space.is_empty());
     let fullest = alarmed().max_by_key(|alarms| alarms.size_bytes)?;
     let names = facts.names_of(alarmed().flat_map(|alarms| alarms.no_space.iter().copied()));
     let (size, quota) = (fullest.size_bytes, fullest.quota_bytes);
-    // A single request reserves at most half of the quota. The quota can therefore have caused the alarm only if the data fills at
-    // least half of it.
+    // A single request reserves at most half of the quota. The quota can therefore have caused the alarm only if the
+    // data fills at least half of it.
     let remedy = if size >= quota / 2 {
         "delete keys and compact, or raise spec.options.quotaBackendBytes and the memory limit"
     } else {

@@ -1,9 +1,9 @@
 //! The condition `Writable`: whether a put that a client sends to the cluster's Service would succeed now.
 //!
-//! A successful read does not prove that writes succeed. This module covers every state in which members reject or delay all writes:
-//! there is no leader, the cluster is not activated yet, it is a replica, an alarm is active, the log does not commit, or the
-//! replication policy cannot be met. Each message begins with the effect on clients, followed by a colon. The kubectl plugin shows that
-//! part in the first line of its output.
+//! A successful read does not prove that writes succeed. This module covers every state in which members reject or
+//! delay all writes: there is no leader, the cluster is not activated yet, it is a replica, an alarm is active, the log
+//! does not commit, or the replication policy cannot be met. Each message begins with the effect on clients, followed
+//! by a colon. The kubectl plugin shows that part in the first line of its output.
 
 use quorate_api::replica::ObservedRole;
 use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, names, units};
@@ -15,8 +15,8 @@ use crate::model::member_report::{MemberReport, ReplicationHealth, Role};
 use crate::model::report::Operation;
 use crate::view::quorum;
 
-/// The time within which an election or a delayed readiness probe normally ends. During this time, a write failure has the reason
-/// `Interrupted`, which emits no Event.
+/// The time within which an election or a delayed readiness probe normally ends. During this time, a write failure has
+/// the reason `Interrupted`, which emits no Event.
 const INTERRUPTION_MS_MAX: u64 = 5_000;
 
 pub(super) fn writable(facts: &StatusFacts<'_>, available: &ConditionText) -> ConditionText {
@@ -39,8 +39,8 @@ fn refused(reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     no(reason, format!("writes are refused: {why}"))
 }
 
-/// Builds the condition for a write failure that is usually brief. The condition's reason is `Interrupted` at first, and changes to the
-/// argument `reason` after `INTERRUPTION_MS_MAX`.
+/// Builds the condition for a write failure that is usually brief. The condition's reason is `Interrupted` at first,
+/// and changes to the argument `reason` after `INTERRUPTION_MS_MAX`.
 fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Display) -> ConditionText {
     let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Writable.as_str()));
     let has_lasted = before.filter(|before| before.status == ConditionStatus::False).is_some_and(|before| {
@@ -99,7 +99,8 @@ fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {
         return Some(refused(Reason::CorruptAlarm, why));
     }
     let has_full_disk = |id| facts.fresh_reports().any(|report| report.member_id == id && report.disk_low);
-    // Apply the same free-space rule that the leader uses to reject puts. This check also works for members that do not report alarms.
+    // Apply the same free-space rule that the leader uses to reject puts. This check also works for members that do not
+    // report alarms.
     let with_space = leader.voters().filter(|voter| !has_full_disk(voter.id)).count();
     if leader.report.disk_low || with_space < quorum(leader.voters().count()) {
         return Some(no(Reason::DiskFull, format!("puts are refused: {}", full_disks(facts)?)));
@@ -115,7 +116,8 @@ fn unavailable(facts: &StatusFacts<'_>, (status, reason, message): &ConditionTex
             refused(*reason, message)
         }
         ConditionStatus::False => interrupted(facts, *reason, why()),
-        // No member responds to the operator. The pods show whether the members are down or merely unreachable from the operator.
+        // No member responds to the operator. The pods show whether the members are down or merely unreachable from the
+        // operator.
         ConditionStatus::Unknown => no_endpoints(facts).unwrap_or_else(|| unknown(*reason, message.clone())),
     })
 }
@@ -136,8 +138,8 @@ fn delay(facts: &StatusFacts<'_>, leader: &MemberReport) -> Option<ConditionText
         ));
     }
     let ReplicationHealth { policy, is_satisfied, is_degraded, missing } = leader.replication.as_ref()?;
-    // While the replication policy is degraded, writes skip unreachable members, but still wait for a member that responds while its
-    // disk is stalled.
+    // While the replication policy is degraded, writes skip unreachable members, but still wait for a member that
+    // responds while its disk is stalled.
     let is_delayed = !is_satisfied
         && (!is_degraded || facts.fresh_reports().any(|w| w.role != Role::Learner && w.flush_wait_ms >= STALL_MS_MIN));
     is_delayed.then(|| {

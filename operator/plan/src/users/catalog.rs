@@ -1,5 +1,5 @@
-//! Computes the changes that make a cluster's users and roles match the ConsistentUsers. The operator owns the names that start with
-//! `k8s_`.
+//! Computes the changes that make a cluster's users and roles match the ConsistentUsers. The operator owns the names
+//! that start with `k8s_`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,8 @@ pub(super) use super::names::role_name;
 use super::quota::ObservedQuota;
 use super::spec::{RoleGrants, ValidatedUser, combined, grants};
 
-/// The name prefix of a marker role. A marker role has no permissions, and its name ends in a namespace UID. It is granted to each
-/// login to record which namespace declared that login.
+/// The name prefix of a marker role. A marker role has no permissions, and its name ends in a namespace UID. It is
+/// granted to each login to record which namespace declared that login.
 const MARKER: &str = "k8s_namespace_";
 const ANY_CALLER: &str = "*";
 
@@ -40,14 +40,14 @@ pub enum CatalogChange {
     RevokeRole { login: String, role: String },
 }
 
-/// Builds the name of a login (an etcd user). `nonce` is random, so that a certificate of a deleted user is not valid for a later user
-/// of the same name.
+/// Builds the name of a login (an etcd user). `nonce` is random, so that a certificate of a deleted user is not valid
+/// for a later user of the same name.
 pub fn login_name(user: &str, nonce: u32) -> String {
     format!("{PREFIX}{user}_{nonce:08x}")
 }
 
-/// Returns the ConsistentUser that a login belongs to. Members parse login names in the same way, so that all logins of a user count
-/// against one quota.
+/// Returns the ConsistentUser that a login belongs to. Members parse login names in the same way, so that all logins of
+/// a user count against one quota.
 pub fn user_of(login: &str) -> Option<&str> {
     let (user, nonce) = login.strip_prefix(PREFIX)?.split_once('_')?;
     (nonce.len() == 8 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(user)
@@ -71,14 +71,14 @@ impl UserCatalog {
         self.logins_of(user).filter(|login| !self.is_inherited(login))
     }
 
-    /// Returns whether the login is part of data that was restored from another namespace, or from an earlier namespace with the same
-    /// name.
+    /// Returns whether the login is part of data that was restored from another namespace, or from an earlier namespace
+    /// with the same name.
     pub fn is_inherited(&self, login: &str) -> bool {
         self.logins.get(login).is_some_and(|roles| !roles.is_empty() && !roles.contains(&self.marker()))
     }
 
-    /// Updates a role's permissions. New permissions are granted before old ones are revoked, so that access allowed by both the old
-    /// and the new permissions is never interrupted.
+    /// Updates a role's permissions. New permissions are granted before old ones are revoked, so that access allowed by
+    /// both the old and the new permissions is never interrupted.
     pub(super) fn set_role(&self, role: &str, wanted: &RoleGrants) -> Vec<CatalogChange> {
         let current = self.roles.get(role);
         let mut widen = Vec::from_iter(current.is_none().then(|| CatalogChange::AddRole(role.to_owned())));
@@ -96,8 +96,8 @@ impl UserCatalog {
     }
 
     pub(crate) fn set_login_roles(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
-        // Grant the namespace's marker role first. If the creation is interrupted, the login is then not mistaken for one that came
-        // with restored data.
+        // Grant the namespace's marker role first. If the creation is interrupted, the login is then not mistaken for
+        // one that came with restored data.
         let mut wanted = vec![self.marker(), role_name(&user.name)];
         wanted.extend(user.superuser.then(|| "root".to_owned()));
         let current = self.logins.get(login).cloned().unwrap_or_default();
@@ -123,12 +123,14 @@ impl UserCatalog {
         [vec![CatalogChange::AddLogin(login.to_owned())], self.set_login_roles(user, login)].concat()
     }
 
-    /// Returns the changes that revoke the logins of deleted ConsistentUsers. Also returns the logins that came with restored data and
-    /// have no ConsistentUser. These restored logins are kept, because their ConsistentUsers may not have been restored yet.
+    /// Returns the changes that revoke the logins of deleted ConsistentUsers. Also returns the logins that came with
+    /// restored data and have no ConsistentUser. These restored logins are kept, because their ConsistentUsers may not
+    /// have been restored yet.
     ///
-    /// A role that the operator did not create, such as one from an etcd snapshot, can have the operator's prefix by chance. A role is
-    /// therefore kept if an unmanaged user holds it. All roles are kept if the cluster has no marker role, because the operator has
-    /// then never created a role. Marker roles are deleted last, so that the next pass can complete an interrupted cleanup.
+    /// A role that the operator did not create, such as one from an etcd snapshot, can have the operator's prefix by
+    /// chance. A role is therefore kept if an unmanaged user holds it. All roles are kept if the cluster has no marker
+    /// role, because the operator has then never created a role. Marker roles are deleted last, so that the next pass
+    /// can complete an interrupted cleanup.
     pub fn prune(&self, declared: &BTreeSet<String>) -> (Vec<CatalogChange>, Vec<String>) {
         let orphans = self.logins.keys().filter(|login| user_of(login).is_some_and(|user| !declared.contains(user)));
         let (inherited, deleted): (Vec<String>, Vec<String>) =
@@ -149,8 +151,8 @@ impl UserCatalog {
         (logins.chain(unused.into_iter().map(CatalogChange::DeleteRole)).collect(), inherited)
     }
 
-    /// Returns the quotas whose ConsistentUser was deleted. A quota that came with restored data is kept for as long as its logins
-    /// exist.
+    /// Returns the quotas whose ConsistentUser was deleted. A quota that came with restored data is kept for as long as
+    /// its logins exist.
     pub fn orphaned_quotas(
         &self,
         quotas: &BTreeMap<String, ObservedQuota>,
@@ -166,8 +168,8 @@ impl UserCatalog {
         quotas.iter().filter(|(name, quota)| is_orphaned(name, quota)).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the changes that make the roles named `CALLER@PARTICIPANT` match the spec. Members use these roles to authorize
-    /// transactions that come from other clusters.
+    /// Returns the changes that make the roles named `CALLER@PARTICIPANT` match the spec. Members use these roles to
+    /// authorize transactions that come from other clusters.
     pub fn authorize_participants(&self, spec: &ClusterAuthentication) -> Vec<CatalogChange> {
         let mut wanted = BTreeMap::<String, Vec<&DeclaredPermission>>::new();
         for grant in &spec.participants {

@@ -1,7 +1,8 @@
 //! Decides which ConsistentUsers a cluster serves, and confines those from other namespaces to their grant.
 //!
-//! Invariant: after a pass, the role of a user from another namespace allows nothing that the namespace's grant does not. This holds
-//! even if the user's spec is invalid or cannot be read, because [`UserCatalog::confine`] works on the roles in the cluster.
+//! Invariant: after a pass, the role of a user from another namespace allows nothing that the namespace's grant does
+//! not. This holds even if the user's spec is invalid or cannot be read, because [`UserCatalog::confine`] works on the
+//! roles in the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +47,8 @@ pub struct ClusterUsers {
     pub users: Vec<(ConsistentUser, String, Result<ValidatedUser, UserProblem>)>,
     /// The users whose logins must not be revoked.
     pub declared: BTreeSet<String>,
-    /// The quota that the users of each granted namespace share, by its name. It is `None` if the quota must stay as it is.
+    /// The quota that the users of each granted namespace share, by its name. It is `None` if the quota must stay as it
+    /// is.
     pub shared_quotas: BTreeMap<String, Option<QuotaLimits>>,
     /// The permissions that the cluster's owner has declared, each with the namespace of its grant, if any.
     permissions: Vec<(Option<String>, DeclaredPermission)>,
@@ -161,8 +163,8 @@ impl ClusterUsers {
         self.shared_quotas.values().any(Option::is_none)
     }
 
-    /// Whether `quota` is the shared quota of a namespace that no longer has a grant with a quota, or no longer has users. Logins that
-    /// came with restored data count as users.
+    /// Whether `quota` is the shared quota of a namespace that no longer has a grant with a quota, or no longer has
+    /// users. Logins that came with restored data count as users.
     pub fn is_unused_shared_quota(&self, quota: &str, catalog: &UserCatalog, all_grants: &[NamespaceGrant]) -> bool {
         let Some(namespace) = quota.strip_prefix(PREFIX).and_then(namespace_of) else { return false };
         let is_granted = all_grants.iter().any(|grant| grant.namespace == namespace && grant.quota.is_some());
@@ -183,7 +185,8 @@ fn owners_permissions(
     lists.flat_map(|(namespace, list)| list.iter().map(move |one| (namespace.cloned(), one.clone()))).collect()
 }
 
-/// Whether `name` is the quota of one user from another namespace, and limits a prefix that the grant no longer lets it write.
+/// Whether `name` is the quota of one user from another namespace, and limits a prefix that the grant no longer lets it
+/// write.
 pub fn exceeds_grant(name: &str, quota: &QuotaLimits, all_grants: &[NamespaceGrant]) -> bool {
     let user =
         name.strip_prefix(PREFIX).filter(|user| namespace_of(user).is_some() && quota.users == [name.as_bytes()]);
@@ -223,7 +226,8 @@ fn within_grant(mut user: ValidatedUser, grant: &NamespaceGrant) -> ValidatedUse
     user
 }
 
-/// Whether every key of `inner` is in `outer`. Spans come from keys and prefixes, so two spans are either nested or disjoint.
+/// Whether every key of `inner` is in `outer`. Spans come from keys and prefixes, so two spans are either nested or
+/// disjoint.
 fn contains((start, end): &KeySpan, inner: &KeySpan) -> bool {
     match (end.as_slice(), inner.1.as_slice()) {
         ([], _) => inner.0 == *start && inner.1.is_empty(),
@@ -257,7 +261,8 @@ fn confined(wanted: &RoleGrants, allowed: &RoleGrants) -> Option<RoleGrants> {
 }
 
 impl UserCatalog {
-    /// Returns the changes that reduce the role of each user from another namespace to its grant, and records them in the catalog.
+    /// Returns the changes that reduce the role of each user from another namespace to its grant, and records them in
+    /// the catalog.
     pub fn confine(&mut self, all_grants: &[NamespaceGrant]) -> Vec<CatalogChange> {
         let mut changes = Vec::new();
         for (role, current) in self.roles.clone() {
@@ -269,7 +274,8 @@ impl UserCatalog {
                 self.roles.insert(role, reduced);
             }
         }
-        // `prune` keeps restored logins, because their ConsistentUsers may still appear. Without a grant, none would be admitted.
+        // `prune` keeps restored logins, because their ConsistentUsers may still appear. Without a grant, none would be
+        // admitted.
         let lacks_grant = |user: &str| namespace_of(user).is_some() && grant_of(all_grants, user).is_none();
         let revoked =
             self.logins.keys().filter(|login| self.is_inherited(login) && user_of(login).is_some_and(lacks_grant));

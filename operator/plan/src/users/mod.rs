@@ -1,7 +1,8 @@
 //! Decisions about ConsistentUsers. This code never handles passwords or keys.
 //!
-//! A ConsistentUser is one role in the cluster, with one etcd user, called a *login*, for each generation of its credentials. A login's
-//! password never changes. Rotation adds a login and deletes the old one later, which also revokes certificates.
+//! A ConsistentUser is one role in the cluster, with one etcd user, called a *login*, for each generation of its
+//! credentials. A login's password never changes. Rotation adds a login and deletes the old one later, which also
+//! revokes certificates.
 
 mod catalog;
 mod grants;

@@ -6,7 +6,8 @@ pub(super) const PREFIX: &str = "k8s_";
 /// Joins the namespace and the name of a user from another namespace. No Kubernetes name contains it.
 const SEPARATOR: &str = "..";
 
-/// The name of a user whose ConsistentUser is not in the cluster's namespace. With an empty `user`, it names the namespace's quota.
+/// The name of a user whose ConsistentUser is not in the cluster's namespace. With an empty `user`, it names the
+/// namespace's quota.
 pub(super) fn qualified(namespace: &str, user: &str) -> String {
     format!("{namespace}{SEPARATOR}{user}")
 }

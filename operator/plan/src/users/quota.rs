@@ -1,4 +1,5 @@
-//! The quota of a ConsistentUser. It is named after the user's role, and members count all logins of the user against it.
+//! The quota of a ConsistentUser. It is named after the user's role, and members count all logins of the user against
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +9,8 @@ use quorate_api::{ConditionStatus, units};
 use super::names::role_name;
 use crate::parse::quota::{QuotaLimits, field_name};
 
-/// The minimum interval between two writes of the quota usage to the status. Each write triggers another pass, so without this limit
-/// the passes would keep finding new usage and writing it.
+/// The minimum interval between two writes of the quota usage to the status. Each write triggers another pass, so
+/// without this limit the passes would keep finding new usage and writing it.
 const USAGE_INTERVAL_MS: u64 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,8 +24,8 @@ pub fn quota_name(user: &str) -> String {
 }
 
 impl ObservedQuota {
-    /// Describes an enforced limit that the user has reached. A size counts as reached at 95%, because a write is refused before the
-    /// usage equals the limit.
+    /// Describes an enforced limit that the user has reached. A size counts as reached at 95%, because a write is
+    /// refused before the usage equals the limit.
     pub fn reached(&self) -> Option<String> {
         let mut limits = self.limits.limits.iter().filter(|_| !self.limits.report_only);
         limits.find_map(|(resource, limit)| {

@@ -1,8 +1,8 @@
 //! The credentials of a ConsistentUser whose cluster is a replica.
 //!
-//! A replica has the logins of its source and cannot create its own. The operator therefore reuses the login of the ConsistentUser with
-//! the same name on the primary, and issues a certificate for that login from the replica's own CA. The Secret then works both before
-//! and after a promotion.
+//! A replica has the logins of its source and cannot create its own. The operator therefore reuses the login of the
+//! ConsistentUser with the same name on the primary, and issues a certificate for that login from the replica's own CA.
+//! The Secret then works both before and after a promotion.
 
 use quorate_api::user::LoginMethod;
 
@@ -14,8 +14,8 @@ impl CredentialRecord {
     /// Updates the credentials of a user on a replica, following the rotations on the primary.
     ///
     /// # Errors
-    /// Fails if the source has no login for this user. Also fails if the login needs a password, because only the primary's Secret
-    /// contains the password.
+    /// Fails if the source has no login for this user. Also fails if the login needs a password, because only the
+    /// primary's Secret contains the password.
     pub fn on_replica(
         stored: Option<CredentialRecord>,
         user: &ValidatedUser,
@@ -41,8 +41,8 @@ impl CredentialRecord {
         let Some(mut record) = stored.filter(|record| record.method == method) else {
             return Ok(CredentialRecord::first(user, (any.clone(), method), &UserCatalog::default(), None, now_ms));
         };
-        // Login names do not show their age. Assume that any login that is not yet listed in the Secret was created by a rotation on
-        // the primary.
+        // Login names do not show their age. Assume that any login that is not yet listed in the Secret was created by
+        // a rotation on the primary.
         let is_unseen =
             |login: &&String| **login != record.login && record.retired.iter().all(|old| old.login != **login);
         let successor = catalog.logins_of(&user.name).find(is_unseen).or(Some(any).filter(|_| !exists(&record.login)));
@@ -59,7 +59,8 @@ impl UserCatalog {
     /// Checks that the source of a replica grants `login` exactly what the resource declares.
     ///
     /// # Errors
-    /// Fails if the permissions differ. A replica cannot apply an edit, so its ConsistentUser must not report the edit as applied.
+    /// Fails if the permissions differ. A replica cannot apply an edit, so its ConsistentUser must not report the edit
+    /// as applied.
     pub fn check_replicated(&self, user: &ValidatedUser, login: &str) -> Result<(), UserProblem> {
         let is_superuser = self.logins.get(login).is_some_and(|roles| roles.contains("root"));
         if self.roles.get(&role_name(&user.name)) == Some(&user.grants) && is_superuser == user.superuser {

@@ -12,8 +12,8 @@ use super::spec::ValidatedUser;
 /// each of them, so a user that rotates endlessly must not accumulate them.
 const RETIRED_MAX: usize = 4;
 
-/// The state of a user's credentials. It is stored in an annotation of the Secret, so the state and the credentials change atomically
-/// and are backed up together.
+/// The state of a user's credentials. It is stored in an annotation of the Secret, so the state and the credentials
+/// change atomically and are backed up together.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CredentialRecord {
@@ -100,9 +100,9 @@ impl CredentialRecord {
         self.login == login || self.retired.iter().any(|old| old.login == login)
     }
 
-    /// Creates the credential state for a new Secret. Applications may still use the login named in the status (`published`) or a login
-    /// from restored data, so these logins stay valid for the grace period. Any other login gets no grace period, because it was left
-    /// by a deleted ConsistentUser with the same name.
+    /// Creates the credential state for a new Secret. Applications may still use the login named in the status
+    /// (`published`) or a login from restored data, so these logins stay valid for the grace period. Any other login
+    /// gets no grace period, because it was left by a deleted ConsistentUser with the same name.
     pub fn first(
         user: &ValidatedUser,
         (login, method): (String, LoginMethod),
@@ -144,8 +144,8 @@ impl CredentialRecord {
         CredentialRecord { login, method, created_ms: now_ms, request: user.rotate.clone().or(self.request), ..self }
     }
 
-    /// Drops old credentials whose grace period has ended. The grace period in the current spec applies, so shortening it also affects
-    /// a rotation in progress. Also drops the oldest credentials if too many are left.
+    /// Drops old credentials whose grace period has ended. The grace period in the current spec applies, so shortening
+    /// it also affects a rotation in progress. Also drops the oldest credentials if too many are left.
     pub fn expire(&mut self, user: &ValidatedUser, now_ms: u64) {
         self.retired.retain(|old| now_ms.saturating_sub(old.since_ms) < user.grace_ms);
         self.retired.drain(..self.retired.len().saturating_sub(RETIRED_MAX));
@@ -168,8 +168,8 @@ impl UserCatalog {
         unused.into_iter().map(CatalogChange::DeleteLogin).collect()
     }
 
-    /// Deletes the user's logins that `record` does not list, and adopts the listed logins that came with restored data. This must be
-    /// done after the Secret is written.
+    /// Deletes the user's logins that `record` does not list, and adopts the listed logins that came with restored
+    /// data. This must be done after the Secret is written.
     pub fn retire(&self, user: &ValidatedUser, record: &CredentialRecord) -> Vec<CatalogChange> {
         let (valid, expired): (Vec<&String>, Vec<&String>) =
             self.logins_of(&user.name).partition(|login| record.lists(login));

@@ -102,7 +102,8 @@ impl ValidatedUser {
         })
     }
 
-    /// Returns the authentication method to use. A user that defaulted to a password keeps using a password if TLS is enabled later.
+    /// Returns the authentication method to use. A user that defaulted to a password keeps using a password if TLS is
+    /// enabled later.
     ///
     /// # Errors
     /// Fails if the spec requires a certificate that the operator cannot issue.

@@ -11,8 +11,8 @@ use super::spec::{REVOCATION_PENDING, UserProblem, ValidatedUser};
 /// The condition of a user with a quota. It is False while a limit is reached.
 pub const WITHIN_QUOTA: &str = "WithinQuota";
 
-/// Builds the status of a ConsistentUser. `quota` is the result of applying the user's quota, or `None` if that was not attempted.
-/// `is_enforced` is whether the cluster has authentication enabled.
+/// Builds the status of a ConsistentUser. `quota` is the result of applying the user's quota, or `None` if that was not
+/// attempted. `is_enforced` is whether the cluster has authentication enabled.
 pub fn user_status(
     resource: &ConsistentUser,
     outcome: &Result<(ValidatedUser, CredentialRecord), UserProblem>,

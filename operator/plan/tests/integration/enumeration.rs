@@ -1,8 +1,8 @@
-//! Runs every scenario without faults, and then again with a fault injected at each of a sample of its steps. With `ALL_FAULTS=1`,
-//! every fault is injected at every step.
+//! Runs every scenario without faults, and then again with a fault injected at each of a sample of its steps. With
+//! `ALL_FAULTS=1`, every fault is injected at every step.
 //!
-//! Every run must satisfy all invariants and reach the same final state as the run without faults. After that, the planner must take no
-//! step for ten minutes.
+//! Every run must satisfy all invariants and reach the same final state as the run without faults. After that, the
+//! planner must take no step for ten minutes.
 
 use std::num::NonZero;
 use std::sync::Mutex;
@@ -80,7 +80,8 @@ fn next_unless_hopeless(
     if is_hopeless { None } else { scenarios.lock().expect("no other thread failed").next() }
 }
 
-/// Returns a scenario that applies the spec edit `first`, runs `steps` planner steps, and then applies the edit `second`.
+/// Returns a scenario that applies the spec edit `first`, runs `steps` planner steps, and then applies the edit
+/// `second`.
 fn flip(replicas: i32, first: fn(&mut World), steps: usize, second: fn(&mut World)) -> Scenario {
     let phases = vec![Phase::Settle, Phase::Do(first), Phase::Steps(steps), Phase::Do(second), Phase::Settle];
     Scenario { name: "flip", replicas, phases }

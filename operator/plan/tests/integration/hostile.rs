@@ -1,5 +1,5 @@
-//! Tests specs that bypassed the schema and the CEL rules. Such a spec must either be rejected as a whole or be handled safely, and
-//! must never cause a panic.
+//! Tests specs that bypassed the schema and the CEL rules. Such a spec must either be rejected as a whole or be handled
+//! safely, and must never cause a panic.
 
 use quorate_api::{ConsistentCluster, names};
 use quorate_plan::{Decision, Intent, Observation, plan};

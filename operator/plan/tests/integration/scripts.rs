@@ -1,5 +1,5 @@
-//! Compares the decisions and the status with the results stored in each script. `UPDATE=1 cargo test -p quorate-plan` rewrites the
-//! results.
+//! Compares the decisions and the status with the results stored in each script. `UPDATE=1 cargo test -p quorate-plan`
+//! rewrites the results.
 
 #[test]
 fn every_script_matches_its_stored_results() {

@@ -210,7 +210,8 @@ fn status_shows_each_members_lag_as_reported_by_the_leader() {
     }
 }
 
-/// Builds the current status from `previous`, and then executes one planner step. Returns the status from before that step.
+/// Builds the current status from `previous`, and then executes one planner step. Returns the status from before that
+/// step.
 fn advance(world: &mut World, previous: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let status = status_of(world, Some(previous), None);
     if let quorate_plan::Decision::Act(step) =
@@ -229,7 +230,8 @@ fn a_scale_out_that_adds_learners_but_no_voter_is_reported_as_stalled() {
     world.edit(|spec| (spec.replicas, spec.progress_deadline) = (4, "11m".to_owned()));
     let mut status = status_of(&world, None, None);
     let mut members = std::collections::BTreeSet::new();
-    // The planner replaces a learner after ten minutes, so no single step lasts as long as the progress deadline of eleven minutes.
+    // The planner replaces a learner after ten minutes, so no single step lasts as long as the progress deadline of
+    // eleven minutes.
     for second in 0..700 {
         status = advance(&mut world, &status);
         members.extend(world.records.keys().cloned());

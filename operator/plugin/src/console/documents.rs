@@ -1,5 +1,5 @@
-//! Converts Kubernetes objects to the console's JSON documents, without I/O. Specs are omitted, because they can contain environment
-//! variables and the locations of credentials.
+//! Converts Kubernetes objects to the console's JSON documents, without I/O. Specs are omitted, because they can
+//! contain environment variables and the locations of credentials.
 
 use k8s_openapi::api::core::v1::Event;
 use kube::ResourceExt;

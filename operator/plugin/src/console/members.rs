@@ -1,4 +1,5 @@
-//! Connects to the members of one cluster through port-forwards, with the port and certificate that `kubectl quorate ctl` would use.
+//! Connects to the members of one cluster through port-forwards, with the port and certificate that
+//! `kubectl quorate ctl` would use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,8 +17,8 @@ use crate::connect::Connection;
 use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
 
-/// How long the port and certificate are cached. They must be read again because the TLS and authentication settings can change while
-/// the console runs.
+/// How long the port and certificate are cached. They must be read again because the TLS and authentication settings
+/// can change while the console runs.
 const ACCESS_LIFETIME: Duration = Duration::from_secs(15);
 
 pub(super) struct ClusterMembers {
@@ -61,7 +62,8 @@ impl ClusterMembers {
         let PortAccess { port, scheme, config } = self.access().await?;
         let (address, failure) = self.forward_to(member, port).await.map_err(|error| format!("{error:#}"))?;
         let sent = self.connections.send(&format!("{scheme}://{address}"), &config, request).await;
-        // If the port-forward was refused, report that error. It is more informative than the resulting closed connection.
+        // If the port-forward was refused, report that error. It is more informative than the resulting closed
+        // connection.
         let refusal = failure.take();
         sent.map_err(|error| refusal.unwrap_or(error))
     }
@@ -70,9 +72,9 @@ impl ClusterMembers {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the port and certificate to use. When the cached values have expired, one request refreshes them while other requests
-    /// keep using them. If the refresh fails, the cached values stay in use, because established port-forwards can keep working during
-    /// an outage of the API server.
+    /// Returns the port and certificate to use. When the cached values have expired, one request refreshes them while
+    /// other requests keep using them. If the refresh fails, the cached values stay in use, because established
+    /// port-forwards can keep working during an outage of the API server.
     async fn access(&self) -> Result<PortAccess, String> {
         {
             let mut state = self.state();

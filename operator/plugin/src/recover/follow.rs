@@ -16,7 +16,8 @@ use crate::connect::{Connection, explain};
 use crate::transactions::reach;
 
 const POLL: Duration = Duration::from_millis(500);
-/// The timeout for reading a summary of the cluster's current data. If it expires, the recovery plan is shown without the summary.
+/// The timeout for reading a summary of the cluster's current data. If it expires, the recovery plan is shown without
+/// the summary.
 const CONTENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn follow(
@@ -71,8 +72,8 @@ pub(super) async fn follow(
 
 /// Prints the plan, and fails unless the user approves it.
 async fn review(connection: &Connection, is_serving: bool, status: &RecoveryStatus, args: &RecoverArgs) -> Result<()> {
-    // Read the summary of the cluster's current data here. The operator cannot include it in the recovery plan, because every write
-    // would then change the plan and invalidate the approval.
+    // Read the summary of the cluster's current data here. The operator cannot include it in the recovery plan, because
+    // every write would then change the plan and invalidate the approval.
     let current = if is_serving { Some(current_contents(connection, &args.cluster).await) } else { None };
     print(&plan_text(status, (&connection.namespace, &args.cluster), current))?;
     let (question, meanwhile) = if is_serving {

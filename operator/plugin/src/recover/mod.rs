@@ -24,8 +24,8 @@ pub struct RecoverArgs {
     pub cluster: String,
     #[command(flatten)]
     source: SourceArgs,
-    /// Replace all data with the selected backup, even though the cluster still serves clients. The cluster stops once the recovery is
-    /// approved
+    /// Replace all data with the selected backup, even though the cluster still serves clients. The cluster stops once
+    /// the recovery is approved
     #[arg(long)]
     pub replace_data: bool,
     /// Allow recovery from a backup of another cluster. Pass the cluster ID that the error message reports
@@ -68,8 +68,8 @@ pub async fn run(connection: &Connection, args: &RecoverArgs) -> Result<()> {
     let given = given_spec(connection, args, current.map(|request| &request.spec)).await?;
     let request = match (pending.first(), committed.first()) {
         (Some(request), _) => match merged(&request.spec, given) {
-            // The request is blocked and unchanged, so replace it with a new request. The operator inspects the data source once per
-            // request and caches the result, so it would not notice that the source has been repaired.
+            // The request is blocked and unchanged, so replace it with a new request. The operator inspects the data
+            // source once per request and caches the result, so it would not notice that the source has been repaired.
             spec if spec == request.spec && request.is_blocked() => create(&api, &cluster, spec).await?,
             spec => edit(&api, &request.name_any(), replacement(&json!(request.spec), json!(spec))).await?,
         },
@@ -123,8 +123,8 @@ async fn cancel(
     Ok(print("the recovery is cancelled\n")?)
 }
 
-/// Merges the given flags into the existing request. Repeating the command with only `--yes` therefore keeps the request unchanged, and
-/// approves the plan that was shown.
+/// Merges the given flags into the existing request. Repeating the command with only `--yes` therefore keeps the
+/// request unchanged, and approves the plan that was shown.
 fn merged(existing: &ConsistentRecoverySpec, given: ConsistentRecoverySpec) -> ConsistentRecoverySpec {
     let mut spec = existing.clone();
     spec.backup = given.backup.or(spec.backup);
@@ -136,8 +136,8 @@ fn merged(existing: &ConsistentRecoverySpec, given: ConsistentRecoverySpec) -> C
     spec
 }
 
-/// Whether the given request adds nothing to the existing one. The fallback backup is ignored, because the plugin adds it
-/// automatically.
+/// Whether the given request adds nothing to the existing one. The fallback backup is ignored, because the plugin adds
+/// it automatically.
 fn asks_for_nothing_new(existing: &ConsistentRecoverySpec, given: &ConsistentRecoverySpec) -> bool {
     merged(existing, ConsistentRecoverySpec { fallback_backup: None, ..given.clone() }) == *existing
 }

@@ -29,8 +29,8 @@ pub(super) struct SourceArgs {
     /// Consider only this backup history in the repository
     #[arg(long)]
     history: Option<String>,
-    /// Use the repository of this ConsistentScheduledBackup [default: the repository that has the requested state, or else the
-    /// repository with the latest data]
+    /// Use the repository of this ConsistentScheduledBackup [default: the repository that has the requested state, or
+    /// else the repository with the latest data]
     #[arg(long, value_name = "NAME")]
     schedule: Option<String>,
     /// Recover from a backup file on this PersistentVolumeClaim
@@ -110,8 +110,8 @@ async fn known_repositories(connection: &Connection) -> Result<Vec<KnownReposito
     Ok(singles.chain(schedules.into_iter().map(KnownRepository::of_schedule)).collect())
 }
 
-/// Returns the repository to recover from if no volume survives. If the repositories cannot be listed, this only prints a warning,
-/// because a recovery from a volume must not depend on them.
+/// Returns the repository to recover from if no volume survives. If the repositories cannot be listed, this only prints
+/// a warning, because a recovery from a volume must not depend on them.
 pub(super) async fn fallback(connection: &Connection, cluster: &str) -> Option<BackupLocation> {
     let known = known_repositories(connection).await;
     let known = known
@@ -123,7 +123,8 @@ pub(super) async fn fallback(connection: &Connection, cluster: &str) -> Option<B
 }
 
 impl SourceArgs {
-    /// The backup that the flags select, or None if they select none. `existing` is the backup of the request in progress.
+    /// The backup that the flags select, or None if they select none. `existing` is the backup of the request in
+    /// progress.
     pub(super) async fn backup(
         &self,
         connection: &Connection,
@@ -155,7 +156,8 @@ impl SourceArgs {
         self.from_backup || self.to_time.is_some() || self.to_revision.is_some() || self.backup_name.is_some()
     }
 
-    /// Applies the flags to a backup location. If only `--history` is given, the location keeps its backup name, revision or time.
+    /// Applies the flags to a backup location. If only `--history` is given, the location keeps its backup name,
+    /// revision or time.
     fn narrowed(&self, mut location: BackupLocation) -> BackupLocation {
         if self.selects_state() {
             (location.to_time, location.to_revision) = (self.to_time.clone(), self.to_revision);
@@ -165,9 +167,9 @@ impl SourceArgs {
         location
     }
 
-    /// Chooses the repository to recover from. A repository that is known to have the requested backup, revision or time is preferred.
-    /// Among equal candidates, the repository with the latest data is chosen. The repository of a schedule without a status is also a
-    /// candidate, because the user may have recreated a lost schedule.
+    /// Chooses the repository to recover from. A repository that is known to have the requested backup, revision or
+    /// time is preferred. Among equal candidates, the repository with the latest data is chosen. The repository of a
+    /// schedule without a status is also a candidate, because the user may have recreated a lost schedule.
     fn choose<'a>(&self, known: &'a [KnownRepository], cluster: &str) -> Option<&'a KnownRepository> {
         let is_candidate = |known: &&KnownRepository| {
             known.settings.cluster_names().any(|name| name == cluster)
@@ -201,7 +203,8 @@ mod tests {
         )
     }
 
-    /// Builds the status of a schedule whose restore window spans revisions `from` to `to`, and the days `from` to `to` of March 2026.
+    /// Builds the status of a schedule whose restore window spans revisions `from` to `to`, and the days `from` to `to`
+    /// of March 2026.
     fn window(from: i64, to: i64) -> Value {
         let day = |day: i64| format!("2026-03-{day:02}T00:00:00Z");
         json!({"observedGeneration": 1, "window": {"fromRevision": from, "fromTime": day(from), "toRevision": to, "toTime": day(to)}})

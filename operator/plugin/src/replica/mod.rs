@@ -1,7 +1,7 @@
 //! `kubectl quorate switchover`, `failover` and `migrate`.
 //!
-//! `switchover` and `failover` edit `spec.replica.role` as a user would, and wait for the operators. The `progress` module interprets
-//! the status without I/O.
+//! `switchover` and `failover` edit `spec.replica.role` as a user would, and wait for the operators. The `progress`
+//! module interprets the status without I/O.
 
 mod progress;
 
@@ -25,8 +25,8 @@ use crate::undo::CallerArgs;
 use crate::wait::MANAGER;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a switchover waits for both clusters to be ready before it fails. The wait is needed because a cluster's status can be a
-/// few seconds old.
+/// How long a switchover waits for both clusters to be ready before it fails. The wait is needed because a cluster's
+/// status can be a few seconds old.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args, Clone, Debug)]
@@ -125,7 +125,8 @@ impl Site<'_> {
     }
 }
 
-/// Repeats `probe` until it succeeds, and prints each new error as the reason for waiting. After `timeout`, returns the last error.
+/// Repeats `probe` until it succeeds, and prints each new error as the reason for waiting. After `timeout`, returns the
+/// last error.
 async fn poll<T>(timeout: Duration, probe: impl AsyncFn() -> Result<T>) -> Result<T> {
     let (started, mut shown) = (Instant::now(), String::new());
     loop {
@@ -162,7 +163,8 @@ impl SwitchoverCommand {
         let is_ready =
             async || progress::may_switch_over(&old.read().await?, &new.read().await?).map_err(|why| anyhow!(why));
         poll(READINESS_TIMEOUT.min(self.wait.timeout), is_ready).await.context("nothing was changed")?;
-        // Edit the replica's spec first, so that at least one spec has the role Primary even if the command is interrupted.
+        // Edit the replica's spec first, so that at least one spec has the role Primary even if the command is
+        // interrupted.
         new.set_role(ReplicaRole::Primary).await?;
         old.set_role(ReplicaRole::Replica).await?;
         if self.wait.no_wait {
@@ -185,8 +187,8 @@ impl FailoverCommand {
             bail!("not confirmed, so nothing was changed; repeat with --yes");
         }
         site.set_role(ReplicaRole::Primary).await?;
-        // The failover annotation must contain the current failover token. That token changes while the replica is still applying the
-        // changes that it has received, so update the annotation until the failover takes effect.
+        // The failover annotation must contain the current failover token. That token changes while the replica is
+        // still applying the changes that it has received, so update the annotation until the failover takes effect.
         let request = async || {
             let cluster = site.read().await?;
             let token = progress::failover_token(&cluster);

@@ -1,5 +1,5 @@
-//! Determines from the statuses of two clusters whether they can switch roles, and whether they have done so. Each error says what is
-//! missing. No I/O.
+//! Determines from the statuses of two clusters whether they can switch roles, and whether they have done so. Each
+//! error says what is missing. No I/O.
 
 use kube::ResourceExt;
 use quorate_api::replica::{ClusterReplicaStatus, ObservedRole, ReplicaRole};
@@ -23,7 +23,8 @@ pub(super) fn has_role(cluster: &ConsistentCluster, role: ObservedRole) -> Resul
     if is_reached { Ok(()) } else { Err(explanation(cluster, ConditionType::Ready)) }
 }
 
-/// Succeeds if the primary `old` is ready to switch over to the replica `new`, or if that switchover has already been requested.
+/// Succeeds if the primary `old` is ready to switch over to the replica `new`, or if that switchover has already been
+/// requested.
 pub(super) fn may_switch_over(old: &ConsistentCluster, new: &ConsistentCluster) -> Result<(), String> {
     for cluster in [old, new] {
         let name = cluster.name_any();

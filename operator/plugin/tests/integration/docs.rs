@@ -69,8 +69,8 @@ fn documented_commands_avoid_ambiguous_short_names() {
     }
 }
 
-/// Returns the arguments of each `kubectl quorate` command on the page, and whether the command is in a code block. A command in prose
-/// may be incomplete.
+/// Returns the arguments of each `kubectl quorate` command on the page, and whether the command is in a code block. A
+/// command in prose may be incomplete.
 fn calls(page: &str) -> Vec<(bool, String)> {
     let mut is_block = false;
     let mut found = Vec::new();

@@ -1,5 +1,5 @@
-//! Checks that `quoratectl` accepts the arguments of the operator's follower pod. The test is in this crate because only the plugin links
-//! both programs.
+//! Checks that `quoratectl` accepts the arguments of the operator's follower pod. The test is in this crate because
+//! only the plugin links both programs.
 
 use clap::Parser;
 use quorate_api::ConsistentCluster;

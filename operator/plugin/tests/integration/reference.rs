@@ -1,4 +1,5 @@
-//! Generates the references for the CRDs, conditions, labels, the chart and the Kubernetes-side commands. `UPDATE=1` rewrites the pages.
+//! Generates the references for the CRDs, conditions, labels, the chart and the Kubernetes-side commands. `UPDATE=1`
+//! rewrites the pages.
 
 use std::path::{Path, PathBuf};
 
@@ -118,8 +119,8 @@ fn files_under(path: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| files_under(&entry.expect("a readable entry").path())).collect()
 }
 
-/// Returns the value and the doc comment of each string constant whose name has this prefix. The search covers the public constants of
-/// the API crate, and the operator's own constants whose value contains `quorate.dev/`.
+/// Returns the value and the doc comment of each string constant whose name has this prefix. The search covers the
+/// public constants of the API crate, and the operator's own constants whose value contains `quorate.dev/`.
 fn documented_constants(prefix: &str) -> std::collections::BTreeMap<String, String> {
     let mut found = std::collections::BTreeMap::new();
     let declaration = format!("const {prefix}");
@@ -182,7 +183,8 @@ fn the_helm_reference_is_up_to_date() {
     check_page("docs/reference/helm-values.md", "Helm values", &body);
 }
 
-/// Appends the help text of a command and its subcommands to `body`. A global option appears only under the command that declares it.
+/// Appends the help text of a command and its subcommands to `body`. A global option appears only under the command
+/// that declares it.
 fn help_sections(name: &str, command: &clap::Command, body: &mut String) {
     let mut shown = command.clone().mut_args(|arg| arg.hide_env_values(true));
     shown.set_bin_name(name);

@@ -1,4 +1,5 @@
-//! Golden tests of the status screen. `UPDATE=1 cargo test -p quorate-kubectl --test integration screens` rewrites them.
+//! Golden tests of the status screen. `UPDATE=1 cargo test -p quorate-kubectl --test integration screens` rewrites
+//! them.
 
 #![allow(clippy::unwrap_used, reason = "a missing file or response should fail the test")]
 

@@ -1,8 +1,8 @@
-//! Uses dry runs to ask the API server whether it would admit new objects, before the operator stops a running member in order to
-//! create them.
+//! Uses dry runs to ask the API server whether it would admit new objects, before the operator stops a running member
+//! in order to create them.
 //!
-//! This check prevents an outage caused by a mistyped priority class, an exhausted quota or an admission policy. The problem is
-//! reported with the API server's message instead.
+//! This check prevents an outage caused by a mistyped priority class, an exhausted quota or an admission policy. The
+//! problem is reported with the API server's message instead.
 
 use std::fmt::Debug;
 
@@ -24,12 +24,12 @@ use crate::kubernetes::render::objects::{self, RecordFacts};
 use crate::kubernetes::render::volume_task;
 use crate::platform::ActError;
 
-/// Fragments of error messages that mean that the dry run could not be performed, rather than that the object is invalid. This happens
-/// if the operator lacks the permission or if a webhook has side effects.
+/// Fragments of error messages that mean that the dry run could not be performed, rather than that the object is
+/// invalid. This happens if the operator lacks the permission or if a webhook has side effects.
 const INCONCLUSIVE: [&str; 2] = ["cannot create resource", "does not support dry run"];
 
-/// Returns the reason why the API server would reject the object, if any. The callback `freed` returns how much of a quota resource
-/// will be released before the object is created, in thousandths of its unit.
+/// Returns the reason why the API server would reject the object, if any. The callback `freed` returns how much of a
+/// quota resource will be released before the object is created, in thousandths of its unit.
 async fn refusal_of<K>(client: &Client, object: &K, freed: impl Fn(&str) -> u128) -> Result<Option<String>, kube::Error>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
@@ -44,8 +44,8 @@ where
 }
 
 fn is_refusal(code: u16, message: &str, freed: impl Fn(&str) -> u128) -> bool {
-    // A name conflict (409) does not count as a rejection. The API server checks the name last, so the object has already passed
-    // admission.
+    // A name conflict (409) does not count as a rejection. The API server checks the name last, so the object has
+    // already passed admission.
     code != 409 && !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
 }
 
@@ -66,8 +66,8 @@ pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<
     })
 }
 
-/// Checks with dry runs whether the objects that a pending recovery needs would be admitted, and stores the result in the inventory's
-/// `seed_admission`. Does nothing once the recovery has reached its commit point.
+/// Checks with dry runs whether the objects that a pending recovery needs would be admitted, and stores the result in
+/// the inventory's `seed_admission`. Does nothing once the recovery has reached its commit point.
 pub(crate) async fn check_recovery(client: &Client, cluster: &ValidatedCluster, observed: &mut Observation) {
     let Some(spec) = pending_request(cluster, observed) else { return };
     let has_volume = observed.volumes.iter().any(|volume| volume.deletion == Deletion::No);
@@ -85,8 +85,8 @@ pub(crate) async fn check_recovery(client: &Client, cluster: &ValidatedCluster, 
     }
 }
 
-/// Returns the oldest recovery request that has not reached its commit point. As in the planner, a newer request supersedes a blocked
-/// one.
+/// Returns the oldest recovery request that has not reached its commit point. As in the planner, a newer request
+/// supersedes a blocked one.
 fn pending_request(cluster: &ValidatedCluster, observed: &Observation) -> Option<ConsistentRecoverySpec> {
     let requests = observed.inventory.iter().flat_map(|inventory| &inventory.requests);
     let mut pending = requests.filter(|request| request.metadata.uid != cluster.identity.recovery);
@@ -106,8 +106,8 @@ async fn seed_refusal(
     if let Some(why) = refusal_of(client, &objects::claim(cluster, &name, ""), |_| 0).await? {
         return Ok(Some(why));
     }
-    // Skip the remaining checks once the recovery has stopped members. A quota's reported usage still includes recently deleted pods,
-    // so the checks would fail spuriously.
+    // Skip the remaining checks once the recovery has stopped members. A quota's reported usage still includes recently
+    // deleted pods, so the checks would fail spuriously.
     let mut stopped =
         observed.records.iter().filter(|record| record.running == Running::Stopped && record.start.is_some());
     if stopped.any(|record| !cluster.asked.fenced.contains(&record.name)) {

@@ -1,8 +1,8 @@
 //! Executes one step against the API server, with the preconditions on which the step was decided.
 //!
-//! To change a member record (StatefulSet), the operator reads it from the API server, compares its UID and resource version with those
-//! in the step, and writes the whole object back under that version. Objects that only the operator writes, such as Services and the
-//! disruption budget, use server-side apply.
+//! To change a member record (StatefulSet), the operator reads it from the API server, compares its UID and resource
+//! version with those in the step, and writes the whole object back under that version. Objects that only the operator
+//! writes, such as Services and the disruption budget, use server-side apply.
 
 pub(super) mod dry_run;
 pub(super) mod labels;
@@ -39,11 +39,11 @@ use super::render::placement::Predecessor;
 use super::render::{follower, network, objects, pod};
 use crate::platform::{ActError, ObservedCluster};
 
-/// The field manager of the annotation that marks the cluster as bootstrapped. The annotation has its own field manager, so that
-/// applying the Services again does not remove it.
+/// The field manager of the annotation that marks the cluster as bootstrapped. The annotation has its own field
+/// manager, so that applying the Services again does not remove it.
 const MANAGER_BOOTSTRAP: &str = "quorate-operator-bootstrap";
-/// After this many refused evictions, the pod is deleted instead, because the disruption budget's status may be out of date. This is
-/// safe because the planner checked the quorum before every attempt.
+/// After this many refused evictions, the pod is deleted instead, because the disruption budget's status may be out of
+/// date. This is safe because the planner checked the quorum before every attempt.
 const EVICTIONS_REFUSED_MAX: u32 = 10;
 
 type ActResult = Result<(), ActError>;
@@ -96,8 +96,9 @@ impl KubernetesPlatform {
                     "spec": {"resources": {"requests": {"storage": size}}},
                 });
                 act.patch_volume(volume, grown).await.map_err(|error| match error {
-                    // Recognize this error by its message, because the API server has no specific code for it. The original message
-                    // refers to the PersistentVolumeClaim, so replace it with a message about the spec field that the user edited.
+                    // Recognize this error by its message, because the API server has no specific code for it. The
+                    // original message refers to the PersistentVolumeClaim, so replace it with a message about the spec
+                    // field that the user edited.
                     ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
                         "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
                          spec.storage.changePolicy Replace, members move to new volumes"
@@ -393,7 +394,8 @@ impl Act<'_> {
         self.edit_record(record, |set| self.render(set, cluster, start, template_hash)).await
     }
 
-    /// Renders the StatefulSet's pod template. The pods of a member that is marked for removal stay out of the disruption budget.
+    /// Renders the StatefulSet's pod template. The pods of a member that is marked for removal stay out of the
+    /// disruption budget.
     fn render(&self, set: &mut StatefulSet, cluster: &ValidatedCluster, start: Option<StartAs>, template_hash: &str) {
         let name = set.name_any();
         let is_voter = !set.annotations().contains_key(names::ANNOTATION_RETIRING);
@@ -425,8 +427,8 @@ impl Act<'_> {
         self.seen.observation.reports.iter().any(|report| report.record == record.name)
     }
 
-    /// Marks a member for removal. This first removes the pod's voter label, and then updates the StatefulSet. With this order, a crash
-    /// between the two writes leaves the disruption budget too strict rather than too lax.
+    /// Marks a member for removal. This first removes the pod's voter label, and then updates the StatefulSet. With
+    /// this order, a crash between the two writes leaves the disruption budget too strict rather than too lax.
     async fn mark_retiring(
         &self,
         record: &RecordRef,
@@ -434,8 +436,8 @@ impl Act<'_> {
         config_at: ConfigId,
         reason: RetireReason,
     ) -> ActResult {
-        // Check first that the StatefulSet is unchanged. Otherwise its update would fail only after the pod's voter label had already
-        // been removed.
+        // Check first that the StatefulSet is unchanged. Otherwise its update would fail only after the pod's voter
+        // label had already been removed.
         self.live_record(&self.api::<StatefulSet>(), record).await?;
         let pods = self.api::<Pod>();
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
@@ -488,16 +490,16 @@ impl Act<'_> {
         refused: impl FnOnce(&str) -> u32,
     ) -> ActResult {
         if self.runs(record) {
-            // Check that the new pod would be admitted, because an admission rule or a quota may have been added since the current pod
-            // was created.
+            // Check that the new pod would be admitted, because an admission rule or a quota may have been added since
+            // the current pod was created.
             dry_run::check_restart(self.client, &self.live_record(&self.api(), record).await?).await?;
         }
         match evict {
             Eviction::Delete => self.delete_pod(record, pod_uid).await,
             Eviction::Evict => {
                 let name = names::pod(&record.name);
-                // Build the eviction manually, because `Api::evict` misspells `deleteOptions` and the API server would ignore the
-                // precondition.
+                // Build the eviction manually, because `Api::evict` misspells `deleteOptions` and the API server would
+                // ignore the precondition.
                 let eviction = json!({
                     "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name},
                     "deleteOptions": {"preconditions": {"uid": pod_uid}},
@@ -524,8 +526,8 @@ impl Act<'_> {
         }
     }
 
-    /// Whether the cluster's own disruption budget refused an eviction. Rate limiting and a user's disruption budget also return 429,
-    /// and the operator must not bypass those.
+    /// Whether the cluster's own disruption budget refused an eviction. Rate limiting and a user's disruption budget
+    /// also return 429, and the operator must not bypass those.
     fn is_own_budget(&self, status: &Status) -> bool {
         let mut causes = status.details.iter().flat_map(|details| &details.causes);
         self.seen.observation.objects.budget_min_available.is_some()
@@ -590,8 +592,8 @@ where
     timed(api.delete(name, &params)).await.map(drop).map_err(|e| verdict(what, &e))
 }
 
-/// Whether an eviction failed because the pod has two disruption budgets, as happens if a policy engine creates a budget for every
-/// workload.
+/// Whether an eviction failed because the pod has two disruption budgets, as happens if a policy engine creates a
+/// budget for every workload.
 fn has_two_budgets(status: &Status) -> bool {
     status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
 }

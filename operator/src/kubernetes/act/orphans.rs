@@ -1,9 +1,10 @@
-//! Removes the operator's finalizer from member StatefulSets whose ConsistentCluster no longer exists. Such StatefulSets remain if the
-//! ConsistentCluster's finalizer was removed manually, or if the ConsistentCluster was deleted while no operator was running. Without
-//! this cleanup, the finalizer on the StatefulSets would keep their pods running indefinitely.
+//! Removes the operator's finalizer from member StatefulSets whose ConsistentCluster no longer exists. Such
+//! StatefulSets remain if the ConsistentCluster's finalizer was removed manually, or if the ConsistentCluster was
+//! deleted while no operator was running. Without this cleanup, the finalizer on the StatefulSets would keep their pods
+//! running indefinitely.
 //!
-//! Once the finalizer is removed, Kubernetes deletes the pods. The volumes are kept, because their retention policy was lost with the
-//! ConsistentCluster.
+//! Once the finalizer is removed, Kubernetes deletes the pods. The volumes are kept, because their retention policy was
+//! lost with the ConsistentCluster.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -15,10 +16,11 @@ use quorate_plan::ClusterIdentity;
 use crate::kubernetes::client::request::{MANAGER, timed};
 use crate::kubernetes::observe::cache::Cache;
 
-/// Returns the name and UID of a StatefulSet's cluster, if the StatefulSet is being deleted and still has the operator's finalizer.
+/// Returns the name and UID of a StatefulSet's cluster, if the StatefulSet is being deleted and still has the
+/// operator's finalizer.
 ///
-/// If the StatefulSet has no owner reference, its labels identify the cluster. Backup tools strip owner references on restore, but keep
-/// labels and finalizers.
+/// If the StatefulSet has no owner reference, its labels identify the cluster. Backup tools strip owner references on
+/// restore, but keep labels and finalizers.
 pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
     let is_held =
         set.metadata.deletion_timestamp.is_some() && set.finalizers().iter().any(|f| f == names::FINALIZER_LEAVE);
@@ -41,8 +43,9 @@ pub(crate) fn is_own_without_labels(meta: &ObjectMeta, identity: &ClusterIdentit
         })
 }
 
-/// Returns the advice to show when an object that this cluster does not own has a name that the cluster needs. It suggests
-/// a deletion only for a leftover of an earlier cluster, because any other object may be in use even without an owner.
+/// Returns the advice to show when an object that this cluster does not own has a name that the cluster needs. It
+/// suggests a deletion only for a leftover of an earlier cluster, because any other object may be in use even without
+/// an owner.
 pub(crate) fn remedy(foreign: &ObjectMeta) -> String {
     let was_ours = foreign.labels.iter().flatten().any(|(key, _)| key == names::LABEL_CLUSTER_UID);
     match foreign.owner_references.iter().flatten().next() {
@@ -52,8 +55,8 @@ None => format!("choose another name for this cluster, or restore the label {} i
 }
 }
 
-/// Removes the finalizer from every StatefulSet whose ConsistentCluster is gone. The StatefulSet and the ConsistentCluster are reread
-/// from the API server, because the cache may be stale.
+/// Removes the finalizer from every StatefulSet whose ConsistentCluster is gone. The StatefulSet and the
+/// ConsistentCluster are reread from the API server, because the cache may be stale.
 pub(crate) async fn sweep(client: &Client, cache: &Cache) {
     for set in cache.orphans() {
         let of = format!("{}/{}", set.namespace().unwrap_or_default(), set.name_any());

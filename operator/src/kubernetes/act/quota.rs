@@ -1,4 +1,5 @@
-//! Decides whether an object that currently exceeds a ResourceQuota would fit after the objects that it replaces are deleted. No I/O.
+//! Decides whether an object that currently exceeds a ResourceQuota would fit after the objects that it replaces are
+//! deleted. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ fn amounts(list: &str) -> Option<BTreeMap<&str, u128>> {
     pairs.map(|pair| Some((pair?.0, millis(pair?.1)?))).collect()
 }
 
-/// Whether `message` is a ResourceQuota rejection that would no longer apply after resources are released. `freed` returns the released
-/// amount of each resource, in thousandths.
+/// Whether `message` is a ResourceQuota rejection that would no longer apply after resources are released. `freed`
+/// returns the released amount of each resource, in thousandths.
 pub(super) fn fits_after(message: &str, freed: impl Fn(&str) -> u128) -> bool {
     let fits = || {
         let (_, rest) = message.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;

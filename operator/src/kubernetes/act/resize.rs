@@ -13,7 +13,8 @@ use crate::kubernetes::observe::resize::{ContainerSize, is_about_capacity};
 use crate::kubernetes::render::pod::CONTAINER;
 use crate::platform::ActError;
 
-/// The template hash of a pod while its resources change. It matches no template, so an interrupted resize is never taken for complete.
+/// The template hash of a pod while its resources change. It matches no template, so an interrupted resize is never
+/// taken for complete.
 const RESIZING: &str = "resizing";
 
 impl Act<'_> {
@@ -39,8 +40,8 @@ impl Act<'_> {
             patch(&api, &name, patch_params(MANAGER), Patch::Merge(&change)).await.map_err(failed)
         };
         let resized = match send(true).await {
-            // Kubernetes refuses, for example, to remove a limit or to change the quality-of-service class. Newer releases also
-            // refuse requests that exceed the node, which a restart on that node would not overcome.
+            // Kubernetes refuses, for example, to remove a limit or to change the quality-of-service class. Newer
+            // releases also refuse requests that exceed the node, which a restart on that node would not overcome.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 404 | 405 | 422) => {
                 let why = format!("pod {name} cannot be resized in place: {}", status.message);
                 tracing::info!("{why}");

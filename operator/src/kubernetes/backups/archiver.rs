@@ -30,8 +30,8 @@ pub(in crate::kubernetes) const STARTUP_MS: u64 = 60_000;
 pub(super) struct ObservedArchivers {
     pods: Vec<ArchiverPod>,
     wanted: Option<Pod>,
-    /// The result of the last repository scan by the current archiver pod. A scan by a previous pod is ignored, because that pod may
-    /// have used a different repository.
+    /// The result of the last repository scan by the current archiver pod. A scan by a previous pod is ignored, because
+    /// that pod may have used a different repository.
     pub scan: Option<ArchiverScan>,
 }
 
@@ -90,16 +90,16 @@ impl BackupScope<'_> {
     }
 }
 
-/// Returns whether the pod was evicted or its node is lost. A lost node is recognized by the pod's conditions: Kubernetes sets Ready to
-/// False but leaves ContainersReady unchanged.
+/// Returns whether the pod was evicted or its node is lost. A lost node is recognized by the pod's conditions:
+/// Kubernetes sets Ready to False but leaves ContainersReady unchanged.
 pub(in crate::kubernetes) fn is_lost(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
     let holds = |kind: &str| status.conditions.iter().flatten().any(|c| c.type_ == kind && c.status == "True");
     matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) || (holds("ContainersReady") && !holds("Ready"))
 }
 
-/// Sends a GET request to the pod's status port. The request uses HTTP/1.0, so the response is never chunked and ends when the
-/// connection closes.
+/// Sends a GET request to the pod's status port. The request uses HTTP/1.0, so the response is never chunked and ends
+/// when the connection closes.
 pub(in crate::kubernetes) async fn request<T: DeserializeOwned>(pod: &Pod, path: &str) -> Result<T> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).context("it has no address")?;
     let mut response = String::new();

@@ -95,8 +95,8 @@ pub(in crate::kubernetes) fn repository_flags(repository: &BackupRepository) -> 
     valued.chain(repository.workload_identity.as_ref().map(|_| "--workload-identity".to_owned()))
 }
 
-/// Returns the cluster's folder in the repository. It includes the namespace, so that two environments that apply the same manifest use
-/// different folders.
+/// Returns the cluster's folder in the repository. It includes the namespace, so that two environments that apply the
+/// same manifest use different folders.
 fn folder(identity: &ClusterIdentity) -> String {
     format!("{}/{}", identity.namespace, identity.name)
 }
@@ -106,8 +106,8 @@ fn of_cluster(verb: &str, source: &BackupSource, connection: Vec<String>) -> Vec
     start.into_iter().chain(connection.iter().map(|option| format!("--{option}"))).collect()
 }
 
-/// Returns the `key=value` options for connecting to a cluster's members. If `prefers_followers` is set, as for a Job, ready followers
-/// are listed first. Otherwise, as for a long-running pod, the members are listed in a stable order.
+/// Returns the `key=value` options for connecting to a cluster's members. If `prefers_followers` is set, as for a Job,
+/// ready followers are listed first. Otherwise, as for a long-running pod, the members are listed in a stable order.
 fn connection(source: &BackupSource, prefers_followers: bool) -> Vec<String> {
     let (identity, secret) = (&source.cluster.identity, source.tls_secret());
     let mut members: Vec<_> =

@@ -29,7 +29,8 @@ fn has_failed(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Failed"))
 }
 
-/// Returns the result of the container's latest exit. The pod's phase is not used, because an injected sidecar may never exit.
+/// Returns the result of the container's latest exit. The pod's phase is not used, because an injected sidecar may
+/// never exit.
 pub(in crate::kubernetes) fn outcome(pod: &Pod) -> Option<Result<BackupOutput, BackupProblem>> {
     let exit = |state: &Option<ContainerState>| state.as_ref()?.terminated.clone();
     let exit = container(pod).and_then(|found| exit(&found.state).or_else(|| exit(&found.last_state)));

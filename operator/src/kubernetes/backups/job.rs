@@ -17,10 +17,11 @@ use quorate_plan::backup::schedule::check_backup;
 use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, resources, workload};
 use crate::clock::now_ms;
 
-/// The number of times that a backup Job retries a failed pod. One retry lets a backup survive an eviction or an election. A
-/// ConsistentScheduledBackup also retries failed backups itself.
+/// The number of times that a backup Job retries a failed pod. One retry lets a backup survive an eviction or an
+/// election. A ConsistentScheduledBackup also retries failed backups itself.
 const RETRIES: i32 = 1;
-/// How often a completed ConsistentBackup is reconciled, to check whether it is responsible for scanning its repository folder.
+/// How often a completed ConsistentBackup is reconciled, to check whether it is responsible for scanning its repository
+/// folder.
 const COMPLETED: Duration = Duration::from_secs(30);
 const LABEL_JOB_UID: &str = "batch.kubernetes.io/controller-uid";
 
@@ -102,8 +103,8 @@ impl BackupScope<'_> {
                 capacity,
             ),
             backoff_limit: Some(RETRIES),
-            // Give the Job a later deadline than the ConsistentBackup. The pod then still exists when the backup times out, so the
-            // status can report what the pod was waiting for.
+            // Give the Job a later deadline than the ConsistentBackup. The pod then still exists when the backup times
+            // out, so the status can report what the pod was waiting for.
             active_deadline_seconds: Some((remaining_ms(backup, now_ms()) / 1_000 + IDLE.as_secs()).cast_signed()),
             ..JobSpec::default()
         };

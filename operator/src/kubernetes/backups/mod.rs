@@ -1,5 +1,5 @@
-//! The controllers of ConsistentBackup and ConsistentScheduledBackup. `quorate_plan::backup` makes the decisions, and separate pods
-//! transfer the data.
+//! The controllers of ConsistentBackup and ConsistentScheduledBackup. `quorate_plan::backup` makes the decisions, and
+//! separate pods transfer the data.
 
 pub(super) mod archiver;
 pub(super) mod command;
@@ -119,8 +119,8 @@ impl BackupScope<'_> {
         Ok(found)
     }
 
-    /// Creates an object. A rejection, for example by a quota or an admission policy, is returned as a problem for the resource's
-    /// status.
+    /// Creates an object. A rejection, for example by a quota or an admission policy, is returned as a problem for the
+    /// resource's status.
     async fn create<K: NamespacedKind + Serialize>(&self, object: &K) -> Result<(), BackupProblem> {
         let params = kube::api::PostParams { field_manager: Some(MANAGER.to_owned()), dry_run: false };
         timed(self.api().create(&params, object)).await.map(drop).map_err(|error| refused(&K::kind(&()), &error))

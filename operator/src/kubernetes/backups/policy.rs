@@ -1,8 +1,8 @@
-//! NetworkPolicies that allow backup and follower pods to connect to the members, and allow the operator to connect to the status port
-//! of those pods.
+//! NetworkPolicies that allow backup and follower pods to connect to the members, and allow the operator to connect to
+//! the status port of those pods.
 //!
-//! A NetworkPolicy blocks all other traffic to the pods that it selects, so these policies may exist only while the cluster's main
-//! NetworkPolicy exists. They are therefore owned by the main NetworkPolicy, and are deleted with it.
+//! A NetworkPolicy blocks all other traffic to the pods that it selects, so these policies may exist only while the
+//! cluster's main NetworkPolicy exists. They are therefore owned by the main NetworkPolicy, and are deleted with it.
 
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -28,7 +28,8 @@ impl BackupScope<'_> {
     }
 }
 
-/// Allows pods that have the cluster's access label to connect to `port` of the cluster's members. `home` is the operator's namespace.
+/// Allows pods that have the cluster's access label to connect to `port` of the cluster's members. `home` is the
+/// operator's namespace.
 pub(in crate::kubernetes) async fn admit_labeled_pods(
     client: &Client,
     identity: &ClusterIdentity,

@@ -1,7 +1,8 @@
 //! The resource requests and limits of the pods that run `quorate-backup`. Pure.
 //!
-//! A LimitRange fills in any amount that a pod leaves unset. Its default limit may be below the pod's request, or too small for a
-//! backup. A pod that stores a backup on its node therefore always sets both the request and the limit of ephemeral storage.
+//! A LimitRange fills in any amount that a pod leaves unset. Its default limit may be below the pod's request, or too
+//! small for a backup. A pod that stores a backup on its node therefore always sets both the request and the limit of
+//! ephemeral storage.
 
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaimSpec, PersistentVolumeClaimTemplate, VolumeResourceRequirements,
@@ -13,12 +14,12 @@ use quorate_plan::{ClusterVersion, ValidatedCluster};
 
 use crate::kubernetes::render::objects::beside;
 
-/// The upper limit of a backup pod's default ephemeral storage request, if the cluster has no explicit storage quota. The quota is then
-/// estimated from the memory limit, which can be large even if there is little data. A larger request could leave the pod
-/// unschedulable.
+/// The upper limit of a backup pod's default ephemeral storage request, if the cluster has no explicit storage quota.
+/// The quota is then estimated from the memory limit, which can be large even if there is little data. A larger request
+/// could leave the pod unschedulable.
 const DEFAULT_REQUEST_BYTES_MAX: u64 = 2 << 30;
-/// The size of a backup pod's scratch space, as a multiple of the cluster's storage quota. A backup and its verification need three
-/// times the size of the data. The remainder is for format overhead and logs.
+/// The size of a backup pod's scratch space, as a multiple of the cluster's storage quota. A backup and its
+/// verification need three times the size of the data. The remainder is for format overhead and logs.
 const SCRATCH_PER_QUOTA: u64 = 4;
 const SMALL_CPU_MILLIS: u64 = 50;
 const SMALL_MEMORY_BYTES: u64 = 64 << 20;
@@ -51,8 +52,8 @@ fn requested_bytes(cluster: &ValidatedCluster) -> u64 {
     cluster.quota_bytes.unwrap_or(quota_bytes(cluster).min(DEFAULT_REQUEST_BYTES_MAX))
 }
 
-/// Returns the resources of a pod that downloads or verifies the data of `clusters`, which must not be empty. Amounts in `explicit`
-/// take precedence.
+/// Returns the resources of a pod that downloads or verifies the data of `clusters`, which must not be empty. Amounts
+/// in `explicit` take precedence.
 pub(in crate::kubernetes) fn for_data(
     clusters: &[&ValidatedCluster],
     explicit: Option<&Resources>,
@@ -106,8 +107,8 @@ fn on_node_disk(clusters: &[&ValidatedCluster], explicit: Option<&Resources>) ->
     resources
 }
 
-/// Returns the resources of an archiver or scan pod, which never holds the data and so requests little. Amounts in `explicit` take
-/// precedence.
+/// Returns the resources of an archiver or scan pod, which never holds the data and so requests little. Amounts in
+/// `explicit` take precedence.
 pub(in crate::kubernetes) fn for_streaming(cluster: &ValidatedCluster, explicit: Option<&Resources>) -> PodCapacity {
     let Resources { mut requests, limits } = explicit.cloned().unwrap_or_else(|| {
         let mut inherited = of_member(cluster);

@@ -1,5 +1,5 @@
-//! Runs the pod that scans a backup repository. Records the scan results from that pod and from the archiver in the status of the
-//! ConsistentBackups.
+//! Runs the pod that scans a backup repository. Records the scan results from that pod and from the archiver in the
+//! status of the ConsistentBackups.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -12,9 +12,11 @@ use super::{BackupScope, NamespacedKind, command, diagnose, workload};
 
 /// The annotation on a repository scan pod that lists, as JSON, the backups and the archive that the pod checks.
 const ANNOTATION_REQUEST: &str = "quorate.dev/scan";
-/// A scan pod that is still pending at this age counts as failed. The limit is long enough for a new node to pull the image.
+/// A scan pod that is still pending at this age counts as failed. The limit is long enough for a new node to pull the
+/// image.
 const START_MS: u64 = 180_000;
-/// A scan pod that is still running at this age counts as failed. Each of its storage requests also has its own time limit.
+/// A scan pod that is still running at this age counts as failed. Each of its storage requests also has its own time
+/// limit.
 const RUN_MS: u64 = 900_000;
 
 pub(super) struct FolderScan {
@@ -25,7 +27,8 @@ pub(super) struct FolderScan {
 }
 
 impl BackupScope<'_> {
-    /// Returns the namespace's ConsistentBackups from the cache, with the freshly read objects in `live` replacing their cached copies.
+    /// Returns the namespace's ConsistentBackups from the cache, with the freshly read objects in `live` replacing
+    /// their cached copies.
     pub(super) fn backups_with(&self, live: &[ConsistentBackup]) -> Vec<ConsistentBackup> {
         let mut cached = self.context.backups.state();
         cached.retain(|backup| {
@@ -36,8 +39,8 @@ impl BackupScope<'_> {
         restored.chain(live.iter().cloned()).collect()
     }
 
-    /// Advances the repository scan that `owner` is responsible for. The caller need not set `input.pod`, because this function reads
-    /// the scan pod itself.
+    /// Advances the repository scan that `owner` is responsible for. The caller need not set `input.pod`, because this
+    /// function reads the scan pod itself.
     pub(super) async fn scan(&self, owner: &impl NamespacedKind, input: ScanInput<'_>) -> kube::Result<FolderScan> {
         let name = suffixed(&owner.name_any(), &format!("scan-{}", short_hash(&owner.uid().unwrap_or_default())));
         let pod = match self.get::<Pod>(&name).await? {
@@ -57,7 +60,8 @@ impl BackupScope<'_> {
             else {
                 continue;
             };
-            // A failed status write must not prevent the schedule from starting backups. The next pass retries with the same results.
+            // A failed status write must not prevent the schedule from starting backups. The next pass retries with the
+            // same results.
             match self.write_status(changed, after).await {
                 Ok(()) => self.announce(changed, &before.conditions, &after.conditions).await,
                 Err(error) => {

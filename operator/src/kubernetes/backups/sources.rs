@@ -70,8 +70,8 @@ impl BackupScope<'_> {
         Ok(source)
     }
 
-    /// Returns the Secret's resource version, or `None` if the operator may not read Secrets. In that case, a missing Secret is
-    /// reported by the backup pod instead.
+    /// Returns the Secret's resource version, or `None` if the operator may not read Secrets. In that case, a missing
+    /// Secret is reported by the backup pod instead.
     async fn secret_version(&self, name: &str, field: &str) -> Result<Option<String>, BackupProblem> {
         match timed(self.api::<Secret>().get_metadata(name)).await {
             Ok(secret) => Ok(secret.resource_version()),

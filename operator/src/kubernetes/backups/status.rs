@@ -1,7 +1,7 @@
 //! Writes the status of backup resources, even if the installed CRDs are from an earlier release.
 //!
-//! Server-side apply rejects fields that the CRD does not declare, so those fields are kept in memory instead. They cannot be dropped:
-//! without the time of the last repository check, every pass would start another scan.
+//! Server-side apply rejects fields that the CRD does not declare, so those fields are kept in memory instead. They
+//! cannot be dropped: without the time of the last repository check, every pass would start another scan.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -25,7 +25,8 @@ impl UndeclaredFields {
         self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// Returns the resource with the status fields added back that are kept in memory because the installed CRD cannot store them.
+    /// Returns the resource with the status fields added back that are kept in memory because the installed CRD cannot
+    /// store them.
     pub fn restore<K: NamespacedKind + Serialize>(&self, resource: K) -> K {
         let Some(fields) = self.lock().get(&resource.uid().unwrap_or_default()).cloned() else { return resource };
         let mut whole = json!(resource);
@@ -71,8 +72,8 @@ impl BackupScope<'_> {
         Ok(())
     }
 
-    /// Keeps a resource's status fields in memory if the CRD does not declare them. Also drops the remembered fields of deleted
-    /// resources.
+    /// Keeps a resource's status fields in memory if the CRD does not declare them. Also drops the remembered fields of
+    /// deleted resources.
     fn remember(&self, uid: String, undeclared: StatusFields) {
         let mut all = self.context.undeclared.lock();
         if undeclared.is_empty() {

@@ -23,11 +23,11 @@ use crate::kubernetes::render::objects::{RecordFacts, as_written, beside};
 use crate::kubernetes::render::pod;
 
 pub(in crate::kubernetes) const CONTAINER: &str = "backup";
-/// The label on pods that mount a repository volume. Its value is a hash of the claim's name, and pods with the same value are
-/// scheduled on the same node.
+/// The label on pods that mount a repository volume. Its value is a hash of the claim's name, and pods with the same
+/// value are scheduled on the same node.
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
-/// The prefix of the access label, whose key ends in a cluster's name. Backup and archiver pods have this label with the value `true`,
-/// and a NetworkPolicy allows such pods to connect to that cluster's members.
+/// The prefix of the access label, whose key ends in a cluster's name. Backup and archiver pods have this label with
+/// the value `true`, and a NetworkPolicy allows such pods to connect to that cluster's members.
 const LABEL_ACCESS_PREFIX: &str = "backup.quorate.dev/";
 
 /// The label by which a NetworkPolicy admits a pod to the members of a cluster.
@@ -63,7 +63,8 @@ impl RepositoryPod<'_> {
         self.spec_running(CONTAINER, "quorate-backup", repository_flags(self.repository).chain([result_file]).collect())
     }
 
-    /// Renders a pod spec with one container called `name`, which runs `program` with this pod's arguments followed by `flags`.
+    /// Renders a pod spec with one container called `name`, which runs `program` with this pod's arguments followed by
+    /// `flags`.
     pub fn spec_running(&self, name: &str, program: &str, flags: Vec<String>) -> PodSpec {
         let facts =
             RecordFacts { name: "", start: None, template_hash: "", is_voter: false, others: &[], succeeds: None };
@@ -148,8 +149,8 @@ pub(in crate::kubernetes) fn scratch_mount() -> VolumeMount {
     mount("scratch", SCRATCH)
 }
 
-/// Returns an affinity that schedules all pods that use `claim` on the same node, because a ReadWriteOnce volume attaches to only one
-/// node. The first such pod may run anywhere.
+/// Returns an affinity that schedules all pods that use `claim` on the same node, because a ReadWriteOnce volume
+/// attaches to only one node. The first such pod may run anywhere.
 fn same_node(claim: &str) -> PodAffinity {
     let term = PodAffinityTerm {
         topology_key: "kubernetes.io/hostname".to_owned(),
@@ -159,7 +160,8 @@ fn same_node(claim: &str) -> PodAffinity {
     PodAffinity { required_during_scheduling_ignored_during_execution: Some(vec![term]), ..PodAffinity::default() }
 }
 
-/// The pod template of a Job or an archiver. It has none of the labels by which Services and disruption budgets select members.
+/// The pod template of a Job or an archiver. It has none of the labels by which Services and disruption budgets select
+/// members.
 pub(super) fn template(
     settings: &BackupSettings,
     inputs: &BackupInputs,

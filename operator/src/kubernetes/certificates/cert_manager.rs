@@ -1,5 +1,5 @@
-//! Requests certificates from cert-manager and reports their status. The types model only the fields of `cert-manager.io/v1` that the
-//! operator uses. This module never reads the Secrets that hold the keys.
+//! Requests certificates from cert-manager and reports their status. The types model only the fields of
+//! `cert-manager.io/v1` that the operator uses. This module never reads the Secrets that hold the keys.
 
 use kube::api::{ApiResource, Object, Patch, PatchParams, TypeMeta};
 use kube::core::GroupVersionKind;
@@ -155,8 +155,8 @@ fn one(
     RequestedCertificate { name, record, spec }
 }
 
-/// Creates or updates the Certificates, and returns a message about the first one that is not ready. `owner_of` returns the UID of a member
-/// record.
+/// Creates or updates the Certificates, and returns a message about the first one that is not ready. `owner_of` returns
+/// the UID of a member record.
 ///
 /// # Errors
 /// Fails if an API request fails or a Certificate does not belong to this cluster.
@@ -276,8 +276,8 @@ mod tests {
         }
     }
 
-    /// The test's lists of allowed names are copied from cert-manager's published CRD. The API server would prune or reject any other
-    /// name.
+    /// The test's lists of allowed names are copied from cert-manager's published CRD. The API server would prune or
+    /// reject any other name.
     #[test]
     fn rendered_certificate_matches_the_cert_manager_crd() {
         const FIELDS: [&str; 8] =

@@ -1,4 +1,5 @@
-//! Maintains the Secret entries that clients need to connect: `endpoints`, `member-endpoints`, `ca.crt`, `tls.crt` and `tls.key`.
+//! Maintains the Secret entries that clients need to connect: `endpoints`, `member-endpoints`, `ca.crt`, `tls.crt` and
+//! `tls.key`.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -87,7 +88,8 @@ impl<'a> ConnectionEntries<'a> {
     }
 }
 
-/// Whether the certificate in the Secret is still valid for `login`. Returns `None` if an entry is missing or malformed.
+/// Whether the certificate in the Secret is still valid for `login`. Returns `None` if an entry is missing or
+/// malformed.
 fn is_current(data: &SecretData, login: &str, ca: &SecretData) -> Option<bool> {
     let (pem, issuer) = (data.get(&crt(LEAF))?, ca.get(&crt(ISSUER))?);
     let pair = KeyPair::from_pem(std::str::from_utf8(&data.get(&key(LEAF))?.0).ok()?).ok()?;

@@ -11,8 +11,8 @@ use quorate_plan::certificates::{CertificateInfo, ClusterCas, IssuedCertificate}
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 
-/// The names of the entries in a certificate Secret. A member has two certificates: `peer` for other members, and `server` for clients
-/// and the operator.
+/// The names of the entries in a certificate Secret. A member has two certificates: `peer` for other members, and
+/// `server` for clients and the operator.
 pub(super) const CA: &str = "ca.crt";
 pub(super) const PEER: &str = "peer";
 pub(super) const SERVER: &str = "server";
@@ -54,7 +54,8 @@ pub(super) fn promote_next(ca: &mut SecretData) -> Option<()> {
     Some(())
 }
 
-/// Returns the PEM of each cross-certificate that leads from the issuer to an earlier CA, as far as those are valid at `until`.
+/// Returns the PEM of each cross-certificate that leads from the issuer to an earlier CA, as far as those are valid at
+/// `until`.
 pub(super) fn cross_certificates(ca: &SecretData, until: i64) -> Vec<ByteString> {
     const END: &str = "-----END CERTIFICATE-----\n";
     let text = ca.get(&cross(ISSUER)).map(|pem| String::from_utf8_lossy(&pem.0)).unwrap_or_default();
@@ -152,9 +153,9 @@ pub(super) fn is_by(leaf: &ByteString, ca: &ByteString) -> bool {
     leaf.issuer().as_raw() == ca.subject().as_raw() && leaf.verify_signature(Some(ca.public_key())).is_ok()
 }
 
-/// Merges the operator's metadata into the metadata of the existing Secret. Third-party labels and annotations are kept, because
-/// controllers that copy Secrets select them by annotation. The resource version is also kept, so that the write fails if the Secret
-/// has changed.
+/// Merges the operator's metadata into the metadata of the existing Secret. Third-party labels and annotations are
+/// kept, because controllers that copy Secrets select them by annotation. The resource version is also kept, so that
+/// the write fails if the Secret has changed.
 pub(super) fn merge_metadata(own: ObjectMeta, before: Option<&Secret>) -> ObjectMeta {
     let Some(mut kept) = before.map(|secret| secret.metadata.clone()) else { return own };
     kept.labels.get_or_insert_default().extend(own.labels.unwrap_or_default());
@@ -163,14 +164,15 @@ pub(super) fn merge_metadata(own: ObjectMeta, before: Option<&Secret>) -> Object
     kept
 }
 
-/// Returns whether `owner` owns the Secret. This is false after a member's StatefulSet is recreated under the same name. The
-/// certificates must then be reissued, because the old Secret would either never be deleted or be garbage collected with the old
-/// StatefulSet.
+/// Returns whether `owner` owns the Secret. This is false after a member's StatefulSet is recreated under the same
+/// name. The certificates must then be reissued, because the old Secret would either never be deleted or be garbage
+/// collected with the old StatefulSet.
 pub(super) fn is_owned_by(secret: &Secret, owner: Option<&OwnerReference>) -> bool {
     owner.is_none_or(|owner| secret.owner_references().iter().any(|known| known.uid == owner.uid))
 }
 
-/// Parses the certificate Secret of a member, a client or the operator. Returns `None` if an entry is missing or malformed.
+/// Parses the certificate Secret of a member, a client or the operator. Returns `None` if an entry is missing or
+/// malformed.
 pub(super) fn held_in(secret: &Secret, ca: Option<&SecretData>) -> Option<IssuedCertificate> {
     let data = secret.data.as_ref()?;
     let entries: &[&str] = if data.contains_key(&crt(LEAF)) { &[LEAF] } else { &[PEER, SERVER] };
@@ -178,8 +180,8 @@ pub(super) fn held_in(secret: &Secret, ca: Option<&SecretData>) -> Option<Issued
         entries.iter().map(|entry| data.get(&key(entry)).and_then(|_| certificate(data.get(&crt(entry))?))).collect();
     let leaves = leaves?;
     let claimed = secret.annotations().get(ANNOTATION_ISSUER).cloned();
-    // Verify the signatures instead of trusting the issuer annotation, which stays unchanged if another writer replaces the Secret's
-    // data.
+    // Verify the signatures instead of trusting the issuer annotation, which stays unchanged if another writer replaces
+    // the Secret's data.
     let issuer = ca.and_then(|ca| ca.get(&crt(ISSUER)));
     let is_own = issuer.is_some_and(|by| entries.iter().all(|e| data.get(&crt(e)).is_some_and(|leaf| is_by(leaf, by))));
     Some(IssuedCertificate {

@@ -44,7 +44,8 @@ impl CertificateIssuer<'_> {
         let made = params.self_signed(&pair).map_err(|error| format!("cannot create the CA certificate: {error}"))?;
         data.remove(&cross(name));
         if name != ISSUER && allows_intermediates(data) {
-            // The current CA also signs its successor. Members present that certificate, so clients that know only this CA trust them.
+            // The current CA also signs its successor. Members present that certificate, so clients that know only this
+            // CA trust them.
             let (issuer, by) = signer(data)?;
             (params.not_before, params.not_after) = validity(now, self.lifetimes.ca, by.not_after)?;
             params.use_authority_key_identifier_extension = true;
@@ -270,8 +271,8 @@ mod tests {
         };
         let mut ca = SecretData::new();
         CertificateIssuer { cluster: &cluster(), lifetimes }.put_ca(&mut ca, ISSUER).expect("the CA is created");
-        // These specs include an extra name that is also a default name, and an IP address in non-canonical form. Such names must not
-        // cause the certificate to be reissued endlessly.
+        // These specs include an extra name that is also a default name, and an IP address in non-canonical form. Such
+        // names must not cause the certificate to be reissued endlessly.
         let specs = [
             named(&[]),
             named(&["db.example.com", "*.db.example.com", "192.0.2.7", "2001:db8:0::7", "orders"]),

@@ -1,5 +1,5 @@
-//! The controller for the certificates of members, clients and the operator. `quorate_plan::certificates` decides what to issue or rotate,
-//! `issuer` generates the certificates, and `secrets` stores them.
+//! The controller for the certificates of members, clients and the operator. `quorate_plan::certificates` decides what
+//! to issue or rotate, `issuer` generates the certificates, and `secrets` stores them.
 
 pub mod cert_manager;
 mod clients;
@@ -32,12 +32,13 @@ pub use secrets::admin_access;
 
 /// Certificates are backdated by this much to tolerate clock skew.
 const SKEW_SECONDS: i64 = 60;
-/// Maximum time that clients get to trust a new CA. The grace period is a tenth of the certificate lifetime, up to this limit.
+/// Maximum time that clients get to trust a new CA. The grace period is a tenth of the certificate lifetime, up to this
+/// limit.
 const GRACE_SECONDS_MAX: i64 = 3_600;
 /// The maximum number of times that one reconciliation reads and updates the Secrets, in case they never converge.
 const ROUNDS_MAX: usize = 3;
-/// A cluster's report of the CA bundles that it trusts is ignored after this time. A reachable cluster is observed more often than
-/// this.
+/// A cluster's report of the CA bundles that it trusts is ignored after this time. A reachable cluster is observed more
+/// often than this.
 const TRUST_REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Certificate lifetimes, in seconds.
@@ -52,8 +53,8 @@ pub(super) struct Lifetimes {
 struct ReportedTrust {
     at: Instant,
     lineage: String,
-    /// One pair for each participant: the UID with which that cluster was first created, and the digest of the CA bundle that is
-    /// trusted for it.
+    /// One pair for each participant: the UID with which that cluster was first created, and the digest of the CA
+    /// bundle that is trusted for it.
     digests: Vec<(String, String)>,
 }
 
@@ -67,8 +68,8 @@ pub(super) struct CertificateController {
     states: Mutex<HashMap<String, CertificateState>>,
     /// The CA bundles that each cluster trusts, by the UID of that cluster.
     trusted: Mutex<HashMap<String, ReportedTrust>>,
-    /// The operator's client credentials, by cluster UID, for clusters whose certificates have not been reconciled successfully since
-    /// the operator started.
+    /// The operator's client credentials, by cluster UID, for clusters whose certificates have not been reconciled
+    /// successfully since the operator started.
     loaded: Mutex<HashMap<String, Arc<AdminCredentials>>>,
 }
 
@@ -94,8 +95,8 @@ impl CertificateController {
         }
     }
 
-    /// Reconciles the certificates of one cluster. `renew_only` is set if the cluster is paused or its spec is invalid: certificates are
-    /// then renewed, but no CA is created or rotated.
+    /// Reconciles the certificates of one cluster. `renew_only` is set if the cluster is paused or its spec is invalid:
+    /// certificates are then renewed, but no CA is created or rotated.
     pub async fn reconcile(
         &self,
         client: &Client,
@@ -108,7 +109,8 @@ impl CertificateController {
         if !observe::knows_members(observed) {
             return;
         }
-        // Continue while any pod still uses TLS, even if the spec has disabled it, because that pod needs its certificates.
+        // Continue while any pod still uses TLS, even if the spec has disabled it, because that pod needs its
+        // certificates.
         if cluster.tls.admin() == TlsMode::Disabled && !any_pod_uses_tls(observed) {
             self.states.lock().expect("the lock is not poisoned").remove(&uid);
             return;
@@ -147,8 +149,8 @@ impl CertificateController {
         kept.insert(uid, CertificateState { report, access, cas });
     }
 
-    /// Loads the operator's credentials if the certificates could not be reconciled. Without them, the operator could not query the members
-    /// and would report all of them as down.
+    /// Loads the operator's credentials if the certificates could not be reconciled. Without them, the operator could
+    /// not query the members and would report all of them as down.
     pub async fn load_credentials(&self, client: &Client, identity: &ClusterIdentity, observed: &Observation) {
         let loaded = || self.loaded.lock().expect("the lock is not poisoned");
         let has_access = self.state(&identity.uid).is_some_and(|kept| kept.access.is_some());
@@ -225,9 +227,9 @@ impl CertificateController {
         );
     }
 
-    /// Returns the digests of the CA bundles that transaction participants use to verify this cluster's members. This cluster itself
-    /// counts as a participant. A participant that was not observed recently is skipped: it is inactive, and its bundle will be updated
-    /// before it participates again.
+    /// Returns the digests of the CA bundles that transaction participants use to verify this cluster's members. This
+    /// cluster itself counts as a participant. A participant that was not observed recently is skipped: it is inactive,
+    /// and its bundle will be updated before it participates again.
     fn trusted_elsewhere(&self, uid: &str) -> BTreeSet<String> {
         let all = self.trusted.lock().expect("the lock is not poisoned");
         let Some(ReportedTrust { digests: participants, lineage, .. }) = all.get(uid) else { return BTreeSet::new() };
@@ -252,14 +254,15 @@ impl CertificateController {
         expiry_fault(heard.get(uid)?, now_seconds())
     }
 
-    /// Applies certificate changes until no change is left. If one certificate's Secret has a fault, the other certificates are still
-    /// updated, but CA rotation is paused.
+    /// Applies certificate changes until no change is left. If one certificate's Secret has a fault, the other
+    /// certificates are still updated, but CA rotation is paused.
     async fn work(&self, secrets: &Secrets<'_>, rotated: &mut Vec<String>) -> Result<InventoryPass, CertificateFault> {
-        // Skip member StatefulSets that are being deleted, because their Secrets would be garbage collected immediately.
+        // Skip member StatefulSets that are being deleted, because their Secrets would be garbage collected
+        // immediately.
         let staying = secrets.observed.records.iter().filter(|record| record.deletion == Deletion::No);
         let members = staying.map(|record| CertificateHolder::Member(record.name.clone()));
-        // The client certificate has the same issuer as the members' server certificates, so the operator issues it only if it also
-        // issues those server certificates.
+        // The client certificate has the same issuer as the members' server certificates, so the operator issues it
+        // only if it also issues those server certificates.
         let client =
             (secrets.cluster.tls.client.source == CertificateSource::Operator).then_some(CertificateHolder::Client);
         let holders: Vec<CertificateHolder> = members.chain([CertificateHolder::Admin]).chain(client).collect();
@@ -317,7 +320,8 @@ impl CertificateController {
     }
 }
 
-/// Returns `known` if it has the same credentials as `shown`, so that existing connections stay open. Otherwise returns `shown`.
+/// Returns `known` if it has the same credentials as `shown`, so that existing connections stay open. Otherwise returns
+/// `shown`.
 fn newest(known: Option<Arc<AdminCredentials>>, shown: AdminCredentials) -> Arc<AdminCredentials> {
     known.filter(|known| known.sha256 == shown.sha256).unwrap_or_else(|| Arc::new(shown))
 }

@@ -1,4 +1,5 @@
-//! Reads and writes the certificate Secrets of one cluster. Private keys must never appear in errors, Events, the status or logs.
+//! Reads and writes the certificate Secrets of one cluster. Private keys must never appear in errors, Events, the
+//! status or logs.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +53,8 @@ impl Secrets<'_> {
         self.observed.records.iter().find(|known| known.name == record).map(|known| known.uid.as_str())
     }
 
-    /// Returns the owner reference for a member's Secret, which is owned by the member's StatefulSet. Returns `None` for Secrets that
-    /// the cluster owns.
+    /// Returns the owner reference for a member's Secret, which is owned by the member's StatefulSet. Returns `None`
+    /// for Secrets that the cluster owns.
     fn owner_of(&self, holder: &CertificateHolder) -> Option<OwnerReference> {
         let CertificateHolder::Member(record) = holder else { return None };
         self.record_uid(record).map(|uid| objects::record_owner(record, uid))
@@ -79,8 +80,8 @@ impl Secrets<'_> {
         }
     }
 
-    /// Returns a fault if the spec names a Secret that does not exist, because that prevents pods from starting. Only the Secret's
-    /// metadata is read. No fault is returned if the read is forbidden.
+    /// Returns a fault if the spec names a Secret that does not exist, because that prevents pods from starting. Only
+    /// the Secret's metadata is read. No fault is returned if the read is forbidden.
     pub async fn missing(&self) -> Option<CertificateFault> {
         let tls = &self.cluster.tls;
         let is_mounted = tls.admin() != TlsMode::Disabled;
@@ -134,8 +135,9 @@ impl Secrets<'_> {
         written.map(drop).map_err(|error| refusal(&error, name))
     }
 
-    /// Sets the owner of the CA Secret. If the volumes are to be retained when the ConsistentCluster is deleted, the Secret gets no
-    /// owner and is retained too. Clients can then still connect to a later cluster that adopts those volumes.
+    /// Sets the owner of the CA Secret. If the volumes are to be retained when the ConsistentCluster is deleted, the
+    /// Secret gets no owner and is retained too. Clients can then still connect to a later cluster that adopts those
+    /// volumes.
     fn set_ca_owner(&self, metadata: &mut ObjectMeta, before: Option<&Secret>) {
         let is_retained = match before {
             // Keep the current ownership, because the reclaim policy is unknown while the spec is invalid.
@@ -148,7 +150,8 @@ impl Secrets<'_> {
         }
     }
 
-    /// Reads the CA Secret, after updating its labels and owner if the cluster's identity or reclaim policy has changed.
+    /// Reads the CA Secret, after updating its labels and owner if the cluster's identity or reclaim policy has
+    /// changed.
     async fn read_ca(&self, name: &str) -> Result<Option<Secret>, CertificateFault> {
         let Some(secret) = self.read(name).await? else { return Ok(None) };
         let mut wanted = merge_metadata(objects::owned_meta(&self.cluster.identity, name.to_owned()), Some(&secret));
@@ -165,8 +168,9 @@ impl Secrets<'_> {
         self.read(name).await
     }
 
-    /// Reads all certificates. Also returns the CA Secret, so that later changes can be made conditional on its resource version. If
-    /// the Secret of a member, a client or the operator cannot be read, the error is added to `faults`.
+    /// Reads all certificates. Also returns the CA Secret, so that later changes can be made conditional on its
+    /// resource version. If the Secret of a member, a client or the operator cannot be read, the error is added to
+    /// `faults`.
     pub async fn inventory(
         &self,
         holders: &[CertificateHolder],

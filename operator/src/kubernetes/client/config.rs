@@ -1,6 +1,8 @@
-//! Configures the API server client from a kubeconfig or the pod's service account, with the same proxy that kubectl would use.
+//! Configures the API server client from a kubeconfig or the pod's service account, with the same proxy that kubectl
+//! would use.
 //!
-//! The client library matches `NO_PROXY` against the proxy's address instead of the server's, so this module selects the proxy.
+//! The client library matches `NO_PROXY` against the proxy's address instead of the server's, so this module selects
+//! the proxy.
 
 use std::path::Path;
 
@@ -13,7 +15,8 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 /// Loads the client configuration.
 ///
 /// # Errors
-/// Fails if there is neither a kubeconfig nor a service account, the context does not exist, or the proxy address is invalid.
+/// Fails if there is neither a kubeconfig nor a service account, the context does not exist, or the proxy address is
+/// invalid.
 pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Config> {
     let known = match file {
         Some(path) => {
@@ -53,8 +56,8 @@ fn proxy_in(known: &Kubeconfig, context: Option<&str>) -> Option<String> {
         .filter(|url| !url.is_empty())
 }
 
-/// Selects the proxy. The kubeconfig's `proxy-url` takes precedence and ignores `NO_PROXY`. The environment variables do not apply to
-/// loopback addresses.
+/// Selects the proxy. The kubeconfig's `proxy-url` takes precedence and ignores `NO_PROXY`. The environment variables
+/// do not apply to loopback addresses.
 fn proxy(server: &Uri, named: Option<&str>, variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Uri>> {
     if let Some(url) = named {
         return address("proxy-url of the kubeconfig", url).map(Some);
@@ -72,7 +75,8 @@ fn proxy(server: &Uri, named: Option<&str>, variable: &dyn Fn(&str) -> Option<St
 
 fn address(name: &str, url: &str) -> Result<Uri> {
     let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-    // Rewrite `socks5h` to `socks5`. The client library accepts only that scheme, and always lets the proxy resolve host names anyway.
+    // Rewrite `socks5h` to `socks5`. The client library accepts only that scheme, and always lets the proxy resolve
+    // host names anyway.
     let whole = whole.replacen("socks5h://", "socks5://", 1);
     whole
         .parse()

@@ -32,7 +32,8 @@ pub fn verdict(what: &str, error: &kube::Error) -> ActError {
     }
 }
 
-/// If an object was recreated, the API server rejects a patch with the old UID as invalid (422), not as a conflict (409).
+/// If an object was recreated, the API server rejects a patch with the old UID as invalid (422), not as a conflict
+/// (409).
 fn has_another_uid(status: &Status) -> bool {
     let causes = status.details.as_ref().map(|details| details.causes.as_slice()).unwrap_or_default();
     status.code == 422 && causes.iter().any(|cause| cause.field == "metadata.uid")

@@ -1,7 +1,7 @@
 //! Honors the API server's `Retry-After` header without resending a request.
 //!
-//! If a throttled request is repeated before the delay ends, a read waits until the end of the delay. A write fails instead of waiting,
-//! because a write must be based on a recent observation.
+//! If a throttled request is repeated before the delay ends, a read waits until the end of the delay. A write fails
+//! instead of waiting, because a write must be based on a recent observation.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

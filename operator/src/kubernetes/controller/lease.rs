@@ -1,6 +1,7 @@
 //! Leader election among operator replicas, using a Lease.
 //!
-//! Safety does not depend on the election: two active operators are harmless, because every step carries its preconditions.
+//! Safety does not depend on the election: two active operators are harmless, because every step carries its
+//! preconditions.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,8 +20,8 @@ use crate::kubernetes::client::request::{MANAGER, timed};
 /// The Lease expires if it is not renewed for this long.
 const DURATION: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(2);
-/// An operator that cannot renew the Lease for this long stops. The time is shorter than the Lease duration, so the operator stops
-/// before another operator replica can take over.
+/// An operator that cannot renew the Lease for this long stops. The time is shorter than the Lease duration, so the
+/// operator stops before another operator replica can take over.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -28,8 +29,8 @@ pub struct Lease {
     api: Api<LeaseObject>,
     name: String,
     pub identity: String,
-    /// The last resource version of the Lease that another holder wrote, and when this process first saw that version. Expiry is
-    /// measured on the local clock, because the clocks of other machines may differ.
+    /// The last resource version of the Lease that another holder wrote, and when this process first saw that version.
+    /// Expiry is measured on the local clock, because the clocks of other machines may differ.
     seen: Mutex<Option<(String, Instant)>>,
 }
 

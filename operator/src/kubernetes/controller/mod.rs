@@ -41,8 +41,8 @@ const LIVE_EVERY: Duration = Duration::from_secs(25);
 /// The delay between a step and the next pass, which lets the step's effects appear.
 const AFTER_STEP: Duration = Duration::from_millis(50);
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
-/// The maximum delay after a failed pass. Even with jitter, the delay is below ten seconds, which is the maximum allowed age of the
-/// status.
+/// The maximum delay after a failed pass. Even with jitter, the delay is below ten seconds, which is the maximum
+/// allowed age of the status.
 const BACKOFF_MAX: Duration = Duration::from_secs(6);
 /// How often to check whether another operator still manages a cluster.
 const STEPPED_BACK: Duration = Duration::from_secs(15);
@@ -98,8 +98,9 @@ impl RequestedState {
 }
 
 impl ClusterMemory {
-    /// Returns whether a pass may use the watch cache instead of reading from the API server. The cache may be used only if a recent
-    /// direct read found the cluster in a steady state, and the spec and annotations have not changed since then.
+    /// Returns whether a pass may use the watch cache instead of reading from the API server. The cache may be used
+    /// only if a recent direct read found the cluster in a steady state, and the spec and annotations have not changed
+    /// since then.
     fn may_use_cache(&self, intent: &Intent, cluster: &ConsistentCluster, now: Instant) -> bool {
         let is_steady = |steady: &LastSteady| {
             now.duration_since(steady.at) < LIVE_EVERY && steady.requested == RequestedState::of(cluster)
@@ -184,8 +185,8 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
     context.platform.users.note(&intent, &pass.seen);
     context.note(uid, |known| {
-        // If the cache disagreed with the status, the next pass must also read from the API server. The cache may stay wrong
-        // indefinitely, for example if an object's label was removed.
+        // If the cache disagreed with the status, the next pass must also read from the API server. The cache may stay
+        // wrong indefinitely, for example if an object's label was removed.
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
         known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
     });
@@ -246,8 +247,8 @@ impl Context {
         CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
     }
 
-    /// Restarts the background task that polls a replica until its source is demoted. As soon as the replica can be promoted, the task
-    /// schedules a pass that bypasses the cache.
+    /// Restarts the background task that polls a replica until its source is demoted. As soon as the replica can be
+    /// promoted, the task schedules a pass that bypasses the cache.
     fn poll_for_handover(self: &Arc<Self>, cluster: &ConsistentCluster, pass: &PassResult) {
         let (uid, mut poll) = (cluster.uid().unwrap_or_default(), JoinSet::new());
         if let Some(channel) = handover::channel_to_poll(&self.members, pass) {
@@ -302,8 +303,8 @@ impl Context {
         self.platform.tries.lock().expect("the lock is not poisoned").forget(uid);
     }
 
-    /// Periodically drops the state of clusters whose deletion this operator did not see. That happens if the finalizer was removed
-    /// externally or if an API response was lost.
+    /// Periodically drops the state of clusters whose deletion this operator did not see. That happens if the finalizer
+    /// was removed externally or if an API response was lost.
     fn sweep(&self) {
         {
             let mut swept = self.swept.lock().expect("the lock is not poisoned");

@@ -1,16 +1,16 @@
-//! Ensures that only one operator installation manages a cluster. Otherwise, two installations in different namespaces would keep
-//! revoking each other's access to the members. The managing operator writes and renews an entry in the cluster's status. An operator
-//! that finds another operator's entry waits until that entry is no longer renewed.
+//! Ensures that only one operator installation manages a cluster. Otherwise, two installations in different namespaces
+//! would keep revoking each other's access to the members. The managing operator writes and renews an entry in the
+//! cluster's status. An operator that finds another operator's entry waits until that entry is no longer renewed.
 //!
-//! Callers pass in the current time. The clocks of different machines are never compared, because the operator only checks whether the
-//! status entry changes.
+//! Callers pass in the current time. The clocks of different machines are never compared, because the operator only
+//! checks whether the status entry changes.
 
 use std::time::{Duration, Instant};
 
 use quorate_api::OperatorStatus;
 
-/// An operator's entry in the status counts as abandoned if it is unchanged for this long. An active operator renews its entry at least
-/// once a minute.
+/// An operator's entry in the status counts as abandoned if it is unchanged for this long. An active operator renews
+/// its entry at least once a minute.
 const GONE_AFTER: Duration = Duration::from_secs(90);
 
 /// Another operator's status entry, and when it last changed.
@@ -20,8 +20,8 @@ pub(crate) struct Other {
     since: Instant,
 }
 
-/// Returns the namespace of another operator that manages the cluster, if any. `reported` is the entry in the cluster's status, and `home` is
-/// this operator's namespace.
+/// Returns the namespace of another operator that manages the cluster, if any. `reported` is the entry in the cluster's
+/// status, and `home` is this operator's namespace.
 pub(crate) fn other_writer(
     known: &mut Option<Other>,
     reported: Option<&OperatorStatus>,

@@ -1,7 +1,8 @@
 //! A watch-based cache of the objects of all clusters. It is used to report status, never to decide on a change.
 //!
-//! The cache may be stale, so it is used only to confirm that a cluster's state is unchanged. If the cache suggests a step or a status
-//! change, that result is recomputed from a direct read of the API server. Every cluster is also read directly at regular intervals.
+//! The cache may be stale, so it is used only to confirm that a cluster's state is unchanged. If the cache suggests a
+//! step or a status change, that result is recomputed from a direct read of the API server. Every cluster is also read
+//! directly at regular intervals.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -31,11 +32,12 @@ use crate::kubernetes::render::objects::{LABEL_SLICE_MANAGED_BY, LeaderEndpoint,
 
 /// Watches restart at this interval, so that a silently broken connection is detected promptly.
 const WATCH_SECONDS: u32 = 25;
-/// The minimum interval between warnings about a watch that keeps failing, for example because its CRD is not installed.
+/// The minimum interval between warnings about a watch that keeps failing, for example because its CRD is not
+/// installed.
 const WARN_EVERY: Duration = Duration::from_secs(300);
 
-/// A stream of changed objects. Watch errors are logged and dropped, so that a missing permission for one resource kind does not stop
-/// the other watches.
+/// A stream of changed objects. Watch errors are logged and dropped, so that a missing permission for one resource kind
+/// does not stop the other watches.
 pub(crate) type Touched<K> = BoxStream<'static, Result<K, watcher::Error>>;
 
 /// The objects received from the watches so far.
@@ -89,8 +91,8 @@ pub(crate) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     let (budgets, of_budgets) =
         reflected(scoped(client, args), ours.clone(), |budget: &mut PodDisruptionBudget| budget.status = None);
     let (policies, of_policies) = reflected(scoped(client, args), ours, |_| ());
-    // Select EndpointSlices by their managed-by label. The usual labels would also match the slices that Kubernetes creates, because
-    // those slices inherit the labels of the operator's Services.
+    // Select EndpointSlices by their managed-by label. The usual labels would also match the slices that Kubernetes
+    // creates, because those slices inherit the labels of the operator's Services.
     let of_leaders = format!("{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}");
     let (slices, of_slices) = reflected(scoped(client, args), watcher::Config::default().labels(&of_leaders), |_| ());
     let (recoveries, of_recoveries) = custom(client, args);
@@ -129,8 +131,8 @@ where
     }
 }
 
-/// Watches all objects of one kind and caches them in a store. `slim` drops unused fields to save memory, since each cluster has about
-/// ten objects.
+/// Watches all objects of one kind and caches them in a store. `slim` drops unused fields to save memory, since each
+/// cluster has about ten objects.
 pub(crate) fn reflected<K>(api: Api<K>, config: watcher::Config, slim: fn(&mut K)) -> (Store<K>, Touched<K>)
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + Sync + 'static,
@@ -191,8 +193,9 @@ where
     (reader, changed_objects.boxed())
 }
 
-/// Returns the objects that `event` has changed in `store`. The store takes a list only when its last page has arrived, and a controller
-/// drops the trigger for an object that is not in the store. Listed objects are therefore reported at the end of the list.
+/// Returns the objects that `event` has changed in `store`. The store takes a list only when its last page has arrived,
+/// and a controller drops the trigger for an object that is not in the store. Listed objects are therefore reported at
+/// the end of the list.
 fn touched<K>(event: watcher::Result<watcher::Event<K>>, store: &Store<K>) -> Touched<K>
 where
     K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
@@ -252,8 +255,8 @@ impl Cache {
             sets: all(sets, identity),
             pods: all(pods, identity),
             claims: all(claims, identity),
-            // Events are not watched. If a pod is missing, the operator reads directly from the API server, and that read includes the
-            // Events.
+            // Events are not watched. If a pod is missing, the operator reads directly from the API server, and that
+            // read includes the Events.
             refusals: HashMap::new(),
             namespace_ends: false,
             recoveries: recoveries.state_filter(|request| request.namespace().as_ref() == Some(&identity.namespace)),

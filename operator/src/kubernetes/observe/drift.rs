@@ -1,6 +1,7 @@
-//! Detects external edits (drift) in managed objects by inspecting their `managedFields`. If the operator no longer owns a field, that
-//! field was overwritten. If another field manager owns a StatefulSet field, that field was added externally. Cached objects have no
-//! `managedFields`, so drift is detected only by the periodic direct reads from the API server. No I/O.
+//! Detects external edits (drift) in managed objects by inspecting their `managedFields`. If the operator no longer
+//! owns a field, that field was overwritten. If another field manager owns a StatefulSet field, that field was added
+//! externally. Cached objects have no `managedFields`, so drift is detected only by the periodic direct reads from the
+//! API server. No I/O.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
@@ -11,8 +12,8 @@ use serde_json::{Value, json};
 use crate::kubernetes::client::request::MANAGER;
 use crate::kubernetes::render::objects::service_ports;
 
-/// The paths of the Service fields that the operator enforces. Other fields, such as the Service type, are not enforced, because manual
-/// edits to them may be intentional.
+/// The paths of the Service fields that the operator enforces. Other fields, such as the Service type, are not
+/// enforced, because manual edits to them may be intentional.
 pub(crate) const SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"], &["f:spec", "f:selector"]];
 /// The paths of the enforced fields of the leader Service, which has no selector.
 pub(crate) const LEADER_SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"]];
@@ -20,18 +21,20 @@ pub(crate) const POLICY: &[&[&str]] =
     &[&["f:spec", "f:ingress"], &["f:spec", "f:podSelector"], &["f:spec", "f:policyTypes"]];
 pub(crate) const BUDGET: &[&[&str]] =
     &[&["f:spec", "f:selector"], &["f:spec", "f:minAvailable"], &["f:spec", "f:unhealthyPodEvictionPolicy"]];
-/// The path of the pod spec in a StatefulSet. The template's metadata is not checked, because labels and annotations that others add to
-/// it are harmless.
+/// The path of the pod spec in a StatefulSet. The template's metadata is not checked, because labels and annotations
+/// that others add to it are harmless.
 pub(crate) const TEMPLATE: &[&str] = &["f:spec", "f:template", "f:spec"];
 
-/// Whether the operator still owns all of these fields. Also true if `managedFields` has no server-side apply entry from the operator.
+/// Whether the operator still owns all of these fields. Also true if `managedFields` has no server-side apply entry
+/// from the operator.
 pub(crate) fn is_ours(meta: &ObjectMeta, fields: &[&[&str]]) -> bool {
     let applied = entries(meta).find(|entry| entry.operation.as_deref() == Some("Apply") && is_by_us(entry));
     applied.is_none_or(|entry| fields.iter().all(|way| has(entry, way)))
 }
 
-/// Returns a merge patch that reverts the Service edits that server-side apply cannot revert. Server-side apply is not enough because
-/// it merges ports by number, and keeps a selector that the operator never set. The patch keeps ports that a user added.
+/// Returns a merge patch that reverts the Service edits that server-side apply cannot revert. Server-side apply is not
+/// enough because it merges ports by number, and keeps a selector that the operator never set. The patch keeps ports
+/// that a user added.
 pub(crate) fn service_repair(live: &Service, identity: &ClusterIdentity) -> Option<Value> {
     let (name, spec) = (live.metadata.name.as_ref()?, live.spec.as_ref()?);
     let mut ports = spec.ports.clone().unwrap_or_default();
@@ -58,8 +61,8 @@ pub(crate) fn is_touched(meta: &ObjectMeta, way: &[&str]) -> bool {
     entries(meta).any(|entry| !is_by_us(entry) && has(entry, way))
 }
 
-/// Removes the entries of other field managers from `managedFields` before the object is replaced. The list must not become empty, or
-/// the API server stops tracking managed fields.
+/// Removes the entries of other field managers from `managedFields` before the object is replaced. The list must not
+/// become empty, or the API server stops tracking managed fields.
 pub(crate) fn reclaim_fields(meta: &mut ObjectMeta) {
     if let Some(entries) = &mut meta.managed_fields {
         entries.retain(|entry| is_by_us(entry) || is_of_subresource(entry));

@@ -13,8 +13,8 @@ use crate::clock;
 use crate::kubernetes::backups::archiver::{STARTUP_MS, is_lost, request};
 use crate::kubernetes::backups::diagnose;
 
-/// Reads the follower pods and queries their status. If `can_reach_pods` is false, as in the kubectl plugin, the pods are listed but
-/// not queried.
+/// Reads the follower pods and queries their status. If `can_reach_pods` is false, as in the kubectl plugin, the pods
+/// are listed but not queried.
 pub(super) async fn read(client: &Client, pods: &[Arc<Pod>], can_reach_pods: bool) -> Vec<FollowerPod> {
     let mut followers = Vec::new();
     for pod in pods.iter().filter(|pod| pod.labels().contains_key(names::LABEL_FOLLOWER)) {

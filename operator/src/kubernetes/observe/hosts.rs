@@ -80,8 +80,8 @@ impl HostReader<'_> {
         })
     }
 
-    /// Returns the pods on the node that the member could not preempt. They are read only if the spec raises the member's
-    /// requests to an amount that an empty node could grant.
+    /// Returns the pods on the node that the member could not preempt. They are read only if the spec raises the
+    /// member's requests to an amount that an empty node could grant.
     async fn competitors(&self, node: &str, pod: Option<&Pod>, allocatable: ComputeAmounts) -> Vec<Pod> {
         let Some(Intent::Run(cluster)) = self.live else { return Vec::new() };
         let wanted = ComputeAmounts::requested(&cluster.requests, &cluster.limits);

@@ -1,9 +1,9 @@
-//! Reads one cluster's objects, either live or from the watch cache. The cache may lag, so it is used only for the status and never
-//! for a step.
+//! Reads one cluster's objects, either live or from the watch cache. The cache may lag, so it is used only for the
+//! status and never for a step.
 //!
-//! Objects are listed by the cluster's name, and then matched to the cluster by UID and by lineage. The lineage is the UID of the
-//! ConsistentCluster that first created the cluster. Objects of other lineages appear only in the inventory that is used for adoption
-//! and recovery.
+//! Objects are listed by the cluster's name, and then matched to the cluster by UID and by lineage. The lineage is the
+//! UID of the ConsistentCluster that first created the cluster. Objects of other lineages appear only in the inventory
+//! that is used for adoption and recovery.
 
 pub(super) mod cache;
 pub(super) mod drift;
@@ -75,7 +75,8 @@ const RECORDS: &str = "member records";
 const PODS: &str = "pods";
 
 const ANNOTATION_RESTARTED: &str = "kubectl.kubernetes.io/restartedAt";
-/// The pod label that names the StatefulSet revision of the pod. Kubernetes uses it to count the pods that have the newest template.
+/// The pod label that names the StatefulSet revision of the pod. Kubernetes uses it to count the pods that have the
+/// newest template.
 pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
 
 /// Whether the members' StatefulSets and pods could be read.
@@ -101,8 +102,8 @@ pub struct Objects {
     pub ca: Option<ObjectMeta>,
 }
 
-/// Reads the objects directly from the API server. `home` is the operator's namespace. The kubectl plugin passes `None`, and the
-/// namespace is then taken from the NetworkPolicy.
+/// Reads the objects directly from the API server. `home` is the operator's namespace. The kubectl plugin passes
+/// `None`, and the namespace is then taken from the NetworkPolicy.
 pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: Option<&str>) -> ObservedCluster {
     let identity = intent.identity();
     let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
@@ -112,8 +113,8 @@ pub async fn observe(client: &Client, nodes: &NodeCache, intent: &Intent, home: 
     } else {
         Vec::new()
     };
-    // If the cluster is being deleted, ignore errors from reading its shared objects, such as Services. The deletion removes those
-    // objects anyway.
+    // If the cluster is being deleted, ignore errors from reading its shared objects, such as Services. The deletion
+    // removes those objects anyway.
     if !matches!(intent, Intent::Delete(_)) {
         unread.append(&mut unread_shared);
     }
@@ -144,8 +145,8 @@ pub(super) async fn observe_cached(
     Some(seen)
 }
 
-/// Reads the cluster's objects from the API server. Errors from reading objects that all members share are added to `shared`, and other
-/// errors to `unread`.
+/// Reads the cluster's objects from the API server. Errors from reading objects that all members share are added to
+/// `shared`, and other errors to `unread`.
 async fn live(
     client: &Client,
     identity: &ClusterIdentity,
@@ -168,7 +169,8 @@ async fn live(
     let claims = claims.unwrap_or_else(|e| unreadable(unread, "volumes", &e));
     let cluster = cluster.unwrap_or_else(|e| unreadable(unread, "the ConsistentCluster", &e));
     let goes = |meta: &ObjectMeta| meta.deletion_timestamp.is_some();
-    // Check the namespace only if one of its objects is terminating, which is the first sign that the namespace is being deleted.
+    // Check the namespace only if one of its objects is terminating, which is the first sign that the namespace is
+    // being deleted.
     let may_end = cluster.iter().any(|c| goes(&c.metadata)) || pods.iter().any(|pod| goes(&pod.metadata));
     let peer = names::peer_service(&identity.name);
     let has_peer = services
@@ -201,7 +203,8 @@ async fn ca(client: &Client, identity: &ClusterIdentity) -> Result<Option<Object
     optional(timed(api.get_metadata(&names::ca_secret(&identity.name))).await.map(|secret| Some(secret.metadata)))
 }
 
-/// Treats a missing CRD or permission as an empty result. An installation may lack the recovery CRD, or the permission to read Secrets.
+/// Treats a missing CRD or permission as an empty result. An installation may lack the recovery CRD, or the permission
+/// to read Secrets.
 fn optional<T: Default>(result: Result<T, kube::Error>) -> Result<T, kube::Error> {
     match result {
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(T::default()),
@@ -299,8 +302,8 @@ fn own<K: Resource>(object: Option<Arc<K>>, identity: &ClusterIdentity) -> Optio
     object.filter(|object| is_controlled_by(object.meta(), &identity.uid))
 }
 
-/// Adds the state of the Services and the disruption budget to the observation, together with the recorded version of the defaults. A
-/// Service that is missing or not owned by the cluster is reported as needing to be applied again.
+/// Adds the state of the Services and the disruption budget to the observation, together with the recorded version of
+/// the defaults. A Service that is missing or not owned by the cluster is reported as needing to be applied again.
 fn shared_objects(
     services: &[Arc<Service>],
     budget: Option<&PodDisruptionBudget>,
@@ -337,14 +340,15 @@ fn shared_objects(
     });
     seen.observation.objects.endpoints = endpoints.collect();
     seen.has_leader_service = shared[2].is_some();
-    // Find the peer Service regardless of its owner. A Service that is being adopted has no owner yet, but its annotations are valid.
+    // Find the peer Service regardless of its owner. A Service that is being adopted has no owner yet, but its
+    // annotations are valid.
     let peer = services.iter().find(|s| s.metadata.name == Some(names::peer_service(cluster)));
     let objects = &mut seen.observation.objects;
     objects.unserved = unserved;
     let founded = |meta: &ObjectMeta| Defaults::parse(annotation(meta, names::ANNOTATION_DEFAULTS));
     let (said, by_policy) = (peer.map(|s| founded(&s.metadata)), policy.map(|p| founded(&p.metadata)));
-    // The version of the defaults is recorded on both the peer Service and the NetworkPolicy. Use the higher version, so that deleting
-    // the Service or its annotation does not revert to older defaults and turn TLS off.
+    // The version of the defaults is recorded on both the peer Service and the NetworkPolicy. Use the higher version,
+    // so that deleting the Service or its annotation does not revert to older defaults and turn TLS off.
     objects.defaults = said.max(by_policy);
     objects.applied_hash = hash.filter(|_| said == objects.defaults);
     objects.founding_image = peer.and_then(|s| annotation(&s.metadata, names::ANNOTATION_IMAGE)).map(str::to_owned);
@@ -485,8 +489,8 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
     }
 }
 
-/// Whether the node controller has marked the pod as not ready. It does so when the kubelet stops reporting, and leaves the rest of the
-/// pod's status as it was.
+/// Whether the node controller has marked the pod as not ready. It does so when the kubelet stops reporting, and leaves
+/// the rest of the pod's status as it was.
 fn is_on_lost_node(pod: &core::Pod) -> bool {
     let condition = |kind: &str| pod.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == kind);
     let is_gated = |ready: &core::PodCondition| ready.reason.as_deref() == Some("ReadinessGatesNotReady");
@@ -500,8 +504,9 @@ fn scheduled_ms(pod: &core::Pod) -> Option<u64> {
     Some(millis(scheduled.last_transition_time.as_ref()))
 }
 
-/// Returns the pod if it should be removed from its member's Service: it is ready, terminating and still selected by that Service. An
-/// unready pod is not returned, because it may keep running on an unresponsive node, and its peers must still reach it.
+/// Returns the pod if it should be removed from its member's Service: it is ready, terminating and still selected by
+/// that Service. An unready pod is not returned, because it may keep running on an unresponsive node, and its peers
+/// must still reach it.
 fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     let meta = &pod.metadata;
     let is_selected = meta.labels.as_ref().is_some_and(|labels| labels.contains_key(names::LABEL_INCARNATION));
@@ -518,8 +523,8 @@ fn is_restart_asked(set: &StatefulSet, pod: &core::Pod) -> bool {
     asked.is_some() && asked != annotation(&pod.metadata, ANNOTATION_RESTARTED)
 }
 
-/// Returns the pod if only its revision label is outdated. In that case Kubernetes sees a newer template revision, but the pod needs no
-/// restart. This happens after bootstrap.
+/// Returns the pod if only its revision label is outdated. In that case Kubernetes sees a newer template revision, but
+/// the pod needs no restart. This happens after bootstrap.
 fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<RenamedRevision> {
     let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)?;
     let revision = status.update_revision.as_ref()?;
@@ -605,8 +610,8 @@ fn bracketed(ip: &str) -> String {
     if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
 }
 
-/// Returns the claim if it has the instance label, which GitOps tools use to select objects for pruning. Earlier operator releases set
-/// that label on claims. A claim has no owner reference that would protect it from pruning.
+/// Returns the claim if it has the instance label, which GitOps tools use to select objects for pruning. Earlier
+/// operator releases set that label on claims. A claim has no owner reference that would protect it from pruning.
 fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
     meta.labels.as_ref()?.get(names::LABEL_INSTANCE)?;
     Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
@@ -640,8 +645,8 @@ mod tests {
     use super::*;
     use crate::kubernetes::testing;
 
-    /// Renders the Services and the NetworkPolicy under the given versions of the defaults, and returns what the operator then
-    /// observes.
+    /// Renders the Services and the NetworkPolicy under the given versions of the defaults, and returns what the
+    /// operator then observes.
     fn read(services: Option<Defaults>, policy: Option<Defaults>) -> (Option<Defaults>, Option<String>) {
         let identity = testing::identity();
         let rendered = |of| {
@@ -847,7 +852,8 @@ mod tests {
             (None, None, None, &again),
             // A cluster created by an operator that did not record the version of the defaults is left unchanged.
             (Some(V1), None, Some(V1), &there),
-            // This case is a cluster that has no recorded version of the defaults, but whose spec requests a NetworkPolicy.
+            // This case is a cluster that has no recorded version of the defaults, but whose spec requests a
+            // NetworkPolicy.
             (Some(V1), Some(V1), Some(V1), &there),
             (Some(V2), Some(V2), Some(V2), &there),
             (Some(V2), None, Some(V2), &there),

@@ -14,7 +14,8 @@ use crate::kubernetes::client::request::timed;
 
 /// How long a node is cached at most. A node can be re-created with the same name in another zone.
 pub(super) const KEPT: Duration = Duration::from_secs(60);
-/// How long a node without a zone label is cached. The label may be added soon after the node, but many nodes never get one.
+/// How long a node without a zone label is cached. The label may be added soon after the node, but many nodes never get
+/// one.
 const ABSENCE_KEPT: Duration = Duration::from_secs(10);
 /// How long the reach of a volume is cached. Its node affinity rarely changes.
 const VOLUME_KEPT: Duration = Duration::from_secs(600);

@@ -1,5 +1,5 @@
-//! A registry of the managed clusters, used to connect them for cross-cluster transactions and replicas. `quorate_plan::participants`
-//! decides which clusters participate in transactions.
+//! A registry of the managed clusters, used to connect them for cross-cluster transactions and replicas.
+//! `quorate_plan::participants` decides which clusters participate in transactions.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -31,8 +31,8 @@ impl NeighbourDirectory {
         self.accesses.lock().expect("the lock is not poisoned").remove(uid);
     }
 
-    /// Returns the ConsistentCluster that `spec.replica.source.clusterName` names. Returns `None` until that cluster has members and
-    /// the operator has reconciled it.
+    /// Returns the ConsistentCluster that `spec.replica.source.clusterName` names. Returns `None` until that cluster
+    /// has members and the operator has reconciled it.
     pub fn local_source(&self, cache: &Cache, cluster: &ValidatedCluster) -> Option<(ClusterIdentity, AdminEndpoints)> {
         let SourceIntent::Local(name) = cluster.replica.as_ref()?.source.as_ref()? else { return None };
         let mut clusters = cache.clusters()?.into_iter();
@@ -48,7 +48,8 @@ impl NeighbourDirectory {
             .then_some((identity, AdminEndpoints { members, uses_tls: modes.admin() != TlsMode::Disabled }))
     }
 
-    /// Returns the potential transaction partners of a cluster, or `None` until the watch has completed its initial list.
+    /// Returns the potential transaction partners of a cluster, or `None` until the watch has completed its initial
+    /// list.
     pub fn neighbours(&self, cache: &Cache, identity: &ClusterIdentity) -> Option<Neighbours> {
         let clusters = cache.clusters()?;
         let accesses = self.accesses.lock().expect("the lock is not poisoned");

@@ -1,4 +1,5 @@
-//! Finds out why a pod was not created or does not start. The StatefulSet controller and the kubelet report these reasons only in Events.
+//! Finds out why a pod was not created or does not start. The StatefulSet controller and the kubelet report these
+//! reasons only in Events.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ const EVENTS_MAX: u32 = 50;
 /// Event reasons that block a scheduled pod: a missing volume or Secret, or a network failure.
 const OBSTACLES: [&str; 3] = ["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"];
 
-/// Returns the reason for each missing or blocked pod, by StatefulSet UID. The result is empty without permission to read Events.
+/// Returns the reason for each missing or blocked pod, by StatefulSet UID. The result is empty without permission to
+/// read Events.
 pub(crate) async fn read(
     client: &Client,
     identity: &ClusterIdentity,
@@ -62,8 +64,8 @@ fn obstacle(events: &[Event]) -> Option<String> {
     dated.max().map(|(_, message)| message.to_owned())
 }
 
-/// Returns the most recent reason why the API server rejected the pod. A rejection is obsolete if the StatefulSet was updated, or
-/// created a pod, after it.
+/// Returns the most recent reason why the API server rejected the pod. A rejection is obsolete if the StatefulSet was
+/// updated, or created a pod, after it.
 fn refusal(set: &StatefulSet, events: &[Event]) -> Option<String> {
     let ours = set.metadata.managed_fields.iter().flatten().filter(|f| f.manager.as_deref() == Some(MANAGER));
     let written = ours.filter_map(|field| Some(field.time.as_ref()?.0)).max();

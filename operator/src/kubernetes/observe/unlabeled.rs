@@ -29,7 +29,8 @@ pub(super) async fn find(
     identity: &ClusterIdentity,
     objects: &mut Objects,
 ) -> Result<Vec<RestoredLabels>, kube::Error> {
-    // This Service records that the cluster exists, and its defaults. `ApplyObjects` restores the labels of all Services.
+    // This Service records that the cluster exists, and its defaults. `ApplyObjects` restores the labels of all
+    // Services.
     let is_own = |service: &Service| is_controlled_by(&service.metadata, &identity.uid);
     add(client, identity, &mut objects.services, &names::peer_service(&identity.name), is_own).await?;
     for member in known_members(objects, identity) {

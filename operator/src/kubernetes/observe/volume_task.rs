@@ -26,8 +26,9 @@ pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
     })
 }
 
-/// Returns the task's state as determined by the container that downloads the backup. Returns `None` if the pod has no such container.
-/// Also returns `None` if the download for a restore succeeded, because the restore container then determines the state.
+/// Returns the task's state as determined by the container that downloads the backup. Returns `None` if the pod has no
+/// such container. Also returns `None` if the download for a restore succeeded, because the restore container then
+/// determines the state.
 fn fetch_state(pod: &Pod, is_restore: bool) -> Option<VolumeTaskState> {
     let spec = pod.spec.as_ref()?;
     spec.init_containers.iter().flatten().chain(&spec.containers).find(|found| found.name == workload::CONTAINER)?;
@@ -46,8 +47,8 @@ fn state(pod: &Pod) -> VolumeTaskState {
     let retry = |why: String| VolumeTaskState::Pending(format!("{why}; delete pod {} to retry", pod.name_any()));
     match (exit, failed) {
         (Some(exit), _) if exit.exit_code == 0 => VolumeTaskState::Succeeded(exit.message.unwrap_or_default()),
-        // Retry if the process was killed by a signal. That does not show that the volume is unusable, and the volume may hold the most
-        // complete copy of the data.
+        // Retry if the process was killed by a signal. That does not show that the volume is unusable, and the volume
+        // may hold the most complete copy of the data.
         (Some(exit), _) if exit.exit_code >= 128 => retry(format!("killed: {}", exit.reason.unwrap_or_default())),
         (Some(exit), _) => VolumeTaskState::Failed(failure(&exit)),
         (None, Some(status)) => retry(status.message.clone().unwrap_or_default()),

@@ -1,7 +1,7 @@
 //! Renders the pod that runs `quoratectl replica follow`. Pure.
 //!
-//! Like an archiver pod, the follower pod is derived from a member's pod. The follower connects to the admin port, so changes to the
-//! cluster's users cannot lock it out.
+//! Like an archiver pod, the follower pod is derived from a member's pod. The follower connects to the admin port, so
+//! changes to the cluster's users cannot lock it out.
 
 use k8s_openapi::api::core::v1::{
     EnvVar, KeyToPath, Pod, PodSpec, ProjectedVolumeSource, SecretProjection, Volume, VolumeMount, VolumeProjection,
@@ -83,12 +83,13 @@ pub fn render(cluster: &ValidatedCluster, template: &FollowerTemplate) -> Option
     Some(Pod { metadata, spec: Some(PodSpec { restart_policy: Some("Always".to_owned()), ..spec }), status: None })
 }
 
-/// Returns the follower's command line. `--standby` prevents the follower from turning a primary into a replica, because only the
-/// planner may make that change.
+/// Returns the follower's command line. `--standby` prevents the follower from turning a primary into a replica,
+/// because only the planner may make that change.
 fn command(replica: &ReplicaIntent, template: &FollowerTemplate) -> impl Iterator<Item = String> {
     let is_etcd = matches!(replica.source, Some(SourceIntent::Etcd(_)));
-    // `--reseed` lets the follower copy the whole source again after a gap in the source's log. This loses nothing, except on a delayed
-    // replica, which keeps older data on purpose. For an etcd source, the flag is set only if discarding the data was requested.
+    // `--reseed` lets the follower copy the whole source again after a gap in the source's log. This loses nothing,
+    // except on a delayed replica, which keeps older data on purpose. For an etcd source, the flag is set only if
+    // discarding the data was requested.
     let may_reseed = if is_etcd { template.discard_revision.is_some() } else { replica.delay_ms == 0 };
     let words = ["replica", "follow", "--standby"].into_iter().chain(may_reseed.then_some("--reseed"));
     words.map(str::to_owned).chain(flags([
@@ -129,8 +130,8 @@ fn source_flags(source: &SourceIntent) -> Vec<String> {
     }
 }
 
-/// Mounts the source's credentials. The kubelet updates the files when a Secret changes, and the follower reads them for each new
-/// connection.
+/// Mounts the source's credentials. The kubelet updates the files when a Secret changes, and the follower reads them
+/// for each new connection.
 fn mount_secrets(spec: &mut PodSpec, remote: &RemoteCluster) {
     let projection = |secret: &Option<SecretRef>, items| {
         let secret = SecretProjection { name: secret.as_ref()?.name.clone(), items, optional: None };

@@ -1,4 +1,5 @@
-//! Renders the NetworkPolicy for a cluster's members. Ingress is denied unless listed, and egress is unrestricted. No I/O.
+//! Renders the NetworkPolicy for a cluster's members. Ingress is denied unless listed, and egress is unrestricted. No
+//! I/O.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
         );
     }
     let monitoring = given(&network.monitoring_from).unwrap_or_else(|| default_monitoring(cluster.defaults, home));
-    // With client TLS, metrics use a separate port. While the TLS mode is being changed, members may serve metrics on either port.
+    // With client TLS, metrics use a separate port. While the TLS mode is being changed, members may serve metrics on
+    // either port.
     let metrics: &[i32] = match cluster.tls.client.mode {
         TlsMode::Disabled if cluster.tls.admin() == TlsMode::Disabled => &[CLIENT_PORT],
         TlsMode::Disabled | TlsMode::Preferred => &[METRICS_PORT, CLIENT_PORT],
@@ -73,8 +75,8 @@ fn default_monitoring(defaults: Defaults, home: &str) -> Vec<NetworkPolicyPeer> 
     }
 }
 
-/// Returns the NetworkPolicy peers for the members of the other clusters that participate in transactions. These members are admitted
-/// regardless of `allowFrom`.
+/// Returns the NetworkPolicy peers for the members of the other clusters that participate in transactions. These
+/// members are admitted regardless of `allowFrom`.
 fn participants(cluster: &ValidatedCluster) -> Vec<NetworkPolicyPeer> {
     let ours = (names::LABEL_MANAGED_BY, names::MANAGED_BY);
     let (clusters, namespaces) = cluster.transactions.callers();
@@ -109,7 +111,8 @@ pub(crate) fn rule(ports: &[i32], from: Vec<NetworkPolicyPeer>) -> NetworkPolicy
     NetworkPolicyIngressRule { from: Some(from), ports: Some(ports.iter().map(port).collect()) }
 }
 
-/// Converts the spec's peers. Returns `None` for an empty list, which a NetworkPolicy would treat as allowing all sources.
+/// Converts the spec's peers. Returns `None` for an empty list, which a NetworkPolicy would treat as allowing all
+/// sources.
 fn given(peers: &[NetworkPeer]) -> Option<Vec<NetworkPolicyPeer>> {
     let peer = |peer: &NetworkPeer| {
         let NetworkPeer { namespace_selector, pod_selector, cidr } = peer;

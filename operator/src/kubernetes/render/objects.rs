@@ -1,6 +1,7 @@
 //! Renders a cluster's Kubernetes objects as pure functions of their arguments.
 //!
-//! A member record is a StatefulSet with at most one pod. The `observe` module converts these objects back into the planner's types.
+//! A member record is a StatefulSet with at most one pod. The `observe` module converts these objects back into the
+//! planner's types.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -120,8 +121,8 @@ fn meta(identity: &ClusterIdentity, name: String) -> ObjectMeta {
     }
 }
 
-/// Returns a member's DNS name, which is the name of the member's own Service. The Service's address exists before the pod is created
-/// and remains after the pod is deleted.
+/// Returns a member's DNS name, which is the name of the member's own Service. The Service's address exists before the
+/// pod is created and remains after the pod is deleted.
 ///
 /// The pod's own DNS name is unsuitable, because DNS servers cache negative and outdated answers for 30 seconds.
 pub fn host(identity: &ClusterIdentity, record: &str) -> String {
@@ -152,8 +153,8 @@ pub fn urls(cluster: &ValidatedCluster, record: &str) -> MemberUrls {
     }
 }
 
-/// Returns the URL scheme to advertise. While a listener accepts both `http` and `https`, `http` is advertised because every caller
-/// supports it.
+/// Returns the URL scheme to advertise. While a listener accepts both `http` and `https`, `http` is advertised because
+/// every caller supports it.
 pub(crate) fn scheme(mode: TlsMode) -> &'static str {
     match mode {
         TlsMode::Disabled | TlsMode::Preferred => "http",
@@ -220,7 +221,8 @@ pub fn stateful_set(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> State
     }
 }
 
-/// Renders a member's PVC, annotated with its StatefulSet's UID. It has no owner, because the retention policy decides when it is deleted.
+/// Renders a member's PVC, annotated with its StatefulSet's UID. It has no owner, because the retention policy decides
+/// when it is deleted.
 pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> PersistentVolumeClaim {
     let identity = &cluster.identity;
     let storage = &cluster.storage;
@@ -250,8 +252,8 @@ pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> Pers
     }
 }
 
-/// Renders the Services that all members share, annotated with the hash of their inputs. The Service type is omitted unless the spec
-/// sets it. Kubernetes then defaults to ClusterIP, and a manual change of the type is preserved.
+/// Renders the Services that all members share, annotated with the hash of their inputs. The Service type is omitted
+/// unless the spec sets it. Kubernetes then defaults to ClusterIP, and a manual change of the type is preserved.
 pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
     let identity = &cluster.identity;
     let stamped = |name: String| {
@@ -302,7 +304,8 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
     metadata.annotations = Some(beside(annotations, metadata.annotations.unwrap_or_default()));
     let port = ServicePort { node_port: *node_port, ..service_port("client", CLIENT_PORT) };
     let mut selector = service_selector(&cluster.identity);
-    // Also select by incarnation, so that a member from before the last restore receives no client traffic if it starts again.
+    // Also select by incarnation, so that a member from before the last restore receives no client traffic if it starts
+    // again.
     if cluster.identity.incarnation > names::FIRST_INCARNATION {
         selector.insert(names::LABEL_INCARNATION.to_owned(), cluster.identity.incarnation.to_string());
     }
@@ -338,8 +341,8 @@ pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str
     metadata.owner_references = Some(vec![record_owner(record, record_uid)]);
     let mut selector = service_selector(identity);
     selector.insert(names::LABEL_MEMBER.to_owned(), record.to_owned());
-    // The operator removes this label from a terminating pod to take the pod out of the Service. The label is not in the StatefulSet's
-    // selector, so removing it does not orphan the pod.
+    // The operator removes this label from a terminating pod to take the pod out of the Service. The label is not in
+    // the StatefulSet's selector, so removing it does not orphan the pod.
     selector.insert(names::LABEL_INCARNATION.to_owned(), identity.incarnation.to_string());
     Service {
         metadata,
@@ -398,8 +401,8 @@ pub struct LeaderEndpoint {
 pub const LABEL_SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub const SLICE_MANAGED_BY: &str = "quorate.dev";
 
-/// Renders the leader Service's EndpointSlices, which are empty if no leader is serving. A slice's IP family is immutable, so each family
-/// has its own slice.
+/// Renders the leader Service's EndpointSlices, which are empty if no leader is serving. A slice's IP family is
+/// immutable, so each family has its own slice.
 pub fn leader_slices(identity: &ClusterIdentity, leader: Option<&LeaderEndpoint>) -> [EndpointSlice; 2] {
     let of = |is_v6: bool| leader.into_iter().flat_map(|l| &l.ips).find(move |ip| ip.contains(':') == is_v6);
     let name = names::leader_service(&identity.name);
@@ -442,8 +445,8 @@ fn leader_slice(identity: &ClusterIdentity, name: String, family: &str, endpoint
     }
 }
 
-/// Returns whether the existing EndpointSlices in `now` already include the wanted slice. A missing slice counts as up to date if the
-/// wanted slice has no endpoints.
+/// Returns whether the existing EndpointSlices in `now` already include the wanted slice. A missing slice counts as up
+/// to date if the wanted slice has no endpoints.
 pub fn is_up_to_date(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> bool {
     match now.iter().map(Borrow::borrow).find(|slice| slice.metadata.name == wanted.metadata.name) {
         Some(there) => same_endpoints(there, wanted),
@@ -470,8 +473,8 @@ pub fn budget(identity: &ClusterIdentity, min_available: u32) -> PodDisruptionBu
         spec: Some(PodDisruptionBudgetSpec {
             min_available: Some(IntOrString::Int(i32::try_from(min_available).unwrap_or(i32::MAX))),
             selector: Some(voter_selector(identity)),
-            // No pod is ready while the quorum is lost, so the policy AlwaysAllow would let a node drain evict every member during such
-            // an outage.
+            // No pod is ready while the quorum is lost, so the policy AlwaysAllow would let a node drain evict every
+            // member during such an outage.
             unhealthy_pod_eviction_policy: Some("IfHealthyBudget".to_owned()),
             ..PodDisruptionBudgetSpec::default()
         }),

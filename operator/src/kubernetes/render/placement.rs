@@ -27,8 +27,8 @@ impl Predecessor {
         })
     }
 
-    /// Returns the node affinity for the zone or node of the member being replaced. It is only a preference, because the old node may
-    /// be the reason for the replacement.
+    /// Returns the node affinity for the zone or node of the member being replaced. It is only a preference, because
+    /// the old node may be the reason for the replacement.
     fn term(&self) -> PreferredSchedulingTerm {
         let among = |key: &str| NodeSelectorRequirement {
             key: key.to_owned(),
@@ -48,8 +48,8 @@ impl Predecessor {
     }
 }
 
-/// Renders the pod's affinity. By default, anti-affinity is preferred rather than required, so that a cluster can also run on fewer
-/// nodes than it has members.
+/// Renders the pod's affinity. By default, anti-affinity is preferred rather than required, so that a cluster can also
+/// run on fewer nodes than it has members.
 pub(crate) fn affinity(cluster: &ValidatedCluster, succeeds: Option<&Predecessor>) -> Option<Affinity> {
     let mut affinity: Affinity = cluster.pods.affinity.as_ref().map(as_written).unwrap_or_default();
     let near = affinity.pod_affinity.iter_mut().flat_map(|rules| {
@@ -70,8 +70,8 @@ pub(crate) fn affinity(cluster: &ValidatedCluster, succeeds: Option<&Predecessor
     if cluster.domains.contains(&FailureDomainKey::Hostname) {
         let term = PodAffinityTerm {
             topology_key: FailureDomainKey::Hostname.as_str().to_owned(),
-            // Apply the anti-affinity only to voters. If there is only one node per member, a replacement can run only on the node of
-            // the member that it replaces.
+            // Apply the anti-affinity only to voters. If there is only one node per member, a replacement can run only
+            // on the node of the member that it replaces.
             label_selector: Some(voter_selector(&cluster.identity)),
             ..PodAffinityTerm::default()
         };
@@ -101,8 +101,8 @@ fn terms<'a>(
     required.iter_mut().flatten().chain(preferred)
 }
 
-/// Renders the topology spread constraints. A user's constraint on a node label replaces the constraint that `spec.topology` would
-/// generate for that label.
+/// Renders the topology spread constraints. A user's constraint on a node label replaces the constraint that
+/// `spec.topology` would generate for that label.
 pub(crate) fn spread(cluster: &ValidatedCluster) -> Option<Vec<TopologySpreadConstraint>> {
     let mut constraints: Vec<TopologySpreadConstraint> = as_written(&cluster.pods.topology_spread_constraints);
     let zone = FailureDomainKey::Zone;

@@ -24,11 +24,11 @@ use crate::flags;
 const USER: i64 = 65532;
 /// The termination grace period, which is ample for a member to transfer leadership, flush and exit.
 const GRACE_SECONDS: i64 = 30;
-/// How long a terminating member keeps serving before it disconnects its clients. After this time, no node routes new connections to
-/// the member, so clients that reconnect through the Service reach another member.
+/// How long a terminating member keeps serving before it disconnects its clients. After this time, no node routes new
+/// connections to the member, so clients that reconnect through the Service reach another member.
 const LAME_DUCK_SECONDS: i64 = 3;
-/// The startup probe's failure threshold, which amounts to one day. Loading a large store from a slow disk can take long, and a restart
-/// would only begin the loading again.
+/// The startup probe's failure threshold, which amounts to one day. Loading a large store from a slow disk can take
+/// long, and a restart would only begin the loading again.
 const STARTUP_TRIES: i32 = 28_800;
 const PROBE_SECONDS: i32 = 3;
 
@@ -295,8 +295,8 @@ fn resources(cluster: &ValidatedCluster) -> Option<ResourceRequirements> {
     })
 }
 
-/// Returns the member's flags. The first member bootstraps a single-member cluster, and all others fetch the configuration from their
-/// peers.
+/// Returns the member's flags. The first member bootstraps a single-member cluster, and all others fetch the
+/// configuration from their peers.
 fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> {
     let identity = &cluster.identity;
     let (peer_scheme, client_scheme) = (scheme(cluster.tls.peer.mode), scheme(cluster.tls.client.mode));
@@ -331,8 +331,8 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
     if facts.start == Some(StartAs::Seed) {
         arguments.push("--await-activation".to_owned());
     } else {
-        // Also pass the peer Service's DNS name, which resolves to the current members. All the members listed by name may have been
-        // replaced by the time this pod restarts.
+        // Also pass the peer Service's DNS name, which resolves to the current members. All the members listed by name
+        // may have been replaced by the time this pod restarts.
         arguments.push(format!("--join-urls={peer_scheme}://{}:{PEER_PORT}", peers_host(identity)));
     }
     arguments.extend(tls_arguments(cluster));

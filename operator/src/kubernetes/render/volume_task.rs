@@ -18,8 +18,8 @@ const SOURCE: &str = "source";
 
 pub(crate) const RESTORE: &str = "restore";
 
-/// Renders an inspection or restore pod. It is derived from a member's pod, so that it passes the same admission policies and can read
-/// a member's files.
+/// Renders an inspection or restore pod. It is derived from a member's pod, so that it passes the same admission
+/// policies and can read a member's files.
 pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     let is_restore = task.restore_into.is_some();
     let name = task.restore_into.as_ref().unwrap_or(&task.name);
@@ -37,8 +37,8 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
         containers: spec.containers.into_iter().map(|member| container(member, task)).collect(),
         restart_policy: Some(if is_restore { "OnFailure" } else { "Never" }.to_owned()),
         termination_grace_period_seconds: Some(1),
-        // A restore pod keeps the member's affinity. The first member's volume is bound when this pod is scheduled, so the pod must run
-        // on a node where that member can also run.
+        // A restore pod keeps the member's affinity. The first member's volume is bound when this pod is scheduled, so
+        // the pod must run on a node where that member can also run.
         affinity: spec.affinity.filter(|_| is_restore),
         topology_spread_constraints: None,
         ..spec
@@ -71,10 +71,11 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     Pod { metadata, spec: Some(spec), status: None }
 }
 
-/// Adds the container that downloads a backup. It is the only container of an inspection pod, and an init container of a restore pod.
+/// Adds the container that downloads a backup. It is the only container of an inspection pod, and an init container of
+/// a restore pod.
 fn with_fetch(mut fetch: PodSpec, restore: Option<PodSpec>) -> PodSpec {
-    // Make the Secrets optional, so that a missing Secret causes a command error that names the missing file. A failed mount would be
-    // reported only in Events.
+    // Make the Secrets optional, so that a missing Secret causes a command error that names the missing file. A failed
+    // mount would be reported only in Events.
     for secret in fetch.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
         secret.optional = Some(true);
     }

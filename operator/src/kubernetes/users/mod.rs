@@ -1,7 +1,8 @@
-//! The ConsistentUser controller. It reconciles all users of a cluster together, independently of the cluster's reconcile loop.
+//! The ConsistentUser controller. It reconciles all users of a cluster together, independently of the cluster's
+//! reconcile loop.
 //!
-//! ConsistentUsers have no finalizer. Instead, the controller revokes any login that it finds without a ConsistentUser. This also
-//! covers logins that a restore brought back.
+//! ConsistentUsers have no finalizer. Instead, the controller revokes any login that it finds without a ConsistentUser.
+//! This also covers logins that a restore brought back.
 
 mod publish;
 mod quota;
@@ -32,8 +33,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// Secrets are not watched, so they are read at this interval. Failures are retried at the same interval.
 const RESYNC: Duration = Duration::from_secs(15);
 
-/// The latest observation of a cluster by its reconcile loop. Any change to this observation triggers a reconciliation of the cluster's
-/// users.
+/// The latest observation of a cluster by its reconcile loop. Any change to this observation triggers a reconciliation
+/// of the cluster's users.
 #[derive(Debug, Clone)]
 struct UserTarget {
     cluster: ValidatedCluster,
@@ -66,7 +67,8 @@ impl UserTargets {
     pub fn note(&self, intent: &Intent, seen: &ObservedCluster) {
         let observed = &seen.observation;
         let cluster = match intent {
-            // Skip an incomplete observation, because defaults such as the TLS mode can be determined only from a complete observation.
+            // Skip an incomplete observation, because defaults such as the TLS mode can be determined only from a
+            // complete observation.
             _ if !observed.unread.is_empty() => return,
             Intent::Run(cluster) => cluster,
             Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => cluster,

@@ -90,8 +90,8 @@ impl UserController {
             self.report_refused(refused, RevocationEffect::OnReplica).await;
             return self.reconcile_on_replica(key, target).await.and(recorded);
         }
-        // Read the cluster's logins before listing the ConsistentUsers. With this order, a ConsistentUser that has a login but is
-        // missing from the list must have been deleted, rather than just created.
+        // Read the cluster's logins before listing the ConsistentUsers. With this order, a ConsistentUser that has a
+        // login but is missing from the list must have been deleted, rather than just created.
         let mut session = self.open(target, revoked).await;
         let catalog = session.as_ref().ok().map(|session| &session.catalog);
         let (mut listed, is_complete) = match self.list(key, target, catalog).await {
@@ -150,8 +150,8 @@ impl UserController {
                 Ok(session) => self.revoke_predecessor(target, resource, name, validated.as_ref().ok(), session).await,
                 Err(_) => Ok(()),
             };
-            // Apply the quota first, so that a new user's credentials are limited from the start. A failure here does not block the
-            // renewal of credentials.
+            // Apply the quota first, so that a new user's credentials are limited from the start. A failure here does
+            // not block the renewal of credentials.
             let quota = match (&session, validated) {
                 (Ok(session), Ok(user)) => Some(session.quotas.apply(quota_name(name), user.quota.as_ref()).await),
                 _ => None,
@@ -180,8 +180,8 @@ impl UserController {
         }
     }
 
-    /// Updates the status of the ConsistentUsers whose cluster does not exist. A missing `UserTarget` does not prove that: the cluster
-    /// may not have been observed yet, or may belong to another operator.
+    /// Updates the status of the ConsistentUsers whose cluster does not exist. A missing `UserTarget` does not prove
+    /// that: the cluster may not have been observed yet, or may belong to another operator.
     async fn report_missing_cluster(&self, key: &ClusterKey, users: &[Arc<ConsistentUser>]) -> Result<(), UserProblem> {
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &key.namespace);
         let found = match timed(api.get_metadata_opt(&key.name)).await {
@@ -215,8 +215,8 @@ impl UserController {
         Ok(found)
     }
 
-    /// Returns the cluster's users in its own and in the granted namespaces. The flag is false if the CRD is missing or the operator
-    /// lacks permission to list ConsistentUsers; no login may be revoked then.
+    /// Returns the cluster's users in its own and in the granted namespaces. The flag is false if the CRD is missing or
+    /// the operator lacks permission to list ConsistentUsers; no login may be revoked then.
     pub(super) async fn list(
         &self,
         key: &ClusterKey,
@@ -230,8 +230,9 @@ impl UserController {
             }
             Err(error) => return Err(api_failure("list ConsistentUsers", &error)),
         };
-        // A promoted replica has the logins of its former primary, and the ConsistentUsers of that primary may also be in this
-        // namespace. A cluster with `spec.replica` therefore keeps the logins of all ConsistentUsers in the namespace.
+        // A promoted replica has the logins of its former primary, and the ConsistentUsers of that primary may also be
+        // in this namespace. A cluster with `spec.replica` therefore keeps the logins of all ConsistentUsers in the
+        // namespace.
         let has_peer = target.cluster.replica.is_some();
         let kept: Vec<String> =
             found.iter().filter(|user| has_peer || user.0.is_err()).map(ResourceExt::name_any).collect();
@@ -254,8 +255,8 @@ impl UserController {
         Ok((listed, true))
     }
 
-    /// Revokes the logins of deleted users and deletes their quotas. Also applies the permissions that the spec grants to other
-    /// clusters.
+    /// Revokes the logins of deleted users and deletes their quotas. Also applies the permissions that the spec grants
+    /// to other clusters.
     async fn maintain(
         &self,
         target: &UserTarget,
@@ -298,9 +299,9 @@ impl UserController {
         }
     }
 
-    /// Handles a ConsistentUser that was deleted and recreated between two passes, by revoking the logins of the deleted resource.
-    /// Those logins must not receive the new resource's permissions. They must also be revoked even if the new resource cannot be
-    /// reconciled.
+    /// Handles a ConsistentUser that was deleted and recreated between two passes, by revoking the logins of the
+    /// deleted resource. Those logins must not receive the new resource's permissions. They must also be revoked even
+    /// if the new resource cannot be reconciled.
     async fn revoke_predecessor(
         &self,
         target: &UserTarget,
@@ -315,7 +316,8 @@ impl UserController {
         }
         if let Some(user) = user {
             match UserSecret::read(&self.client, resource, user).await {
-                // The Secret belongs to this ConsistentUser, so the resource was not recreated. Only its status is missing.
+                // The Secret belongs to this ConsistentUser, so the resource was not recreated. Only its status is
+                // missing.
                 Ok((_, Some(_))) => return Ok(()),
                 Ok((_, None)) | Err(UserProblem::SecretConflict(_)) => {}
                 Err(unreadable) => return Err(unreadable),
@@ -330,8 +332,8 @@ impl UserController {
         Ok(())
     }
 
-    /// Reconciles one user. It first adds the new login, then writes the Secret, and finally deletes the old logins. With this order,
-    /// the Secret stays valid wherever the pass is interrupted.
+    /// Reconciles one user. It first adds the new login, then writes the Secret, and finally deletes the old logins.
+    /// With this order, the Secret stays valid wherever the pass is interrupted.
     async fn reconcile_user(
         &self,
         resource: &ConsistentUser,
@@ -348,8 +350,8 @@ impl UserController {
         let session = match session {
             Ok(session) => session,
             Err(problem) => {
-                // Renew the certificate even though the cluster is unreachable, because the certificate can expire while the cluster is
-                // down or scaled to zero.
+                // Renew the certificate even though the cluster is unreachable, because the certificate can expire
+                // while the cluster is down or scaled to zero.
                 if let Some(record) = &stored {
                     secret.render(resource, record, entries)?;
                     secret.write().await?;
@@ -373,8 +375,8 @@ impl UserController {
         secret.render(resource, &record, entries)?;
         if cause.is_some() {
             secret.reset_password(method)?;
-            // Dry-run the write of the Secret before creating the login. Otherwise, if the write is always rejected, for example by a
-            // quota, every pass would leave an unused login behind.
+            // Dry-run the write of the Secret before creating the login. Otherwise, if the write is always rejected,
+            // for example by a quota, every pass would leave an unused login behind.
             secret.dry_run().await?;
         }
         session.apply(session.catalog.admit(&user, &record.login), secret.password()).await?;

@@ -16,20 +16,21 @@ use crate::kubernetes::client::request::{MANAGER, timed};
 
 const USERNAME: &str = "username";
 const PASSWORD: &str = "password";
-/// The annotation on a user's Secret that lists, as JSON, the current login and the replaced logins that are still valid. See
-/// [`CredentialRecord`].
+/// The annotation on a user's Secret that lists, as JSON, the current login and the replaced logins that are still
+/// valid. See [`CredentialRecord`].
 const ANNOTATION_RECORD: &str = "quorate.dev/credentials";
-/// The annotation on a user's Secret that holds a digest of the password, which is used to detect edits. The password has 192 random
-/// bits, so the digest does not reveal it.
+/// The annotation on a user's Secret that holds a digest of the password, which is used to detect edits. The password
+/// has 192 random bits, so the digest does not reveal it.
 const ANNOTATION_CHECKSUM: &str = "quorate.dev/password-checksum";
-/// The annotation on a user's Secret that lists the label and annotation keys copied from `spec.secretMetadata`, so that they can be
-/// removed later.
+/// The annotation on a user's Secret that lists the label and annotation keys copied from `spec.secretMetadata`, so
+/// that they can be removed later.
 const ANNOTATION_KEYS: &str = "quorate.dev/metadata-keys";
 
 /// The annotation on a user's Secret that records `spec.secretKeys` as of the last write.
 const ANNOTATION_KEY_NAMES: &str = "quorate.dev/key-names";
 
-/// Renames entries of a Secret. All are removed before any is inserted, because one entry may take the former name of another.
+/// Renames entries of a Secret. All are removed before any is inserted, because one entry may take the former name of
+/// another.
 fn rename<'a>(secret: &mut Secret, names: impl IntoIterator<Item = (&'a str, &'a str)>) {
     let Some(data) = &mut secret.data else { return };
     let moved: Vec<_> = names.into_iter().filter_map(|(from, to)| Some((to.to_owned(), data.remove(from)?))).collect();
@@ -76,8 +77,8 @@ pub(super) struct UserSecret {
 }
 
 impl UserSecret {
-    /// Reads the user's Secret. A Secret without an owner reference, as after a restore by Velero, is adopted if its credential
-    /// annotation belongs to this user.
+    /// Reads the user's Secret. A Secret without an owner reference, as after a restore by Velero, is adopted if its
+    /// credential annotation belongs to this user.
     pub async fn read(
         client: &Client,
         resource: &ConsistentUser,
@@ -152,7 +153,8 @@ impl UserSecret {
         Ok(())
     }
 
-    /// Writes the draft of the Secret if it differs from the stored Secret. Fails if the stored Secret has changed since it was read.
+    /// Writes the draft of the Secret if it differs from the stored Secret. Fails if the stored Secret has changed
+    /// since it was read.
     pub async fn write(&self) -> Result<(), UserProblem> {
         self.send(false).await
     }

@@ -26,7 +26,8 @@ impl KubeadmTest {
             self.sh(FIRST, "kubeadm init phase upload-certs --upload-certs --config /kind/kubeadm.conf | tail -1")?;
         let join = self.sh(FIRST, "kubeadm token create --print-join-command")?;
         for node in nodes {
-            // The API server's manifest mounts the audit policy, and a locally built node imports these images only on a control plane.
+            // The API server's manifest mounts the audit policy, and a locally built node imports these images only on
+            // a control plane.
             self.sh(
                 node,
                 "mkdir -p /etc/kubernetes/audit
@@ -96,7 +97,8 @@ impl KubeadmTest {
         self.require_tag(node, NEWER_TAG)?;
         self.select_image(&format!("{STORE_REPOSITORY}/etcd:{STORE_TAG}"), NEWER_TAG)?;
         self.await_members(&NODES)?;
-        // If the cluster stays unavailable, kubeadm up to 1.36 also runs this copy. It must not replace the member's newer files.
+        // If the cluster stays unavailable, kubeadm up to 1.36 also runs this copy. It must not replace the member's
+        // newer files.
         self.sh(
             node,
             "cp -r $(ls -d /etc/kubernetes/tmp/kubeadm-backup-etcd-* | tail -1) /var/lib/etcd; pkill -x etcd; sleep 3",

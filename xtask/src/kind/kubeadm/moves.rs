@@ -1,4 +1,5 @@
-//! Moves the cluster between etcd and Quorate with examples/kubeadm/move-store.sh, including wrong and interrupted commands.
+//! Moves the cluster between etcd and Quorate with examples/kubeadm/move-store.sh, including wrong and interrupted
+//! commands.
 
 use std::time::Duration;
 
@@ -90,7 +91,8 @@ impl KubeadmTest {
         self.on_all("move-store.sh finish")?;
         self.require_store(store)?;
         traffic.verify()?;
-        // The preflight check runs the pause image as a Job, which the pause image of a locally built node does not support.
+        // The preflight check runs the pause image as a Job, which the pause image of a locally built node does not
+        // support.
         let upgrade = "kubeadm upgrade apply $(kubeadm version -o short) --yes --certificate-renewal=false \
                        --skip-phases preflight,kubelet-config,addon";
         self.sh(FIRST, upgrade)?;

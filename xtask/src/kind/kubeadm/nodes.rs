@@ -68,7 +68,8 @@ impl KubeadmTest {
         Ok(address.trim().to_owned())
     }
 
-    /// Waits until exactly these nodes have a member, each member is a ready voter on kubeadm's ports, and each API server is ready.
+    /// Waits until exactly these nodes have a member, each member is a ready voter on kubeadm's ports, and each API
+    /// server is ready.
     pub fn await_members(&self, nodes: &[&str]) -> Result<()> {
         wait_for("the members", LIMIT, || {
             let members = self.with_store(FIRST, "quoratectl member list")?;

@@ -43,8 +43,8 @@ async fn scanning_and_pruning_stay_correct_when_the_archive_listing_is_summarize
     assert_eq!(revisions(&listing), [(1, last)]);
     assert_eq!(scan(Some(ArchiveName::base(1, &mark(1_000)))).await.objects as u64, SEGMENTS - 1_000 + 2);
 
-    // Damage a segment that the summary has merged with its neighbors. The scanner must still read it, because its modification time is
-    // long after the time in its name.
+    // Damage a segment that the summary has merged with its neighbors. The scanner must still read it, because its
+    // modification time is long after the time in its name.
     store.put(&folder.path(segment(3)).into(), "damaged".into()).await.unwrap();
     let listing = scan(None).await.listing;
     assert_eq!(revisions(&listing), [(1, 2), (500, last)]);

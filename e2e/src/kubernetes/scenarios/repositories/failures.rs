@@ -1,4 +1,5 @@
-//! Each kind of backup failure must be reported with its own reason, block no writes, and leave the earlier backup restorable.
+//! Each kind of backup failure must be reported with its own reason, block no writes, and leave the earlier backup
+//! restorable.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -56,8 +57,8 @@ pub async fn failures(suite: &Cluster) -> Result<String> {
     Ok(writes)
 }
 
-/// Starts a backup whose `spec.repository` is overridden by `fields`. The backup retains only one copy, so it would delete the earlier
-/// backup if pruning ran.
+/// Starts a backup whose `spec.repository` is overridden by `fields`. The backup retains only one copy, so it would
+/// delete the earlier backup if pruning ran.
 async fn start(site: &BackupSite, name: &str, fields: Value) -> Result<String> {
     let [mut backup] = site.example("backups/once.yaml")?;
     backup["metadata"]["name"] = json!(name);

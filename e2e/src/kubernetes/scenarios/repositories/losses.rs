@@ -12,8 +12,8 @@ use crate::kubernetes::cluster::{Cluster, condition, text};
 
 const LAST_BACKUP: &str = "/lastVerifiedBackup/backupName";
 
-/// Waits until the schedule has replaced a lost backup, and checks that Events report the loss. `before` is the schedule's earlier
-/// status, which names that backup.
+/// Waits until the schedule has replaced a lost backup, and checks that Events report the loss. `before` is the
+/// schedule's earlier status, which names that backup.
 async fn replaced(site: &BackupSite, schedule: &str, before: &Value) -> Result<()> {
     let lost = text(before, LAST_BACKUP);
     let is_replaced = |status: &Value| condition(status, "Ready") == "True" && text(status, LAST_BACKUP) != lost;
@@ -61,16 +61,16 @@ pub async fn bucket_emptied(suite: &Cluster) -> Result<String> {
     Ok(format!("backup replaced {seconds} s after the deletion; {restores} restores of reported backups"))
 }
 
-/// If no log archiver monitors a backup, the pods that scan the repository must detect its loss. Two cases are tested: scheduled
-/// backups on a volume, and a one-off backup whose cluster was deleted.
+/// If no log archiver monitors a backup, the pods that scan the repository must detect its loss. Two cases are tested:
+/// scheduled backups on a volume, and a one-off backup whose cluster was deleted.
 pub async fn losses_without_archiver(suite: &Cluster) -> Result<String> {
     const ON_VOLUME: &str = "consistentscheduledbackups/orders-volume";
     let site = BackupSite::start(suite, "scanned").await?;
     let ([claim, mut schedule], [once]) = (site.example("backups/volume.yaml")?, site.example("backups/once.yaml")?);
     schedule["spec"]["pointInTime"] = json!(false);
     site.apply(&[&beside("orders", 1, json!({}))]).await?;
-    // Wait until the cluster is ready, because a one-off backup fails permanently if its Job fails twice to reach the cluster or the
-    // storage.
+    // Wait until the cluster is ready, because a one-off backup fails permanently if its Job fails twice to reach the
+    // cluster or the storage.
     site.reason(ORDERS, "Ready", "True").await?;
     site.await_storage().await?;
     site.apply(&[&claim, &schedule, &once]).await?;

@@ -27,8 +27,8 @@ pub use undo::prefix_undone_online;
 const ORDERS: &str = "consistentclusters/orders";
 const SCHEDULE: &str = "consistentscheduledbackups/orders";
 
-/// Applies the same manifest twice. The first application starts an empty cluster. The second one, after the namespace was deleted,
-/// must restore the cluster, including a write that exists only in the log archive.
+/// Applies the same manifest twice. The first application starts an empty cluster. The second one, after the namespace
+/// was deleted, must restore the cluster, including a write that exists only in the log archive.
 pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "gitops").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
@@ -100,7 +100,8 @@ pub async fn deletion_undone(suite: &Cluster) -> Result<String> {
     Ok(format!("serving {seconds} s after the approval"))
 }
 
-/// An in-place restore needs a new volume, which exceeds the ResourceQuota. The restore must block before any member is stopped.
+/// An in-place restore needs a new volume, which exceeds the ResourceQuota. The restore must block before any member is
+/// stopped.
 pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     const UNDO: &str = "consistentrecoveries/undo";
     let site = BackupSite::start(suite, "quota").await?;
@@ -190,8 +191,8 @@ pub async fn transfers_restored(suite: &Cluster) -> Result<String> {
     Ok(format!("{transfers} transfers, total {expected}"))
 }
 
-/// A schedule stores two backups on a ReadWriteOnce volume, and another cluster is then bootstrapped from a point in time in that
-/// repository.
+/// A schedule stores two backups on a ReadWriteOnce volume, and another cluster is then bootstrapped from a point in
+/// time in that repository.
 pub async fn volume_cloned(suite: &Cluster) -> Result<String> {
     const ON_VOLUME: &str = "consistentscheduledbackups/orders-volume";
     let site = BackupSite::start(suite, "volume").await?;

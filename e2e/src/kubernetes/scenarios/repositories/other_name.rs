@@ -51,7 +51,8 @@ async fn apply_and_restore(site: &BackupSite) -> Result<()> {
     .await
 }
 
-/// Starts the pod in which [`BackupSite::etcdctl`] runs, with the Secret of a user, and checks that the user is confined.
+/// Starts the pod in which [`BackupSite::etcdctl`] runs, with the Secret of a user, and checks that the user is
+/// confined.
 async fn connect_as(site: &BackupSite, cluster: &str, user: &str) -> Result<()> {
     site.reason(&format!("consistentusers/{user}"), "Ready", "Reconciled").await?;
     let (name, endpoints) = (format!("{cluster}-writer"), format!("--endpoints=https://{cluster}:2379"));

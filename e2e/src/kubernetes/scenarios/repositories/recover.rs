@@ -10,8 +10,8 @@ use super::site::BackupSite;
 use super::{ORDERS, SCHEDULE};
 use crate::kubernetes::cluster::{Cluster, text};
 
-/// `kubectl quorate recover` finds the backup repository automatically. The status and an Event then record the source, the revision
-/// and the time.
+/// `kubectl quorate recover` finds the backup repository automatically. The status and an Event then record the source,
+/// the revision and the time.
 pub async fn volumes_lost(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "recover").await?;
     let [_, mut schedule] = site.example("backups/gitops.yaml")?;

@@ -1,5 +1,5 @@
-//! Repeatedly takes every backup and restore window in the bucket that a status reports as restorable, and restores it on this
-//! machine.
+//! Repeatedly takes every backup and restore window in the bucket that a status reports as restorable, and restores it
+//! on this machine.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -16,8 +16,9 @@ use crate::kubernetes::cluster::{condition, text};
 use crate::kubernetes::false_status::RestoreSample;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
-/// Time limits for detecting a lost backup. Each limit is the scan interval plus one minute for the scan and the reconciliation. The
-/// scan interval of an unscheduled backup grows with its age, but no backup in a scenario is old enough to be affected.
+/// Time limits for detecting a lost backup. Each limit is the scan interval plus one minute for the scan and the
+/// reconciliation. The scan interval of an unscheduled backup grows with its age, but no backup in a scenario is old
+/// enough to be affected.
 const ARCHIVER_LIMIT_MS: u64 = 120_000;
 const POD_LIMIT_MS: u64 = 360_000;
 
@@ -65,8 +66,8 @@ impl RestoreWatch {
     }
 }
 
-/// Returns the backups and restore windows that a ConsistentBackup or a schedule reports as restorable, each with the `fetch` flag
-/// that selects it.
+/// Returns the backups and restore windows that a ConsistentBackup or a schedule reports as restorable, each with the
+/// `fetch` flag that selects it.
 fn claims(status: &Value) -> Vec<(String, String)> {
     let mut claims = Vec::new();
     if condition(status, "Ready") == "True" {

@@ -1,5 +1,5 @@
-//! The environment of a backup scenario: a namespace under the restricted Pod Security Standard, and a local S3 server that outlives
-//! the namespace.
+//! The environment of a backup scenario: a namespace under the restricted Pod Security Standard, and a local S3 server
+//! that outlives the namespace.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -107,7 +107,8 @@ impl BackupSite {
         Ok(())
     }
 
-    /// Waits for the next successful restore of a backup that a status lists. Returns the number of successful restores so far.
+    /// Waits for the next successful restore of a backup that a status lists. Returns the number of successful restores
+    /// so far.
     pub async fn await_restore(&self) -> Result<usize> {
         let before = self.restores.successes();
         poll::until("a restore of a backup that the status lists", LIMIT, POLL, async || {
@@ -118,8 +119,8 @@ impl BackupSite {
         .await
     }
 
-    /// Deletes the namespace. Every scenario ends with this call, so it also checks that the backups reported as restorable could be
-    /// restored.
+    /// Deletes the namespace. Every scenario ends with this call, so it also checks that the backups reported as
+    /// restorable could be restored.
     pub async fn delete_namespace(&self) -> Result<()> {
         false_status::check(&[], &self.restores.take())?;
         // Delete the pods immediately, because the suite's clients ignore SIGTERM.
@@ -164,7 +165,8 @@ impl BackupSite {
             .collect())
     }
 
-    /// Writes to the cluster `orders`, and waits until the schedule's restore window includes the write. Returns its revision.
+    /// Writes to the cluster `orders`, and waits until the schedule's restore window includes the write. Returns its
+    /// revision.
     pub async fn archived(&self, schedule: &str, write: &[&str]) -> Result<i64> {
         let response: Value = serde_json::from_str(&self.etcdctl("orders", &[write, &["-w", "json"]].concat()).await?)?;
         let revision = response["header"]["revision"].as_i64().context("the response has no revision")?;
@@ -183,7 +185,8 @@ impl BackupSite {
         .await
     }
 
-    /// Waits until the condition of type `kind` reflects the current generation, and its reason or its status equals `wanted`.
+    /// Waits until the condition of type `kind` reflects the current generation, and its reason or its status equals
+    /// `wanted`.
     pub async fn reason(&self, resource: &str, kind: &str, wanted: &str) -> Result<Value> {
         let holds = |found: &Value| {
             let conditions = found["status"]["conditions"].as_array().into_iter().flatten();

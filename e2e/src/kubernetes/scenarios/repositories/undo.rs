@@ -15,8 +15,8 @@ const KEYS_PER_TXN: usize = 2_500;
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 const WRITER: &str = "orders-writer";
 
-/// Finds the deletion of a prefix with `history` and reverts it with `undo`, while a writer and a lock holder use the same parent
-/// prefix. Then reverts a second deletion after a compaction, which requires the log archive.
+/// Finds the deletion of a prefix with `history` and reverts it with `undo`, while a writer and a lock holder use the
+/// same parent prefix. Then reverts a second deletion after a compaction, which requires the log archive.
 pub async fn prefix_undone_online(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "online").await?;
     let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
@@ -34,7 +34,8 @@ pub async fn prefix_undone_online(suite: &Cluster) -> Result<String> {
     site.admit(site.cluster.writer_pod(WRITER, "https://orders:2379", Some("orders-client-tls"), &writer)).await?;
     site.archived(SCHEDULE, &["put", "archived", "yes"]).await?;
 
-    // `lock` fails if the lock is lost before the command that it runs has ended. That command ends when this directory is removed.
+    // `lock` fails if the lock is lost before the command that it runs has ended. That command ends when this directory
+    // is removed.
     let directory = tempfile::tempdir()?;
     let script = format!("touch {0}/held; while [ -d {0} ]; do sleep 1; done", directory.path().display());
     let lock = ["lock", "shop/lock", "--ttl=15s", "--", "sh", "-c", &script];

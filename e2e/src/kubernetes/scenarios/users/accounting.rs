@@ -112,8 +112,8 @@ async fn check_console(fixture: &UserFixture<'_>, member: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the user's quota rejects a large put. Then fills the store through a prefix without a quota, and returns the resulting
-/// Event.
+/// Checks that the user's quota rejects a large put. Then fills the store through a prefix without a quota, and returns
+/// the resulting Event.
 async fn fill_store(fixture: &UserFixture<'_>) -> Result<String> {
     let (value, mut count) = ("x".repeat(1_400_000), 0);
     let refusal = etcdctl(fixture, &["put", "shop/large"], Some(&value)).await.err();

@@ -48,8 +48,8 @@ fn decided(outcome: Result<Response, StateError>, report: &ReplicationReport) ->
     Response::Decided(Box::new(DecidedWrite { revision: REVISION, outcome, report: bytes.freeze() }))
 }
 
-/// Returns the write's outcome for each way in which a replication policy can go unmet: a timeout, an unresponsive leader, and a retry
-/// that is rolled back.
+/// Returns the write's outcome for each way in which a replication policy can go unmet: a timeout, an unresponsive
+/// leader, and a retry that is rolled back.
 fn unreplicated(txn: Txn, response: &Response) -> [WriteOutcome; 3] {
     let (command, demand) = (guarded(txn), all(false));
     let WriteProgress::AwaitReplication(write) = after_apply(&command, Some(&demand), Ok(response.clone())) else {

@@ -215,8 +215,8 @@ impl Bench {
         self.append(from, term, commands.iter().map(payload).collect(), true)
     }
 
-    /// Applies the decision on a pending write directly to the state machine, without notifying the member. This simulates a decision
-    /// that the member learns of only from a snapshot.
+    /// Applies the decision on a pending write directly to the state machine, without notifying the member. This
+    /// simulates a decision that the member learns of only from a snapshot.
     pub fn decide_unseen(&mut self, decision: &WriteDecision) {
         let mut changes = self.state.turn();
         let index = changes.machine().applied_index() + 1;
@@ -239,8 +239,8 @@ impl Bench {
         self.step(MemberInput::Msg { from, msg: Msg::Append { term, prev, entries, commit } })
     }
 
-    /// Delivers a snapshot from the leader. The snapshot is far ahead of this member's log, and its last entry has the term
-    /// `last_term`.
+    /// Delivers a snapshot from the leader. The snapshot is far ahead of this member's log, and its last entry has the
+    /// term `last_term`.
     pub fn install(&mut self, from: MemberId, term: Term, last_term: Term) -> StepOutput {
         let index = self.last.index + 100;
         let mut changes = self.state.turn();
@@ -260,7 +260,8 @@ impl Bench {
     pub fn lead(&mut self) -> Term {
         let (term, matched) = (self.elect(), self.last.index);
         self.acknowledge(OTHER, term, matched);
-        // Let a peer answer a heartbeat, because only a peer that has done so can be the target of a leadership transfer.
+        // Let a peer answer a heartbeat, because only a peer that has done so can be the target of a leadership
+        // transfer.
         self.answer_heartbeat(OTHER, term, matched);
         term
     }

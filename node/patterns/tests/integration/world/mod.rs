@@ -130,7 +130,8 @@ struct World {
     votes: BTreeMap<usize, Vote>,
     participants: Vec<Rc<Cluster>>,
     takeovers: Vec<Rc<Takeover>>,
-    /// The state transitions that were proposed. Like the messages that were sent, each may still take effect any number of times.
+    /// The state transitions that were proposed. Like the messages that were sent, each may still take effect any
+    /// number of times.
     steps: Set,
     messages: Set,
 }
@@ -331,8 +332,8 @@ impl Search<'_> {
             world.votes.clear();
         }
         for is_from_start in [true, false] {
-            // Model both the original leader and a new leader. Responses are delivered immediately. The leader need not act on a
-            // response, so the search also covers the loss of responses.
+            // Model both the original leader and a new leader. Responses are delivered immediately. The leader need not
+            // act on a response, so the search also covers the loss of responses.
             let mut attempt = Attempt { is_from_start, votes: world.votes.clone(), ..Attempt::default() };
             for message in members(world.messages) {
                 match self.messages.get(message) {
@@ -379,8 +380,8 @@ impl Search<'_> {
         }
     }
 
-    /// Drops messages that have no effect, or whose only effect is to prevent actions. No behavior is missed, because the search
-    /// already covers the schedules in which these messages are lost.
+    /// Drops messages that have no effect, or whose only effect is to prevent actions. No behavior is missed, because
+    /// the search already covers the schedules in which these messages are lost.
     fn forget_dead_messages(&self, world: &mut World) {
         let has_value = |ballot: Ballot| {
             let takeover = world.takeovers.iter().find(|takeover| takeover.ballot == ballot);
@@ -613,8 +614,8 @@ impl Search<'_> {
             None => promise(cluster, addressed, ballot),
             Some(commits) => accept(cluster, addressed, ballot, commits),
         };
-        // Do not send responses that reject a ballot or report a decision. A rejection would only make the proposer take fewer actions,
-        // and `drive` already delivers decisions.
+        // Do not send responses that reject a ballot or report a decision. A rejection would only make the proposer
+        // take fewer actions, and `drive` already delivers decisions.
         let is_update =
             |answer: &AcceptorAnswer| !matches!(answer, AcceptorAnswer::Outbid(_) | AcceptorAnswer::Decided(_));
         let answer = answered.ok().filter(is_update);

@@ -1,6 +1,7 @@
-//! Generates random schedules. Messages are lost, duplicated and reordered, members crash between any two writes, and membership
-//! changes and leadership transfers start at any time. Half of the schedules use lease reads with drifting clocks. [`Net`] checks
-//! safety at every step. At the end of each schedule all faults are removed, and the group must then serve requests.
+//! Generates random schedules. Messages are lost, duplicated and reordered, members crash between any two writes, and
+//! membership changes and leadership transfers start at any time. Half of the schedules use lease reads with drifting
+//! clocks. [`Net`] checks safety at every step. At the end of each schedule all faults are removed, and the group must
+//! then serve requests.
 
 use bytes::Bytes;
 use quorate_raft::Settings;
@@ -39,7 +40,8 @@ fn settings_of(number: u64, dice: &mut Dice) -> Settings {
         uncommitted_bytes_max: dice.pick(&[300, 1 << 20]),
         keep_entries: dice.pick(&[0, 3, 1_000]),
         hold_bytes_max: dice.pick(&[0, 1 << 20]),
-        // Derive these limits from the member's number. Drawing them at random would change the schedule that each seed produces.
+        // Derive these limits from the member's number. Drawing them at random would change the schedule that each seed
+        // produces.
         retain_bytes_max: if number == 4 { 300 } else { 0 },
         cut_bytes_max: if number.is_multiple_of(2) { 50 } else { 1 << 20 },
         live_lag_max: 20,
@@ -59,7 +61,8 @@ pub struct Chaos {
     proposals: u64,
     /// Duplicated messages that are delivered much later.
     old: Vec<Flight>,
-    /// The configuration ID that was read for the previous membership change. Some changes use it as a stale expected configuration.
+    /// The configuration ID that was read for the previous membership change. Some changes use it as a stale expected
+    /// configuration.
     view: Option<ConfigId>,
 }
 
@@ -292,7 +295,8 @@ impl Chaos {
             "a healed group commits: {done:?}\n{}",
             self.net.summary()
         );
-        // Allow time to catch up. A member whose size limits are below its leader's limits accepts only one entry per heartbeat.
+        // Allow time to catch up. A member whose size limits are below its leader's limits accepts only one entry per
+        // heartbeat.
         for _ in 0..STEPS / 100 {
             self.net.run(1_000_000, |_, _| false);
             if self.is_caught_up() {
@@ -307,7 +311,8 @@ impl Chaos {
             assert_eq!(node.applied, status.commit, "{member} caught up\n{}", self.net.summary());
             self.net.read(*member, ReadMode::Index);
         }
-        // Wait for the read timeout. A member outside the configuration has no leader, so its reads end only when they time out.
+        // Wait for the read timeout. A member outside the configuration has no leader, so its reads end only when they
+        // time out.
         self.net.run(5_400_000, |_, _| false);
         assert_eq!(self.net.unanswered_since_boot(), 0, "every caller got an answer");
         self.net.check_refused();
@@ -326,9 +331,9 @@ pub fn run_schedule(seed: u64) -> Chaos {
 
 // Schedules that test lease reads.
 
-/// Partitions leaders and sends lease reads to every member that considers itself the leader. Clocks drift, heartbeat responses and
-/// `TimeoutNow` arrive late, members restart with different election timeouts, and connections break. The lease's safety margin
-/// (`guard_us`) is zero, so only the protocol keeps reads linearizable.
+/// Partitions leaders and sends lease reads to every member that considers itself the leader. Clocks drift, heartbeat
+/// responses and `TimeoutNow` arrive late, members restart with different election timeouts, and connections break. The
+/// lease's safety margin (`guard_us`) is zero, so only the protocol keeps reads linearizable.
 pub fn run_lease_schedule(seed: u64) -> Net {
     const TIMEOUTS_US: [u64; 3] = [150_000, 150_000, 450_000];
     let mut dice = Dice(SplitMix::new(seed));

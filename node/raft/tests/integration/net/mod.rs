@@ -1,5 +1,6 @@
-//! A simulated Raft group in which the test triggers every delivery, flush, apply and crash. Raft's safety properties are checked after
-//! each step. The checks use the members' disks and messages, and not the state that the members report.
+//! A simulated Raft group in which the test triggers every delivery, flush, apply and crash. Raft's safety properties
+//! are checked after each step. The checks use the members' disks and messages, and not the state that the members
+//! report.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -167,7 +168,8 @@ pub struct Flight {
     pub packet: Packet,
 }
 
-/// The leaders, votes, entries and request outcomes of the Raft group so far. Every later event must be consistent with them.
+/// The leaders, votes, entries and request outcomes of the Raft group so far. Every later event must be consistent with
+/// them.
 #[derive(Default, Debug)]
 pub struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -289,8 +291,8 @@ impl Net {
 
     // Simulation of crashes and restarts.
 
-    /// Simulates a power failure. The first `writes_kept` pending writes reach the disk, the state machine reverts to its checkpoint,
-    /// and unsent messages are lost.
+    /// Simulates a power failure. The first `writes_kept` pending writes reach the disk, the state machine reverts to
+    /// its checkpoint, and unsent messages are lost.
     pub fn crash(&mut self, id: MemberId, writes_kept: usize) {
         self.asked.retain(|_, asked| *asked != id);
         let member = self.member_mut(id);
@@ -339,8 +341,8 @@ impl Net {
         member.boots += 1;
         let meta = member.persisted.meta();
         let disk = &mut member.disk.recovered;
-        // The member may have crashed after installing a snapshot but before writing the `SnapshotMark` record. In that case, derive
-        // the record from the checkpoint.
+        // The member may have crashed after installing a snapshot but before writing the `SnapshotMark` record. In that
+        // case, derive the record from the checkpoint.
         let is_beyond = meta.index > disk.snapshot.index && !disk.holds(meta.index, meta.term);
         if is_beyond {
             disk.mark(meta.clone());
@@ -616,8 +618,8 @@ impl Net {
         }
     }
 
-    /// Checks that a committed entry is on the disks of a majority. A joint configuration needs a majority of both the old and the new
-    /// voters.
+    /// Checks that a committed entry is on the disks of a majority. A joint configuration needs a majority of both the
+    /// old and the new voters.
     fn check_on_quorum(&self, id: MemberId, entry: &Entry) {
         let config = self.member(id).node().status().newest_config.config;
         let holds = |id: &&MemberId| {
@@ -651,8 +653,8 @@ impl Net {
         let first = *self.truth.leaders.entry(term).or_insert(id);
         assert_eq!(first, id, "two leaders in term {term}");
         let node = self.members[&id].node();
-        // A candidate can win the election of an older term after a later term has committed entries. Such a leader need not have those
-        // entries, because it cannot commit anything.
+        // A candidate can win the election of an older term after a later term has committed entries. Such a leader
+        // need not have those entries, because it cannot commit anything.
         let before = self.truth.committed_in.iter().take_while(|committed_in| **committed_in < term).count();
         for entry in &self.truth.committed[..before] {
             if entry.index > node.status().compacted {
@@ -677,8 +679,8 @@ impl Net {
         assert_eq!(before, None, "{token:?} is resolved once");
     }
 
-    /// Checks that no refused proposal was committed. Proposals are matched by their contents, so the test must give each proposal
-    /// different contents.
+    /// Checks that no refused proposal was committed. Proposals are matched by their contents, so the test must give
+    /// each proposal different contents.
     pub fn check_refused(&self) {
         let committed: BTreeSet<&Bytes> = self
             .truth

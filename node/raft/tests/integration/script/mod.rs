@@ -1,7 +1,8 @@
 //! Runs scripts of commands against a Raft group, and records their effects.
 //!
-//! A script is a list of blocks. Each block has commands, then `---`, then their expected output. Time passes, messages arrive and
-//! disks flush only when a command requests it. The commands `run` and `settle` perform these steps automatically.
+//! A script is a list of blocks. Each block has commands, then `---`, then their expected output. Time passes, messages
+//! arrive and disks flush only when a command requests it. The commands `run` and `settle` perform these steps
+//! automatically.
 //!
 //! | Command | Effect |
 //! |---|---|
@@ -266,8 +267,8 @@ impl Script {
         self.net.settle(|from, to| cuts.contains(&(from, to)));
     }
 
-    /// Elects member `id`. Advances time past every election timeout, lets a partitioned leader step down, and then ticks `id` before
-    /// any other follower.
+    /// Elects member `id`. Advances time past every election timeout, lets a partitioned leader step down, and then
+    /// ticks `id` before any other follower.
     fn elect(&mut self, id: MemberId) {
         self.settle();
         self.net.now = self.net.now.after(400_000);
@@ -315,14 +316,15 @@ impl Script {
         }
     }
 
-    /// Flushes disks and delivers messages until the leader has either answered the membership change or appended the new
-    /// configuration.
+    /// Flushes disks and delivers messages until the leader has either answered the membership change or appended the
+    /// new configuration.
     fn pass_barrier(&mut self, leader: MemberId, token: Token) {
         let is_waiting = |net: &Net| {
             !net.truth.outcomes.contains_key(&token) && !net.member(leader).node().status().is_change_in_flight
         };
         while is_waiting(&self.net) {
-            // Flush the leader's disk last, so that all other members have finished their writes when the configuration is appended.
+            // Flush the leader's disk last, so that all other members have finished their writes when the configuration
+            // is appended.
             self.net.up().into_iter().filter(|id| *id != leader).for_each(|id| self.net.flush(id, usize::MAX));
             let flights = &self.net.flights;
             match flights.iter().position(|flight| flight.to != leader).or((!flights.is_empty()).then_some(0)) {

@@ -1,6 +1,7 @@
 //! A seeded, single-threaded simulation of members, clients and a network, with faults in random order.
 //!
-//! A list of epochs replaces the Raft log. The epochs commit in one sequence, and a member may learn of an epoch late or never.
+//! A list of epochs replaces the Raft log. The epochs commit in one sequence, and a member may learn of an epoch late
+//! or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,8 +20,8 @@ use quorate_register::{
 const KEYS: [&str; 2] = ["a", "b"];
 const CALLS_MAX: usize = 6;
 const CALL_US: u64 = 2_000_000;
-/// The maximum number of attempts to copy the registers to new members after the faults stop. Each attempt then succeeds, but more than
-/// one is needed because two epoch changes may be pending.
+/// The maximum number of attempts to copy the registers to new members after the faults stop. Each attempt then
+/// succeeds, but more than one is needed because two epoch changes may be pending.
 const HANDOVERS_MAX: usize = 3;
 const SKEW_US: u64 = 3_000_000;
 
@@ -104,7 +105,8 @@ pub struct World {
     pub moves: usize,
     /// The number of writes that a fixed quorum applied to.
     pub fixed_writes: usize,
-    /// A description of a write that was acknowledged by fewer members than its fixed quorum requires, if there was such a write.
+    /// A description of a write that was acknowledged by fewer members than its fixed quorum requires, if there was
+    /// such a write.
     too_few: Option<String>,
     /// Whether fault injection has stopped.
     is_calm: bool,
@@ -260,7 +262,8 @@ impl World {
         number
     }
 
-    /// Starts a client call on a random running member. That member may have been removed without having learned of its removal.
+    /// Starts a client call on a random running member. That member may have been removed without having learned of its
+    /// removal.
     fn begin_call(&mut self) {
         let up = self.up();
         let Some(at) = self.any(&up).filter(|_| self.calls.len() < CALLS_MAX) else { return };
@@ -400,7 +403,8 @@ impl World {
         self.follow();
     }
 
-    /// Changes or clears the fixed quorum. Sometimes the new quorum is configured for one more voter than the cluster has.
+    /// Changes or clears the fixed quorum. Sometimes the new quorum is configured for one more voter than the cluster
+    /// has.
     fn fix_quorum(&mut self) {
         self.fixed.clear();
         let members = self.voters.len() as u64 + u64::from(self.rng.chance(200));
@@ -443,8 +447,8 @@ impl World {
         self.begin_tasks(number);
     }
 
-    /// Cuts power to all machines, restarts those that still have a disk, heals the network and reads each register. Fails if a
-    /// register cannot be read, or if an earlier write was acknowledged without its fixed quorum.
+    /// Cuts power to all machines, restarts those that still have a disk, heals the network and reads each register.
+    /// Fails if a register cannot be read, or if an earlier write was acknowledged without its fixed quorum.
     pub fn heal(&mut self) -> Result<(), String> {
         self.up().into_iter().for_each(|id| self.take_down(id, Survival::Subset));
         self.is_calm = true;
@@ -472,8 +476,9 @@ impl World {
         lost.map_or(Ok(()), |call| Err(format!("register {} cannot be read any more: {:?}", call.key, self.newest())))
     }
 
-    /// Replaces one voter, and permanently loses a majority of the old members before the registers are copied to the new members. The
-    /// administrator declares those members lost. Fails if a value that a survivor stored is missing afterwards.
+    /// Replaces one voter, and permanently loses a majority of the old members before the registers are copied to the
+    /// new members. The administrator declares those members lost. Fails if a value that a survivor stored is missing
+    /// afterwards.
     pub fn outlive_loss(&mut self) -> Result<(), String> {
         let voters: Vec<MemberId> = self.voters.iter().copied().collect();
         self.voters.remove(&voters[0]);

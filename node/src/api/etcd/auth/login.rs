@@ -18,9 +18,9 @@ use crate::features::transactions::unix_ms;
 const QUORUM_WAIT: Duration = Duration::from_millis(150);
 
 impl Call<AuthApi> {
-    /// Checks a password and issues a token. Without a quorum, the password is checked against this member's local state, so that an
-    /// administrator can still take a backup. This is safe even if the local password is outdated, because every member that has
-    /// applied the password change rejects the token.
+    /// Checks a password and issues a token. Without a quorum, the password is checked against this member's local
+    /// state, so that an administrator can still take a backup. This is safe even if the local password is outdated,
+    /// because every member that has applied the password change rejects the token.
     pub(super) async fn log_in(&self, name: &str, password: &str) -> Result<String, Status> {
         let latest = self.latest_overview().await.map(drop);
         if has_outdated_users(self.handle(), &self.options().authenticator) {
@@ -31,7 +31,8 @@ impl Call<AuthApi> {
             return Err(status::authentication_not_enabled());
         }
         self.options().authenticator.require_valid_flags()?;
-        // Without a quorum, the token signing key cannot be published through the log, so only this member accepts the token.
+        // Without a quorum, the token signing key cannot be published through the log, so only this member accepts the
+        // token.
         let unpublished = self.options().authenticator.unpublished_key(overview.catalog().auth());
         drop(overview);
         if let Some(public_key) = unpublished.filter(|_| latest.is_ok()) {

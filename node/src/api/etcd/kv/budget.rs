@@ -7,7 +7,8 @@ use super::KvApi;
 use crate::api::request::{Call, scans, status};
 use crate::api::response::kv::KvResponder;
 
-/// The maximum number of keys that one transaction may visit. It bounds the time for which the transaction occupies a thread.
+/// The maximum number of keys that one transaction may visit. It bounds the time for which the transaction occupies a
+/// thread.
 const TXN_SCANNED_KEYS_MAX: usize = 1 << 24;
 
 impl Call<KvApi> {
@@ -39,8 +40,8 @@ impl Call<KvApi> {
         Ok(())
     }
 
-    /// Refuses a write transaction whose result would be too large. The check must run before the transaction is proposed, because a
-    /// proposed write can no longer be refused.
+    /// Refuses a write transaction whose result would be too large. The check must run before the transaction is
+    /// proposed, because a proposed write can no longer be refused.
     pub(super) async fn admit_write(&self, txn: Txn, responder: KvResponder) -> Result<(Txn, KvResponder), Status> {
         if !txn.scans() {
             return Ok((txn, responder));

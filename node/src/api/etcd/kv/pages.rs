@@ -1,8 +1,8 @@
 //! Key counts for lists that are read in pages at a fixed revision.
 //!
-//! Every page reports how many keys remain. At an older revision, counting them requires a scan to the end of the range, so a paginated
-//! list would take quadratic time. To avoid this, the count for a page is derived from the count for an earlier page. That is correct
-//! because past revisions never change.
+//! Every page reports how many keys remain. At an older revision, counting them requires a scan to the end of the
+//! range, so a paginated list would take quadratic time. To avoid this, the count for a page is derived from the count
+//! for an earlier page. That is correct because past revisions never change.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};

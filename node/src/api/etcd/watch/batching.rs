@@ -13,8 +13,8 @@ pub(super) struct Part {
     pub is_fragment: bool,
 }
 
-/// Splits events into responses of about `bytes_max` each, including the events' previous values. A revision is split only if the
-/// client allows fragments.
+/// Splits events into responses of about `bytes_max` each, including the events' previous values. A revision is split
+/// only if the client allows fragments.
 pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Vec<Part> {
     let bytes = events.iter().map(event_bytes).sum();
     if !events.is_empty() && bytes <= bytes_max {

@@ -12,8 +12,8 @@ use crate::api::request::status;
 pub(super) struct WatchPermissions {
     /// The auth revision at which all watchers were last checked. `None` while authentication is disabled.
     pub checked_at: Option<u64>,
-    /// A request to create a watcher that was denied based on this member's local state. Later requests wait until this request has
-    /// been checked again against the latest state.
+    /// A request to create a watcher that was denied based on this member's local state. Later requests wait until this
+    /// request has been checked again against the latest state.
     pub unconfirmed: Option<Box<pb::WatchCreateRequest>>,
 }
 
@@ -52,11 +52,11 @@ impl Session {
         Ok(())
     }
 
-    /// Cancels the watchers whose permission was revoked. This must run before events are sent. Each new state becomes visible before
-    /// its events do, so this check sees a revocation before any later event is delivered.
+    /// Cancels the watchers whose permission was revoked. This must run before events are sent. Each new state becomes
+    /// visible before its events do, so this check sees a revocation before any later event is delivered.
     ///
-    /// Fails if the user of the connection's certificate was deleted. The client then resumes its watchers on a new connection, with the
-    /// certificate that it has by then.
+    /// Fails if the user of the connection's certificate was deleted. The client then resumes its watchers on a new
+    /// connection, with the certificate that it has by then.
     pub(super) fn cancel_revoked(&mut self) -> Result<(), Status> {
         let overview = self.api.handle().overview();
         let store = overview.catalog().auth();

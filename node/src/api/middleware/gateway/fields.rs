@@ -1,7 +1,7 @@
 //! Converts JSON text to an encoded protobuf message, with errors that name the field, its value and the expected form.
 //!
-//! Only one scalar is parsed at a time, and unknown fields are skipped, as in etcd. Memory use therefore stays within a few times the
-//! size of the JSON text. Parsing the whole document at once could need a hundred times that size.
+//! Only one scalar is parsed at a time, and unknown fields are skipped, as in etcd. Memory use therefore stays within a
+//! few times the size of the JSON text. Parsing the whole document at once could need a hundred times that size.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ const QUOTED_CHARS_MAX: usize = 60;
 /// Errors have the form `.path.to[0].field: problem`.
 type FieldResult<T> = Result<T, String>;
 
-/// Encodes the JSON object at the cursor as a protobuf message, with its fields ordered by number. If a field occurs more than once,
-/// the last occurrence is used.
+/// Encodes the JSON object at the cursor as a protobuf message, with its fields ordered by number. If a field occurs
+/// more than once, the last occurrence is used.
 pub(super) fn encode(kind: &MessageDescriptor, json: &mut JsonCursor<'_>) -> FieldResult<Vec<u8>> {
     if !json.enter(b'{') {
         return Err(invalid(json.value(), "an object"));
@@ -86,12 +86,13 @@ fn encode_item(field: &FieldDescriptor, json: &mut JsonCursor<'_>, out: &mut Vec
 fn message_with(field: &FieldDescriptor, text: &[u8]) -> Option<DynamicMessage> {
     let mut value: Value = serde_json::from_slice(text).ok()?;
     if let Value::String(text) = &mut value {
-        // Remove the line breaks that some encoders insert into Base64. String fields, such as passwords, must not be changed.
+        // Remove the line breaks that some encoders insert into Base64. String fields, such as passwords, must not be
+        // changed.
         if field.kind() != Kind::String && text.contains(['\r', '\n']) {
             text.retain(|letter| !matches!(letter, '\r' | '\n'));
         }
-        // Resolve enum names here. The deserializer would treat an unknown name as the default value, which could invert a compare in a
-        // transaction.
+        // Resolve enum names here. The deserializer would treat an unknown name as the default value, which could
+        // invert a compare in a transaction.
         if let Kind::Enum(values) = field.kind() {
             value = if text.is_empty() { values.default_value().number() } else { enum_number(&values, text)? }.into();
         }
@@ -101,8 +102,8 @@ fn message_with(field: &FieldDescriptor, text: &[u8]) -> Option<DynamicMessage> 
     DynamicMessage::deserialize(field.parent_message().clone(), &alone).ok()
 }
 
-/// Returns the number of an enum value. `text` is either the number, or the value's name in any letter case and with any word
-/// separator.
+/// Returns the number of an enum value. `text` is either the number, or the value's name in any letter case and with
+/// any word separator.
 fn enum_number(values: &EnumDescriptor, text: &str) -> Option<i32> {
     let fold = |name: &str| name.replace(['_', '-', ' '], "").to_ascii_uppercase();
     let (name, number) = (fold(text), text.parse().ok());
@@ -129,8 +130,8 @@ fn expected(field: &FieldDescriptor) -> String {
 }
 
 fn invalid(value: &[u8], expected: &str) -> String {
-    // Truncate the value before converting it to text. A UTF-8 character has at most four bytes, so this prefix includes all the
-    // characters that the error message quotes.
+    // Truncate the value before converting it to text. A UTF-8 character has at most four bytes, so this prefix
+    // includes all the characters that the error message quotes.
     let mut text = String::from_utf8_lossy(&value[..value.len().min(4 * (QUOTED_CHARS_MAX + 1))]).into_owned();
     if let Some((end, _)) = text.char_indices().nth(QUOTED_CHARS_MAX) {
         text.replace_range(end.., "...");

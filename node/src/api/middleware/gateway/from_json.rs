@@ -20,7 +20,8 @@ use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 const WATCH: &str = "etcdserverpb.Watch.Watch";
 /// The largest message of a client stream.
 const PART_BYTES_MAX: usize = 64 << 10;
-/// The maximum JSON nesting depth, which limits the recursion of the conversion. Each nested transaction adds three JSON levels.
+/// The maximum JSON nesting depth, which limits the recursion of the conversion. Each nested transaction adds three
+/// JSON levels.
 const DEPTH_MAX: usize = 127;
 /// The maximum memory that the conversion uses for each byte of JSON.
 const CONVERSION_FACTOR: usize = 4;
@@ -39,8 +40,8 @@ pub(crate) async fn asked(
     let (kind, is_single) = (method.input(), !method.is_client_streaming());
     let mut objects = JsonObjects::new(body, message_bytes_max(method, json_bytes_max), account);
     let first = objects.next_message(&kind).await?.unwrap_or_else(|| grpc_frame(&[]));
-    // A watch stays open after its request body ends, because clients such as curl send the whole body and then wait for events. It
-    // also stays open if a later message is malformed.
+    // A watch stays open after its request body ends, because clients such as curl send the whole body and then wait
+    // for events. It also stays open if a later message is malformed.
     let stays_open = method.full_name() == WATCH;
     let rest = stream::unfold((!is_single).then_some((objects, kind)), move |state| async move {
         let (mut objects, kind) = state?;
@@ -77,7 +78,8 @@ struct JsonPlace {
 }
 
 impl JsonPlace {
-    /// Scans one byte. Returns true if the byte ends a top-level value, or if it is an unexpected byte between top-level values.
+    /// Scans one byte. Returns true if the byte ends a top-level value, or if it is an unexpected byte between
+    /// top-level values.
     fn ends_at(&mut self, byte: u8) -> bool {
         if self.in_text {
             self.in_text = self.is_escaped || byte != b'"';
@@ -126,14 +128,15 @@ impl JsonObjects {
             match self.body.frame().await {
                 Some(frame) => self.read.extend(frame?.into_data().ok()),
                 None if self.read.iter().all(u8::is_ascii_whitespace) => return Ok(None),
-                // The body is truncated. Return the partial text, so that the JSON parser reports an error with its position.
+                // The body is truncated. Return the partial text, so that the JSON parser reports an error with its
+                // position.
                 None => return self.take().map(Some),
             }
         }
     }
 
-    /// Removes and returns the scanned text if the memory budget allows parsing it. The memory does not need to stay reserved, because
-    /// parsing finishes without yielding to other tasks.
+    /// Removes and returns the scanned text if the memory budget allows parsing it. The memory does not need to stay
+    /// reserved, because parsing finishes without yielding to other tasks.
     fn take(&mut self) -> Result<Bytes, Status> {
         self.memory.account().reserve(BudgetKind::Requests, self.scanned * CONVERSION_FACTOR)?;
         self.place = JsonPlace::default();

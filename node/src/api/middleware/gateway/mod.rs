@@ -1,7 +1,7 @@
 //! The JSON gateway, which serves the API over plain HTTP for curl and for languages without gRPC.
 //!
-//! Each request is translated to its gRPC call and passes the same access checks with the same certificate. Field names are
-//! etcd's, bytes are Base64, and 64-bit integers are strings. Streaming calls return one line per response.
+//! Each request is translated to its gRPC call and passes the same access checks with the same certificate. Field names
+//! are etcd's, bytes are Base64, and 64-bit integers are strings. Streaming calls return one line per response.
 //!
 //! Types come from the protobuf descriptors, so a new field needs no code here.
 
@@ -91,7 +91,8 @@ async fn post(gated: Gated, method: &Rpc, request: Request<Body>) -> Result<Resp
     Ok(if is_stream { response.map(|lines| with_error_as_last_line(lines, exemption)) } else { response })
 }
 
-/// Reports a stream's error as the last line of the body, because the HTTP status has already been sent when the stream fails.
+/// Reports a stream's error as the last line of the body, because the HTTP status has already been sent when the stream
+/// fails.
 fn with_error_as_last_line(lines: Body, exemption: Option<IdleExemption>) -> Body {
     let lines = BodyStream::new(lines).map(move |line| {
         let _held_by_the_stream = &exemption;
@@ -136,8 +137,8 @@ impl GatewayCall {
     }
 }
 
-/// Builds a response with one line per message. If the stream fails before its first message, this function returns the error. A later
-/// error ends the body.
+/// Builds a response with one line per message. If the stream fails before its first message, this function returns the
+/// error. A later error ends the body.
 async fn streaming_response(
     body: Body,
     method: &MethodDescriptor,
@@ -146,8 +147,8 @@ async fn streaming_response(
 ) -> Result<Response<Body>, Status> {
     let stopping = async move { shared.left().await };
     let mut answers = to_json::answers(body, method.output(), memory.account().clone()).boxed();
-    // `Transactions.Watch` sends no initial response, so do not wait for a first message. Only the HTTP status shows the client that
-    // the watch has begun.
+    // `Transactions.Watch` sends no initial response, so do not wait for a first message. Only the HTTP status shows
+    // the client that the watch has begun.
     let is_silent = method.full_name() == "quorate.v1.Transactions.Watch";
     let first = if is_silent { None } else { answers.next().await.transpose()? };
     // HTTP/1.1 has no equivalent of GOAWAY, so the stream itself reports that the member is shutting down.
@@ -174,8 +175,8 @@ async fn unary_response(
 ) -> Result<Response<Body>, Status> {
     let (mut parts, mut body) = answer.into_parts();
     let (mut metadata, mut message) = (headers::take_ours(&mut parts.headers), BytesMut::new());
-    // Drop each frame before reading the next. A body that is charged to the memory budget may not produce another frame while the
-    // previous frame is still in memory.
+    // Drop each frame before reading the next. A body that is charged to the memory budget may not produce another
+    // frame while the previous frame is still in memory.
     while let Some(frame) = body.frame().await {
         let mut frame = frame?;
         message.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));
@@ -199,8 +200,8 @@ async fn unary_response(
     Ok(response)
 }
 
-/// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and headers with the grpc-gateway
-/// prefix.
+/// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and headers with the
+/// grpc-gateway prefix.
 fn headers_of_call(given: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in given {

@@ -1,5 +1,5 @@
-//! Decides which web pages may call the gateway. Without this check, any website could send requests through a visitor's browser to a
-//! member that the visitor can reach.
+//! Decides which web pages may call the gateway. Without this check, any website could send requests through a
+//! visitor's browser to a member that the visitor can reach.
 
 use http::{HeaderMap, HeaderValue, header};
 use tonic::Status;
@@ -18,9 +18,9 @@ pub(super) fn check(allowed: &[String], headers: &HeaderMap, is_websocket: bool)
     }
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let origin = text(header::ORIGIN);
-    // Some WebSocket libraries send the server's own address as the origin. That origin is allowed, except from a browser, where it
-    // would indicate DNS rebinding because a member serves no web pages. Browsers are recognized by the user agent, which a page cannot
-    // change in a WebSocket handshake.
+    // Some WebSocket libraries send the server's own address as the origin. That origin is allowed, except from a
+    // browser, where it would indicate DNS rebinding because a member serves no web pages. Browsers are recognized by
+    // the user agent, which a page cannot change in a WebSocket handshake.
     let is_library = is_websocket
         && origin.split_once("://").is_some_and(|(_, host)| host.trim_end_matches('/') == text(header::HOST))
         && !text(header::USER_AGENT).starts_with("Mozilla/");

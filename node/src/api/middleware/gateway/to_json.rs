@@ -22,7 +22,8 @@ const CONVERSION_FACTOR: usize = 5;
 const CONVERSION_WAIT: Duration = Duration::from_secs(10);
 const CONVERSION_POLL: Duration = Duration::from_millis(20);
 
-/// Converts a message to JSON. Large messages are converted on a blocking thread, so that they do not delay other calls.
+/// Converts a message to JSON. Large messages are converted on a blocking thread, so that they do not delay other
+/// calls.
 pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<String, Status> {
     if bytes.len() <= BRIEF_BYTES {
         return as_json(&kind, bytes);
@@ -31,8 +32,8 @@ pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<Str
     writing.await.map_err(|error| Status::internal(error.to_string()))?
 }
 
-/// Converts a message to JSON with fields in declaration order, as etcd does. A repeated message field is decoded one element at a
-/// time, because the decoded elements together would need many times the memory of their encoding.
+/// Converts a message to JSON with fields in declaration order, as etcd does. A repeated message field is decoded one
+/// element at a time, because the decoded elements together would need many times the memory of their encoding.
 pub(crate) fn as_json(kind: &MessageDescriptor, mut bytes: Bytes) -> Result<String, Status> {
     let broken = |error: prost::DecodeError| Status::internal(error.to_string());
     let mut json = JsonObject::default();
@@ -152,8 +153,8 @@ pub(super) fn answers(
     })
 }
 
-/// Reserves the memory to convert a message, and waits if the budget is exhausted. One large value can reach many watchers at once, so
-/// they wait for each other instead of failing.
+/// Reserves the memory to convert a message, and waits if the budget is exhausted. One large value can reach many
+/// watchers at once, so they wait for each other instead of failing.
 async fn reserve_conversion(memory: &Reservation, length: usize) -> Result<(), Status> {
     let (bytes, started) = (length.saturating_sub(BRIEF_BYTES) * CONVERSION_FACTOR, Instant::now());
     while memory.bytes() < bytes && !memory.has_capacity_for(bytes) && started.elapsed() < CONVERSION_WAIT {

@@ -8,8 +8,8 @@ impl<'a> JsonCursor<'a> {
     pub(super) fn peek(&mut self) -> u8 {
         let start = self.0.iter().position(|byte| !byte.is_ascii_whitespace() && !b",:".contains(byte));
         self.0 = &self.0[start.unwrap_or(self.0.len())..];
-        // At the end of the text, return a closing brace so that every loop terminates. Valid JSON never ends inside an object or
-        // array, so this is only a safeguard.
+        // At the end of the text, return a closing brace so that every loop terminates. Valid JSON never ends inside an
+        // object or array, so this is only a safeguard.
         self.0.first().copied().unwrap_or(b'}')
     }
 

@@ -23,8 +23,8 @@ use crate::system::clock::{push_digits, push_utc};
 
 /// Keys and names longer than this are truncated, so that a single request cannot fill a queue.
 pub(super) const TEXT_BYTES_MAX: usize = 1_024;
-/// Once a log line reaches this size, no further keys of a transaction are listed. Denied requests have a lower limit, because any
-/// client can send them repeatedly.
+/// Once a log line reaches this size, no further keys of a transaction are listed. Denied requests have a lower limit,
+/// because any client can send them repeatedly.
 const LISTED_BYTES_MAX: usize = 256 << 10;
 const DENIED_LISTED_BYTES_MAX: usize = 2 << 10;
 
@@ -70,8 +70,8 @@ impl JsonLine {
         let _ = serde_json::to_writer(self.field(name), text);
     }
 
-    /// Adds a field with a byte string, unless the string is empty. Bytes that are not UTF-8 are Base64-encoded in the field
-    /// `NAME_base64`.
+    /// Adds a field with a byte string, unless the string is empty. Bytes that are not UTF-8 are Base64-encoded in the
+    /// field `NAME_base64`.
     fn bytes(&mut self, name: &str, bytes: &[u8]) {
         match std::str::from_utf8(bytes) {
             Ok("") => {}
@@ -95,8 +95,8 @@ impl JsonLine {
         self.bytes("range_end", range_end);
     }
 
-    /// Lists the keys of a transaction. Written keys come first, so that the size limit drops the keys of reads and skipped operations
-    /// before them.
+    /// Lists the keys of a transaction. Written keys come first, so that the size limit drops the keys of reads and
+    /// skipped operations before them.
     fn transaction_keys(&mut self, record: &RequestRecord, bytes_max: usize) {
         self.field("keys").push(b'[');
         let mut omitted = 0;
@@ -141,7 +141,8 @@ impl JsonLine {
         }
         match &record.outcome {
             Some(outcome) => self.bytes("outcome", outcome.as_bytes()),
-            // The outcome of a canceled write is unknown, because a change that was already proposed can still be applied.
+            // The outcome of a canceled write is unknown, because a change that was already proposed can still be
+            // applied.
             None if record.code == Code::Cancelled && matches!(class, RequestClass::Admin | RequestClass::Write) => {
                 self.plain("outcome", "UNKNOWN");
             }

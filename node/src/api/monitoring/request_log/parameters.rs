@@ -1,7 +1,7 @@
 //! Selects the fields of a request that are safe to log.
 //!
-//! Numbers, Booleans and enums are always safe. Text and bytes can be values, passwords or tokens, so they are logged only if their
-//! field is listed in this module. A new RPC therefore leaks nothing by default.
+//! Numbers, Booleans and enums are always safe. Text and bytes can be values, passwords or tokens, so they are logged
+//! only if their field is listed in this module. A new RPC therefore leaks nothing by default.
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
@@ -24,8 +24,8 @@ const DEPTH_MAX: usize = 2;
 
 /// Returns the loggable fields of the request as a JSON object, or `None` if it has none.
 pub(super) fn of(record: &RequestRecord) -> Option<Value> {
-    // Do not log the fields of a login, because the user name may be a password entered in the wrong field. The login handler adds the
-    // name to the record if such a user exists.
+    // Do not log the fields of a login, because the user name may be a password entered in the wrong field. The login
+    // handler adds the name to the record if such a user exists.
     let kind = record.method.input.as_ref().filter(|_| record.method.class != RequestClass::Login)?;
     // Keys have their own fields in the log line. Values and lists of user data are too large to decode again.
     let is_wanted = |number, value| match (value, kind.get_field(number)) {

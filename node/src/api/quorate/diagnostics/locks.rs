@@ -1,4 +1,5 @@
-//! Lists locks with their holders and waiters. Locks are found through their leases, so the other keys of the store cost nothing.
+//! Lists locks with their holders and waiters. Locks are found through their leases, so the other keys of the store
+//! cost nothing.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};

@@ -49,7 +49,8 @@ pub(crate) struct DiagnosticsApi {
 }
 
 impl DiagnosticsApi {
-    /// Answers the requests of other members, records this member's history and surveys the cluster until the process ends.
+    /// Answers the requests of other members, records this member's history and surveys the cluster until the process
+    /// ends.
     pub(crate) async fn run(self) {
         self.load.serve_states(self.clone(), |api, parts| async move { api.own_state(parts) });
         tokio::join!(self.record_history(), self.survey());

@@ -175,7 +175,8 @@ impl<'a> SurveyFacts<'a> {
         BTreeSet::from_iter(links.iter().map(BrokenLink::cause)).into_iter().filter_map(of_cause).collect()
     }
 
-    /// Reports a link that has not come up yet after a start. Until it has, stopping another member could end the quorum.
+    /// Reports a link that has not come up yet after a start. Until it has, stopping another member could end the
+    /// quorum.
     fn pending_link(self) -> Option<ClusterFinding> {
         let mut pairs = self.answered().flat_map(|from| self.answered().map(move |to| (from, to)));
         let (from, to) = pairs.find(|(from, to)| {

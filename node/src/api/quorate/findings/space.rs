@@ -90,7 +90,8 @@ impl SpaceFacts {
     }
 }
 
-/// Followers know that puts are refused, but not why, and advise deleting keys. This drops their finding if another names the cause.
+/// Followers know that puts are refused, but not why, and advise deleting keys. This drops their finding if another
+/// names the cause.
 pub(super) fn prefer_cause(all: &mut Vec<ClusterFinding>) {
     let is_general = |found: &ClusterFinding| found.reason == "StoreFull" && found.member.is_empty();
     if all.iter().any(|found| found.message.starts_with(REFUSED) && !is_general(found)) {

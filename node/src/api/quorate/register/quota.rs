@@ -1,5 +1,5 @@
-//! Applies quotas and per-user limits to register writes. Registers are not stored in the Raft log, so the member that receives a write
-//! measures the usage in its own copy of the registers.
+//! Applies quotas and per-user limits to register writes. Registers are not stored in the Raft log, so the member that
+//! receives a write measures the usage in its own copy of the registers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::features::registers::AdmittedWrite;
 use crate::system::clock;
 
 impl RegisterApi {
-    /// Delays or refuses an authorized register write. The write counts towards the limits until the returned value is dropped.
+    /// Delays or refuses an authorized register write. The write counts towards the limits until the returned value is
+    /// dropped.
     pub(super) async fn admit_write(
         &self,
         requester: &Requester,
@@ -39,8 +40,8 @@ impl RegisterApi {
         let (admitted, others) = self.registers.begin_write((key.clone(), bytes));
         let mut breaches = self.breaches(caller, key, &quotas, &others, bytes).await;
         if !breaches.is_empty() {
-            // Read the current value, because only the growth of the register counts against the limits. A client frees space by
-            // replacing a value, so that must remain possible.
+            // Read the current value, because only the growth of the register counts against the limits. A client frees
+            // space by replacing a value, so that must remain possible.
             let (read, _) = self.run(caller, Task::Read { key: key.clone() }).await?;
             let replaced = match read {
                 Done::Read { stamped, .. } if stamped.has_capacity_for(value) => return Ok(admitted),
@@ -77,8 +78,9 @@ impl RegisterApi {
         }
         let limit = worker.client_bytes_max();
         let total = worker.size_bytes() + in_progress.iter().map(|(_, bytes)| bytes).sum::<u64>() + growth;
-        // Skip the per-user check in two cases. If the write exceeds the limit for all registers, it fails later with the error for
-        // full register storage. If even `total` is within the per-user limit, no single user can exceed that limit.
+        // Skip the per-user check in two cases. If the write exceeds the limit for all registers, it fails later with
+        // the error for full register storage. If even `total` is within the per-user limit, no single user can exceed
+        // that limit.
         if worker.size_bytes() + growth > limit || is_within_share(total, limit.saturating_sub(total)) {
             return breaches;
         }

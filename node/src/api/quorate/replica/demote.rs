@@ -1,5 +1,5 @@
-//! `Replica.Demote`: first makes the registers refuse client calls, and then commits the demotion. The demotion takes effect only if
-//! the registers have not been reopened in the meantime.
+//! `Replica.Demote`: first makes the registers refuse client calls, and then commits the demotion. The demotion takes
+//! effect only if the registers have not been reopened in the meantime.
 //!
 //! Register calls bypass the log, so a member that has not applied the demotion could keep serving
 //! them. The `Demote` call therefore takes three steps:
@@ -32,15 +32,15 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::{of_call, of_role, of_state};
 use crate::features::registers::RegisterCallError;
 
-/// The maximum number of attempts at a demotion. An attempt is repeated if the register epoch changes while it runs, for example
-/// because of a membership change.
+/// The maximum number of attempts at a demotion. An attempt is repeated if the register epoch changes while it runs,
+/// for example because of a membership change.
 const ATTEMPTS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demotion {
     pub successor: u64,
-    /// Identifies the period in which the caller observed this cluster as the primary. The demotion is refused if the cluster has
-    /// become the primary again since the caller read this value.
+    /// Identifies the period in which the caller observed this cluster as the primary. The demotion is refused if the
+    /// cluster has become the primary again since the caller read this value.
     pub primary_since: u64,
     pub leave_registers: bool,
 }
@@ -59,8 +59,8 @@ impl Call<ReplicaApi> {
             if site.primary_since != demotion.primary_since {
                 break;
             }
-            // Check the usual reasons for a refusal before the registers stop serving clients. Callers retry a refused demotion, and
-            // each attempt would otherwise interrupt register clients.
+            // Check the usual reasons for a refusal before the registers stop serving clients. Callers retry a refused
+            // demotion, and each attempt would otherwise interrupt register clients.
             self.check_demotion(demotion)?;
             if !site.is_primary() {
                 return Ok(());
@@ -92,13 +92,13 @@ impl Call<ReplicaApi> {
         rehearse(&view, self.demote_command(demotion, register_epoch)?).map(drop)
     }
 
-    /// Commits the demotion after the registers were closed to clients in the epoch `closed`. Returns false if another register epoch
-    /// has replaced `closed`.
+    /// Commits the demotion after the registers were closed to clients in the epoch `closed`. Returns false if another
+    /// register epoch has replaced `closed`.
     async fn commit_demotion(&self, demotion: Demotion, closed: &Epoch) -> Result<bool, Status> {
         match self.registers.announce_closure(closed).await {
             Err(RegisterCallError::Unreached(Unreached::Moved(_))) => return Ok(false),
-            // If the caller has agreed that the registers are not carried over to the new primary, a missing register quorum must not
-            // block the demotion.
+            // If the caller has agreed that the registers are not carried over to the new primary, a missing register
+            // quorum must not block the demotion.
             _ if demotion.leave_registers => {}
             Ok(false) => {}
             Ok(true) => return Err(has_registers()),

@@ -1,5 +1,5 @@
-//! `quorate.v1.Replica`: receives the source's changes on a replica cluster, and changes the cluster's role. The state machine
-//! validates and applies these commands; see [`quorate_state::replica`].
+//! `quorate.v1.Replica`: receives the source's changes on a replica cluster, and changes the cluster's role. The state
+//! machine validates and applies these commands; see [`quorate_state::replica`].
 
 mod demote;
 mod push;
@@ -28,8 +28,8 @@ use crate::recovery;
 use demote::Demotion;
 pub(crate) use status::replica_status;
 
-/// The size limit of a request. It does not depend on `--max-request-bytes`, because a request must be able to hold one log entry or
-/// one etcd revision of the source.
+/// The size limit of a request. It does not depend on `--max-request-bytes`, because a request must be able to hold one
+/// log entry or one etcd revision of the source.
 pub(crate) const REQUEST_BYTES_MAX: usize = 20 << 20;
 const PART_BYTES_MAX: usize = 4 << 20;
 
@@ -57,8 +57,8 @@ pub(crate) struct ReplicaApi {
 }
 
 impl Call<ReplicaApi> {
-    /// Admits a call of the Replica service, and returns the latest state. These calls are admitted before the cluster is activated,
-    /// because the operator makes a new cluster a replica before it activates the first member.
+    /// Admits a call of the Replica service, and returns the latest state. These calls are admitted before the cluster
+    /// is activated, because the operator makes a new cluster a replica before it activates the first member.
     async fn admit_replica_call(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         if self.handle().status().is_activated {
             self.admit(metadata, ForLearner::Refused)?;
@@ -103,8 +103,8 @@ impl Replica for Call<ReplicaApi> {
         let name = wire::shortened(source_name);
         let request = FollowRequest { source, name, replica_id: nonce()?, ticket, etcd_revision, discard_revision };
         let command = ReplicaCommand::Follow { request };
-        // Try the command on a copy of the state, and propose it to the Raft log only if it has an effect. The processes that feed a
-        // replica repeat this call while they are idle.
+        // Try the command on a copy of the state, and propose it to the Raft log only if it has an effect. The
+        // processes that feed a replica repeat this call while they are idle.
         let view = self.handle().view();
         let copy = rehearse(&view, command.clone())?;
         if copy.catalog().site() == view.catalog().site() {
@@ -133,7 +133,8 @@ impl Replica for Call<ReplicaApi> {
             if is_first && snapshot::is_newer_than(&data, overview.cluster_version()) {
                 return Err(of_state(StateError::Replica(ReplicaRefusal::SourceNewer)));
             }
-            // The uploaded copy of the source's data replaces this cluster's existing data, so only the upload has to fit in the quota.
+            // The uploaded copy of the source's data replaces this cluster's existing data, so only the upload has to
+            // fit in the quota.
             let staged = overview.catalog().site().followed().filter(|followed| followed.upload.id == upload);
             let upload_bytes = staged.map_or(0, |followed| followed.upload.bytes) + data.len() as u64;
             self.check_replica_space(upload_bytes)?;
@@ -192,8 +193,8 @@ impl Replica for Call<ReplicaApi> {
         if text.is_empty() {
             let cutover = nonce()?;
             let mut response = self.commit_replica_command(ReplicaCommand::BeginCutover { cutover }).await?;
-            // Return the ID of the cutover that this call began. The current status may already show a later cutover from another call,
-            // and this caller must not receive that ID.
+            // Return the ID of the cutover that this call began. The current status may already show a later cutover
+            // from another call, and this caller must not receive that ID.
             response.status.iter_mut().for_each(|status| status.cutover = cutover);
             return Ok(Response::new(response));
         }

@@ -1,4 +1,5 @@
-//! `Replica.Apply`: proposes one log entry for each change in the source cluster. Many entries are proposed concurrently.
+//! `Replica.Apply`: proposes one log entry for each change in the source cluster. Many entries are proposed
+//! concurrently.
 //!
 //! These entries bypass the storage quota. The service instead refuses them once the replica
 //! exceeds its quota by an eighth. With an exact limit, a replica could not follow a source that
@@ -19,8 +20,8 @@ use crate::api::request::details::ErrorDetails;
 use crate::api::request::status::of_call;
 use crate::engine::journal::unix_us;
 
-/// The maximum number of entries that one call has in flight. All entries that are in flight at the same time share one round of
-/// replication.
+/// The maximum number of entries that one call has in flight. All entries that are in flight at the same time share one
+/// round of replication.
 const WINDOW_ENTRIES: usize = 2_048;
 
 fn plan_of(
@@ -78,15 +79,16 @@ impl Call<ReplicaApi> {
         let Some(after) = followed().filter(|after| after.source == source && after.halt.is_none()) else {
             return Ok(false);
         };
-        // Another process that feeds this replica may already have pushed the same entries, which the replica's position shows. This
-        // check is skipped for an etcd source, because the position then does not show which changes were pushed.
+        // Another process that feeds this replica may already have pushed the same entries, which the replica's
+        // position shows. This check is skipped for an etcd source, because the position then does not show which
+        // changes were pushed.
         let has_passed =
             !after.follows_etcd() && after.position.zip(end).is_some_and(|(own, end)| own.index >= end.index);
         Ok(is_whole && (is_complete || has_passed))
     }
 
-    /// Fails if this member could not install a seed beside its `kept_bytes` of data. A member that ran out of memory while applying the
-    /// entry would run out again after every restart.
+    /// Fails if this member could not install a seed beside its `kept_bytes` of data. A member that ran out of memory
+    /// while applying the entry would run out again after every restart.
     pub(super) fn check_seed_memory(&self, kept_bytes: u64, seed_bytes: u64) -> Result<(), Status> {
         let sizing = self.handle().memory().sizing();
         if sizing.install_bytes(kept_bytes, seed_bytes, seed_bytes) <= sizing.limits.memory_bytes {
@@ -100,8 +102,8 @@ impl Call<ReplicaApi> {
         Err(Status::resource_exhausted(why).not_applied("NO_SPACE"))
     }
 
-    /// Fails if the replica cluster is out of space. A replica may exceed its storage quota by an eighth, so that it can keep following
-    /// a source that has filled a quota of the same size.
+    /// Fails if the replica cluster is out of space. A replica may exceed its storage quota by an eighth, so that it
+    /// can keep following a source that has filled a quota of the same size.
     pub(super) fn check_replica_space(&self, size_bytes: u64) -> Result<(), Status> {
         let quota_bytes = self.handle().memory().quota_bytes();
         let why = if size_bytes > quota_bytes.saturating_add(quota_bytes / 8) {

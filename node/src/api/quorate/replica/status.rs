@@ -9,7 +9,8 @@ use quorate_state::replica::{ClusterRole, FollowedSource, ReplicaSourceKind, Sou
 use crate::engine::handle::Handle;
 use crate::engine::journal::unix_us;
 
-/// Returns the cluster's role and replication status, or `None` if the cluster version does not support replica clusters.
+/// Returns the cluster's role and replication status, or `None` if the cluster version does not support replica
+/// clusters.
 pub(crate) fn replica_status(handle: &Handle) -> Option<pb::ReplicaStatus> {
     let view = handle.view();
     view.require(Feature::Replicas).ok()?;

@@ -41,8 +41,8 @@ fn append(share: &mut pb::Share, other: pb::Share) {
 struct PartialCommit {
     /// Whether the caller accepts a partly applied commit as a successful response instead of an error.
     is_allowed: bool,
-    /// When to report the partly applied commit. This is shortly before the caller's deadline, so that the caller still receives the
-    /// result.
+    /// When to report the partly applied commit. This is shortly before the caller's deadline, so that the caller still
+    /// receives the result.
     report_by: Option<Instant>,
 }
 
@@ -66,8 +66,8 @@ fn naming(id: TransactionId, mut status: Status) -> Status {
     status
 }
 
-/// The error for a commit that a participant has not applied yet. Such a commit is not reported as a success, because a later write
-/// could still be ordered before it: each participant assigns the revision only when it applies the commit.
+/// The error for a commit that a participant has not applied yet. Such a commit is not reported as a success, because a
+/// later write could still be ordered before it: each participant assigns the revision only when it applies the commit.
 fn still_committing(id: TransactionId) -> Status {
     let message = format!(
         "etcdserver: transaction {id} is committed, but a participant has not applied it yet: do not repeat it; \
@@ -98,8 +98,8 @@ impl Call<TransactionsApi> {
         let caller = self.authorize_shares(&shares).await?;
         let incarnation = overview.catalog().incarnation();
         let fence = guards::guard(self.handle(), metadata).await?.and_then(|guard| guard.fence);
-        // A retry of a transaction that has already begun gets its outcome, even if the participants are gone or new transactions are
-        // refused.
+        // A retry of a transaction that has already begun gets its outcome, even if the participants are gone or new
+        // transactions are refused.
         if let Some(client_id) = client_id
             && let Some(number) = overview.catalog().begun(client_id, request_hash).map_err(status::of_state)?
         {
@@ -112,8 +112,8 @@ impl Call<TransactionsApi> {
             let what = format!("{} on Execute", headers::FENCE);
             return Err(status::not_all_members_can(&what, Feature::CombinedGuarantees, overview.cluster_version()));
         }
-        // Merging operations for the same participant can leave too few participants for three-phase commit, so check the protocol
-        // again.
+        // Merging operations for the same participant can leave too few participants for three-phase commit, so check
+        // the protocol again.
         let merged = pb::ExecuteRequest {
             shares: self.name_own_share(shares).await?,
             protocol: requested,
@@ -134,8 +134,9 @@ impl Call<TransactionsApi> {
         self.report_outcome(&overview, number, partial).await
     }
 
-    /// A share holds one participant's operations. This assigns each share without a participant name to this cluster, so that clients
-    /// need not know the cluster's name. If another share names this cluster, the unnamed operations are appended to that share.
+    /// A share holds one participant's operations. This assigns each share without a participant name to this cluster,
+    /// so that clients need not know the cluster's name. If another share names this cluster, the unnamed operations
+    /// are appended to that share.
     async fn name_own_share(&self, mut shares: Vec<pb::Share>) -> Result<Vec<pb::Share>, Status> {
         let unnamed = shares.extract_if(.., |one| one.participant.is_empty()).reduce(|mut own, next| {
             append(&mut own, next);
@@ -186,8 +187,8 @@ impl Call<TransactionsApi> {
         Ok(enlisted)
     }
 
-    /// Waits for the outcome of the transaction `number`, and builds the response. `overview` must be from the same cluster incarnation
-    /// as `number`.
+    /// Waits for the outcome of the transaction `number`, and builds the response. `overview` must be from the same
+    /// cluster incarnation as `number`.
     async fn report_outcome(
         &self,
         overview: &Overview,
@@ -200,8 +201,8 @@ impl Call<TransactionsApi> {
         if record.decision() == Some(false)
             && record.cause.as_ref().is_none_or(|cause| aborts::may_follow_a_restore(cause.kind))
         {
-            // Discard the cached identities of the participants. The abort may mean that a participant was replaced or restored, and
-            // only the leader may have noticed that so far.
+            // Discard the cached identities of the participants. The abort may mean that a participant was replaced or
+            // restored, and only the leader may have noticed that so far.
             record.participants.iter().for_each(|one| self.transactions.links.forget_history(&one.name));
         }
         if record.decision() == Some(true) && !record.state.is_over() && !partial.is_allowed {
@@ -210,8 +211,8 @@ impl Call<TransactionsApi> {
         Ok(summary(overview.catalog(), id, &record))
     }
 
-    /// Waits for the outcome. An abort is returned as soon as it is decided. A commit is returned once all participants have applied
-    /// it, or at `report_by` if that comes first.
+    /// Waits for the outcome. An abort is returned as soon as it is decided. A commit is returned once all participants
+    /// have applied it, or at `report_by` if that comes first.
     async fn outcome(&self, id: TransactionId, report_by: Option<Instant>) -> Result<TransactionRecord, Status> {
         let mut notices = self.handle().transaction_notices();
         let limit = Instant::now() + PREPARE_TIMEOUT + self.handle().request_timeout();

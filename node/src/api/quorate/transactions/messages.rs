@@ -19,8 +19,8 @@ use crate::features::transactions::{aborts, unix_ms};
 /// How far the timestamp in a client-chosen transaction ID may be ahead of this member's clock.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-/// Parses a client-chosen transaction ID, which must be a version 7 UUID. The coordinator uses the UUID's timestamp to reject IDs that
-/// are too old for it to detect duplicates.
+/// Parses a client-chosen transaction ID, which must be a version 7 UUID. The coordinator uses the UUID's timestamp to
+/// reject IDs that are too old for it to detect duplicates.
 pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status> {
     if text.is_empty() {
         return Ok(None);
@@ -122,8 +122,8 @@ pub(super) fn summary(catalog: &Catalog, id: TransactionId, record: &Transaction
         message: message.to_owned(),
         age_ms: unix_ms().saturating_sub(record.began_ms),
         participants: record.participants.iter().map(participant).collect(),
-        // Include the abort cause only if the reported state is an abort. A watch can report an earlier state of a record that already
-        // has the cause.
+        // Include the abort cause only if the reported state is an abort. A watch can report an earlier state of a
+        // record that already has the cause.
         abort_cause: record.cause.as_deref().filter(|_| record.decision() == Some(false)).map(aborts::cause_to_wire),
         commit_decided: commits,
     }

@@ -1,4 +1,5 @@
-//! Transactions across clusters: `quorate.v1.Transactions` for clients, and `quorate.v1.Participant` for other clusters.
+//! Transactions across clusters: `quorate.v1.Transactions` for clients, and `quorate.v1.Participant` for other
+//! clusters.
 
 mod execute;
 mod messages;
@@ -42,7 +43,8 @@ impl Call<TransactionsApi> {
         }
     }
 
-    /// Returns the record of a transaction that this cluster coordinates, including a record that was restored from a backup.
+    /// Returns the record of a transaction that this cluster coordinates, including a record that was restored from a
+    /// backup.
     fn record(&self, overview: &Overview, id: TransactionId) -> Result<TransactionRecord, Status> {
         let own = overview.catalog().own_history(self.transactions.cluster());
         overview.catalog().transaction_by_id(own.cluster, id).ok_or_else(|| {

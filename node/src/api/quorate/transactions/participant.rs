@@ -25,8 +25,8 @@ use crate::features::transactions::wire::{
 };
 use crate::features::transactions::{aborts, unix_ms};
 
-/// The maximum time for which a participant waits for synchronous replication. It is shorter than the coordinator's timeout for the
-/// vote, so that the participant can still report the missing members.
+/// The maximum time for which a participant waits for synchronous replication. It is shorter than the coordinator's
+/// timeout for the vote, so that the participant can still report the missing members.
 const REPLICATION_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
 
 impl Call<TransactionsApi> {
@@ -34,15 +34,15 @@ impl Call<TransactionsApi> {
         let (id, to, cluster) = (id(text)?, history(to, "to")?, self.transactions.cluster());
         let mut own = self.transactions.own();
         if own != to {
-            // The message is addressed to a different cluster ID or incarnation. Check the latest state, because this member may not
-            // have applied a restore yet.
+            // The message is addressed to a different cluster ID or incarnation. Check the latest state, because this
+            // member may not have applied a restore yet.
             own = self.latest_overview().await?.catalog().own_history(cluster);
         }
         Ok(Addressed { id, to, own })
     }
 
-    /// Returns the latest state. Fails on a replica cluster, because the replica's transaction records may lack a decision that the
-    /// source cluster has made.
+    /// Returns the latest state. Fails on a replica cluster, because the replica's transaction records may lack a
+    /// decision that the source cluster has made.
     async fn transaction_records(&self) -> Result<Arc<Overview>, Status> {
         let overview = self.latest_overview().await?;
         match overview.catalog().site().followed() {
@@ -51,8 +51,8 @@ impl Call<TransactionsApi> {
         }
     }
 
-    /// Waits until all entries that this member has applied meet the cluster's synchronous replication policy. Returns the reason if
-    /// they do not.
+    /// Waits until all entries that this member has applied meet the cluster's synchronous replication policy. Returns
+    /// the reason if they do not.
     async fn unmet_policy(&self) -> Result<Option<String>, Status> {
         let overview = self.handle().overview();
         let demand = synchronous::demand(overview.catalog());
@@ -68,8 +68,9 @@ impl Call<TransactionsApi> {
         }
     }
 
-    /// Returns a session token. A read with this token either sees the commit, or finds the prepared transaction and waits for it.
-    /// Members of release 0.1 do not wait for prepared transactions, so the token is empty until all members are upgraded.
+    /// Returns a session token. A read with this token either sees the commit, or finds the prepared transaction and
+    /// waits for it. Members of release 0.1 do not wait for prepared transactions, so the token is empty until all
+    /// members are upgraded.
     fn token_after_prepare(&self, own: ClusterHistory) -> String {
         let overview = self.handle().overview();
         let token =
@@ -82,8 +83,9 @@ impl Call<TransactionsApi> {
         if let Some(why) = why_refused(overview) {
             return Some(AbortReason::new(AbortKind::Unavailable, why));
         }
-        // Refuse the transaction if this cluster cannot reach another participant. If the coordinator fails, the participants must
-        // decide together, and a participant that cannot reach the others would keep its locks indefinitely.
+        // Refuse the transaction if this cluster cannot reach another participant. If the coordinator fails, the
+        // participants must decide together, and a participant that cannot reach the others would keep its locks
+        // indefinitely.
         let own = self.transactions.own().cluster;
         for ClusterHistory { cluster, .. } in acceptors {
             if *cluster != own && self.transactions.links.name_of(*cluster).await.is_none() {
@@ -165,15 +167,16 @@ impl Participant for Call<TransactionsApi> {
         };
         self.note(|record| {
             record.succeeded = Some(vote.is_ok());
-            // A permission denial is returned as a no vote and not as an error, so set the code of the audit record here.
+            // A permission denial is returned as a no vote and not as an error, so set the code of the audit record
+            // here.
             if let Err(NoVote::Refused(why)) = &vote
                 && why.cause.as_ref().is_some_and(|cause| cause.kind == AbortKind::PermissionDenied)
             {
                 record.code = tonic::Code::PermissionDenied;
             }
         });
-        // Vote no if the prepare has not met the synchronous replication policy. The operations then stay prepared until the
-        // coordinator aborts the transaction.
+        // Vote no if the prepare has not met the synchronous replication policy. The operations then stay prepared
+        // until the coordinator aborts the transaction.
         if writes
             && vote.is_ok()
             && let Some(reason) = self.unmet_policy().await?
@@ -235,8 +238,8 @@ impl Participant for Call<TransactionsApi> {
             tracing::error!("a transaction requires manual intervention: {why}");
             Status::failed_precondition(why.to_string())
         })?;
-        // The coordinator keeps its transaction record and repeats the call until the commit entry also meets the synchronous
-        // replication policy.
+        // The coordinator keeps its transaction record and repeats the call until the commit entry also meets the
+        // synchronous replication policy.
         if commit
             && !only_reads
             && let Some(reason) = self.unmet_policy().await?
@@ -254,8 +257,8 @@ impl Participant for Call<TransactionsApi> {
         Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions.cluster(), id))))
     }
 
-    /// Reports a transaction's outcome to a participant. The read must be linearizable, because a lagging member that has not seen the
-    /// transaction yet would report it as aborted.
+    /// Reports a transaction's outcome to a participant. The read must be linearizable, because a lagging member that
+    /// has not seen the transaction yet would report it as aborted.
     async fn fate(&self, request: Request<pb::FateRequest>) -> Result<Response<pb::FateResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::FateRequest { id: text, participant } = request.into_inner();
@@ -263,7 +266,8 @@ impl Participant for Call<TransactionsApi> {
         self.transactions.heard_from_another_cluster();
         let own = self.transactions.own();
         if id.coordinator.cluster != own.cluster {
-            // Return an error instead of `Unknowable`: the caller has a wrong address, and the real coordinator may know the outcome.
+            // Return an error instead of `Unknowable`: the caller has a wrong address, and the real coordinator may
+            // know the outcome.
             return Err(Status::not_found(format!(
                 "this is cluster {:x}, and cluster {:x} coordinates transaction {id}",
                 own.cluster, id.coordinator.cluster

@@ -14,8 +14,8 @@ use crate::api::request::{Call, status};
 use crate::features::transactions::wire::{ShareCaller, history_of};
 
 impl Call<TransactionsApi> {
-    /// Checks the caller's permissions for all operations of a transaction, including the operations for other clusters. Otherwise any
-    /// user of this cluster could access a participant that has no authentication.
+    /// Checks the caller's permissions for all operations of a transaction, including the operations for other
+    /// clusters. Otherwise any user of this cluster could access a participant that has no authentication.
     pub(super) async fn authorize_shares(&self, shares: &[pb::Share]) -> Result<ShareCaller, Status> {
         if !self.handle().overview().catalog().auth().is_in_use() {
             return Ok(ShareCaller::default());
@@ -42,8 +42,8 @@ impl Call<TransactionsApi> {
         if id.coordinator.cluster != own || !overview.catalog().auth().is_in_use() {
             return Ok(delegation::delegated_caller(&cluster, &request.caller_roles));
         }
-        // The request names this cluster as the coordinator, but any participant could claim that. Take the caller's roles from this
-        // cluster's own record of the transaction instead of from the request.
+        // The request names this cluster as the coordinator, but any participant could claim that. Take the caller's
+        // roles from this cluster's own record of the transaction instead of from the request.
         let record = self.latest_overview().await?.catalog().transaction_by_id(own, id);
         let recorded = record
             .into_iter()
@@ -73,8 +73,9 @@ impl Call<TransactionsApi> {
         }
     }
 
-    /// Removes keys, values and abort details unless the caller is root. Transaction IDs are sequential, so any caller could guess the
-    /// ID of another user's transaction. Abort details are removed because they can name keys and statements.
+    /// Removes keys, values and abort details unless the caller is root. Transaction IDs are sequential, so any caller
+    /// could guess the ID of another user's transaction. Abort details are removed because they can name keys and
+    /// statements.
     pub(super) fn redact(&self, mut transaction: pb::Transaction) -> Result<pb::Transaction, AuthError> {
         if self.handle().overview().rights(self.caller())?.root().is_err() {
             transaction.message.clear();

@@ -1,5 +1,5 @@
-//! `Transactions.Resolve`: collects what each cluster knows about a transaction, lets [`quorate_patterns::resolution`] check the
-//! request, and proposes the resulting commands.
+//! `Transactions.Resolve`: collects what each cluster knows about a transaction, lets [`quorate_patterns::resolution`]
+//! check the request, and proposes the resulting commands.
 
 use quorate_patterns::resolution::{
     CoordinatorCase, ParticipantCase, ResolutionRefused, ResolutionRequest, TransactionEvidence,
@@ -70,8 +70,8 @@ impl Call<TransactionsApi> {
         }
     }
 
-    /// Checks that each name in `gone`, the list of destroyed participants, is a known participant. A name that appears only in the
-    /// transaction's record is also valid, because the participant's setting may have been removed.
+    /// Checks that each name in `gone`, the list of destroyed participants, is a known participant. A name that appears
+    /// only in the transaction's record is also valid, because the participant's setting may have been removed.
     fn check_gone_names(&self, request: &ResolutionRequest, record: Option<&TransactionRecord>) -> Result<(), Status> {
         let known = self.transactions.links.names();
         let is_enlisted =

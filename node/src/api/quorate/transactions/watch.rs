@@ -27,7 +27,8 @@ pub(crate) struct TransactionWatch {
     notices: broadcast::Receiver<TransactionNotice>,
     /// The state that the watch began with.
     overview: Arc<Overview>,
-    /// The transaction number at which the initial listing continues, or `None` once all initial records have been sent.
+    /// The transaction number at which the initial listing continues, or `None` once all initial records have been
+    /// sent.
     next: Option<u64>,
     is_over: bool,
 }
@@ -73,8 +74,8 @@ impl TransactionWatch {
                 }
                 Ok(TransactionNotice::Changed { number, state, .. }) => {
                     let record = latest.catalog().transaction(number).map(|(record, _)| record);
-                    // Skip a transaction whose record was evicted. A watcher that keeps up has already seen the transaction's final
-                    // state.
+                    // Skip a transaction whose record was evicted. A watcher that keeps up has already seen the
+                    // transaction's final state.
                     let Some(record) = record else { continue };
                     return Some(self.report_state(number, as_of(record, state)));
                 }
@@ -121,7 +122,8 @@ impl TransactionWatch {
     }
 }
 
-/// Returns the record with the state that the transaction had at the time of the event. The record's other fields may be more recent.
+/// Returns the record with the state that the transaction had at the time of the event. The record's other fields may
+/// be more recent.
 fn as_of(record: TransactionRecord, state: TransactionState) -> TransactionRecord {
     TransactionRecord { state, ..record }
 }

@@ -51,7 +51,8 @@ fn replicas(handle: &Handle, index: Index) -> String {
 }
 
 impl Requester {
-    /// Records the stages of the entry at `index`, which this request proposed at `proposed` and whose result has just arrived.
+    /// Records the stages of the entry at `index`, which this request proposed at `proposed` and whose result has just
+    /// arrived.
     pub(crate) fn note_stages(&self, handle: &Handle, index: Index, proposed: Time) {
         let Some(open) = &self.record else { return };
         let elapsed = open.began.elapsed();

@@ -1,8 +1,8 @@
 //! Users, roles and permissions, with etcd's semantics.
 //!
-//! A member authenticates a request and proposes its command together with the [`Caller`]. Permissions are checked when the
-//! command is applied, so a revocation takes effect at one log index on every member. A cluster that has never had a user or
-//! a role has no catalog entries for them, and its commands carry no caller.
+//! A member authenticates a request and proposes its command together with the [`Caller`]. Permissions are checked when
+//! the command is applied, so a revocation takes effect at one log index on every member. A cluster that has never had
+//! a user or a role has no catalog entries for them, and its commands carry no caller.
 
 pub(crate) mod codec;
 
@@ -35,14 +35,15 @@ pub enum Caller {
     Certificate {
         user: Bytes,
     },
-    /// The client that began a cross-cluster transaction in another cluster. It has the permissions of these local roles.
+    /// The client that began a cross-cluster transaction in another cluster. It has the permissions of these local
+    /// roles.
     Delegated {
         roles: BTreeSet<Bytes>,
     },
     /// The member itself or a client of the admin port.
     System,
-    /// A client of the admin port that names the person for whom it writes. It has the rights of [`Caller::System`]. The member cannot
-    /// verify the name, which only the history of changes shows.
+    /// A client of the admin port that names the person for whom it writes. It has the rights of [`Caller::System`].
+    /// The member cannot verify the name, which only the history of changes shows.
     Administrator {
         name: Bytes,
     },
@@ -134,7 +135,8 @@ pub enum AuthCommand {
 pub(crate) struct AuthHeader {
     pub is_enabled: bool,
     pub revision: u64,
-    /// The auth revision at which the cluster was last restored or authentication was last disabled. Older tokens are invalid.
+    /// The auth revision at which the cluster was last restored or authentication was last disabled. Older tokens are
+    /// invalid.
     pub tokens_from: u64,
 }
 

@@ -1,5 +1,5 @@
-//! The encoding of a command in the log: one byte for the format version, one byte for the kind of command, and then the fields in
-//! order.
+//! The encoding of a command in the log: one byte for the format version, one byte for the kind of command, and then
+//! the fields in order.
 //!
 //! Decoding bounds the nesting and rejects unknown tags and trailing bytes.
 
@@ -100,7 +100,8 @@ mod guarded_write {
     }
 }
 
-/// A command with a caller cannot be of a kind that can itself contain a command with a caller. This bounds the recursion.
+/// A command with a caller cannot be of a kind that can itself contain a command with a caller. This bounds the
+/// recursion.
 mod with_caller {
     pub(super) use super::guarded_write::put;
     use super::{AS_CALLER, Bytes, Command, REPLICA_KIND, Result, get_nested};

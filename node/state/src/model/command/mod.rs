@@ -37,18 +37,19 @@ pub enum Command {
     Compact {
         revision: i64,
     },
-    /// Advances a store that has never been written to `revision` and marks all earlier revisions as compacted. A client that
-    /// resumes from another cluster's revision then gets a compaction error instead of waiting for that revision.
+    /// Advances a store that has never been written to `revision` and marks all earlier revisions as compacted. A
+    /// client that resumes from another cluster's revision then gets a compaction error instead of waiting for that
+    /// revision.
     BumpRevision {
         revision: i64,
     },
     /// A step of a restore.
     Restore(RestoreCommand),
-    /// Raises the cluster version to a version that every member supports. The command has no effect if the given version is lower than
-    /// the current version.
+    /// Raises the cluster version to a version that every member supports. The command has no effect if the given
+    /// version is lower than the current version.
     ClusterVersion(ClusterVersion),
-    /// Raises or clears an administrator's NOSPACE alarm for `member`. While any such alarm is raised, writes that add data are
-    /// rejected.
+    /// Raises or clears an administrator's NOSPACE alarm for `member`. While any such alarm is raised, writes that add
+    /// data are rejected.
     Alarm {
         member: u64,
         is_raised: bool,
@@ -64,12 +65,13 @@ pub enum Command {
     DecideWrite(WriteDecision),
     /// Changes cluster settings atomically.
     Configure(Vec<SettingChange>),
-    /// Sets or deletes quotas. Each change has the name of a quota, and its limits in the text form that the catalog stores.
+    /// Sets or deletes quotas. Each change has the name of a quota, and its limits in the text form that the catalog
+    /// stores.
     SetQuotas(Vec<SettingChange>),
     /// A step of a transaction across clusters.
     Transaction(TransactionCommand),
-    /// Starts a register epoch, which lists the members that store the registers. The command takes effect only if the current epoch
-    /// has the number `follows`. The new epoch's number is the index of this log entry.
+    /// Starts a register epoch, which lists the members that store the registers. The command takes effect only if the
+    /// current epoch has the number `follows`. The new epoch's number is the index of this log entry.
     RegisterEpoch {
         follows: u64,
         epoch: Bytes,
@@ -87,9 +89,9 @@ pub enum Command {
     LeaseRevoke {
         id: i64,
     },
-    /// Expires a lease that was not renewed in time, as measured by the leader of `term`. The command is rejected in any other term,
-    /// because a new leader may have renewed the lease. `granted_at` is the log index of the grant, which identifies the lease even if
-    /// its ID is reused.
+    /// Expires a lease that was not renewed in time, as measured by the leader of `term`. The command is rejected in
+    /// any other term, because a new leader may have renewed the lease. `granted_at` is the log index of the grant,
+    /// which identifies the lease even if its ID is reused.
     LeaseExpire {
         id: i64,
         granted_at: u64,
@@ -143,8 +145,8 @@ impl Command {
         }
     }
 
-    /// An upper bound on the bytes that the command adds to the state. `value_bytes` returns the length of a key's current value,
-    /// for puts with `ignore_value`. Deletions count as zero, so that they remain possible.
+    /// An upper bound on the bytes that the command adds to the state. `value_bytes` returns the length of a key's
+    /// current value, for puts with `ignore_value`. Deletions count as zero, so that they remain possible.
     pub fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         match self {
             Command::DeleteRange(_)
@@ -180,8 +182,8 @@ impl Command {
         }
     }
 
-    /// Whether the command touches only a few named keys and can therefore be applied in microseconds. Returning false is always safe,
-    /// and affects only performance.
+    /// Whether the command touches only a few named keys and can therefore be applied in microseconds. Returning false
+    /// is always safe, and affects only performance.
     pub fn is_brief(&self) -> bool {
         match self {
             Command::As { command, .. } => command.is_brief(),
@@ -205,7 +207,8 @@ impl Command {
             Command::LeaseGrant { .. } => true,
             Command::DeleteRange(delete) => delete.range.is_one(),
             Command::Txn(txn) => txn.is_brief(),
-            // A write with a fence does not count as fast to apply, because checking the fence scans all waiters for its lock.
+            // A write with a fence does not count as fast to apply, because checking the fence scans all waiters for
+            // its lock.
             Command::Guarded { guard, write } => guard.fence.is_none() && write.is_brief(),
             Command::Compact { .. }
             | Command::BumpRevision { .. }
@@ -261,8 +264,8 @@ impl Command {
         if let Command::As { command, .. } = self { command } else { self }
     }
 
-    /// Whether an administrator's CORRUPT alarm blocks the command. Lease expiry, the decision of a prepared transaction, and
-    /// administration are exempt.
+    /// Whether an administrator's CORRUPT alarm blocks the command. Lease expiry, the decision of a prepared
+    /// transaction, and administration are exempt.
     pub(crate) fn obeys_write_protection(&self) -> bool {
         match self {
             Command::Put(_)

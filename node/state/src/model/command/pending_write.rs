@@ -1,11 +1,13 @@
 //! Writes that take effect only after enough members have stored them.
 //!
-//! A pending write uses two log entries. The first stores the request without evaluating it, so it creates no revision, takes no
-//! lock and is invisible to reads. The second either executes the request against the state at that point or discards it. The
-//! value is therefore never visible before the second entry is committed, or at all if the write is discarded.
+//! A pending write uses two log entries. The first stores the request without evaluating it, so it creates no revision,
+//! takes no lock and is invisible to reads. The second either executes the request against the state at that point or
+//! discards it. The value is therefore never visible before the second entry is committed, or at all if the write is
+//! discarded.
 //!
-//! Pending writes are stored in the catalog under the index of their first log entry, so any leader can find them and decide whether to
-//! execute them. The leader, not the state machine, interprets the replication requirement and the timeout.
+//! Pending writes are stored in the catalog under the index of their first log entry, so any leader can find them and
+//! decide whether to execute them. The leader, not the state machine, interprets the replication requirement and the
+//! timeout.
 
 use bytes::{Bytes, BytesMut};
 
@@ -16,7 +18,8 @@ use crate::model::error::StateError;
 use crate::model::kv::validate::Limits;
 use crate::model::layout::{StoredField, layout};
 
-/// The limits on the number and total size of pending writes. They are needed because every checkpoint contains all pending writes.
+/// The limits on the number and total size of pending writes. They are needed because every checkpoint contains all
+/// pending writes.
 pub const PENDING_WRITES_MAX: u64 = 4_096;
 pub const PENDING_BYTES_MAX: u64 = 32 << 20;
 /// Maximum length of an encoded replication requirement or replication report.
@@ -46,7 +49,8 @@ pub struct WriteDecision {
     pub index: u64,
     /// If false, the write is discarded.
     pub is_executed: bool,
-    /// The members that had stored the write at the time of the decision, in the same encoding as in messages between members.
+    /// The members that had stored the write at the time of the decision, in the same encoding as in messages between
+    /// members.
     pub report: Bytes,
 }
 
@@ -81,7 +85,8 @@ impl PendingWrite {
         self.write.validate(limits)
     }
 
-    /// The size of the stored request. The keys and values that the write will add are counted only when the write is executed.
+    /// The size of the stored request. The keys and values that the write will add are counted only when the write is
+    /// executed.
     pub(crate) fn growth(&self) -> u64 {
         self.to_bytes().len() as u64 + PENDING_OVERHEAD_BYTES
     }

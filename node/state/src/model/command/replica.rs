@@ -1,6 +1,8 @@
-//! The commands that change a cluster's role, and the commands that apply a source's changes to a replica. See [`crate::replica`].
+//! The commands that change a cluster's role, and the commands that apply a source's changes to a replica. See
+//! [`crate::replica`].
 //!
-//! Replica commands carry no caller. A batch of these commands may change the credentials that were used to send the batch.
+//! Replica commands carry no caller. A batch of these commands may change the credentials that were used to send the
+//! batch.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +23,13 @@ use crate::model::restore::RestoreCommand;
 pub enum ReplicaCommand {
     /// Makes the cluster a replica.
     Follow { request: FollowRequest },
-    /// Stores one part of a checkpoint of the source cluster (a seed), which will become the replica's data. Part 0 discards the parts
-    /// of other uploads.
+    /// Stores one part of a checkpoint of the source cluster (a seed), which will become the replica's data. Part 0
+    /// discards the parts of other uploads.
     Stage { source: SourceIdentity, upload: u64, number: u64, reseed: bool, part: Bytes },
     /// Replaces the replica's data with the checkpoint that was uploaded in parts `0..parts`.
     Install { source: SourceIdentity, upload: u64, parts: u64, reseed: bool },
-    /// Applies the entry that follows position `after` in the source's log, and then compares the replica's revision and data hash with
-    /// `check`. See [`ReplicaCommand::entry`].
+    /// Applies the entry that follows position `after` in the source's log, and then compares the replica's revision
+    /// and data hash with `check`. See [`ReplicaCommand::entry`].
     Entry {
         source: SourceIdentity,
         after: SourcePosition,
@@ -35,18 +37,21 @@ pub enum ReplicaCommand {
         check: Option<DataCheck>,
         command: Option<Box<Command>>,
     },
-    /// Applies the change from an etcd source that follows position `after`. The replica's new position gets the term `term`.
+    /// Applies the change from an etcd source that follows position `after`. The replica's new position gets the term
+    /// `term`.
     Etcd { source: SourceIdentity, after: SourcePosition, term: u64, change: EtcdChange },
-    /// Records the source's status as reported by the follower process, which copies the source's changes to this replica.
+    /// Records the source's status as reported by the follower process, which copies the source's changes to this
+    /// replica.
     Report { report: FollowerReport },
-    /// Demotes a primary so that it stops accepting writes. Before it proposes this command, the proposer closes the registers.
-    /// `register_epoch` is the number of the epoch in which it did so, and the command succeeds only if that epoch is still current.
-    /// The other fields are copied into the [`HandoverToken`].
+    /// Demotes a primary so that it stops accepting writes. Before it proposes this command, the proposer closes the
+    /// registers. `register_epoch` is the number of the epoch in which it did so, and the command succeeds only if that
+    /// epoch is still current. The other fields are copied into the [`HandoverToken`].
     Demote { nonce: u64, successor: u64, cluster_id: u64, register_epoch: u64 },
-    /// Makes a demoted cluster the primary again. The caller has ensured that the successor will not use the handover token.
+    /// Makes a demoted cluster the primary again. The caller has ensured that the successor will not use the handover
+    /// token.
     Resume { token: HandoverToken },
-    /// Turns a replica back into a primary, provided that the cluster was empty when it became a replica and has not installed a copy
-    /// of its source.
+    /// Turns a replica back into a primary, provided that the cluster was empty when it became a replica and has not
+    /// installed a copy of its source.
     Abandon,
     /// Promotes this cluster to primary. The handover token must name this cluster as the successor.
     Promote { token: HandoverToken },
@@ -54,17 +59,18 @@ pub enum ReplicaCommand {
     Decline { token: HandoverToken },
     /// Begins a cutover, which moves the primary role from etcd to this cluster. All earlier cutovers are cancelled.
     BeginCutover { cutover: u64 },
-    /// Makes a replica of etcd the primary, provided that the replica is at `revision` and `cutover` identifies the most recently begun
-    /// cutover.
+    /// Makes a replica of etcd the primary, provided that the replica is at `revision` and `cutover` identifies the
+    /// most recently begun cutover.
     FinishCutover { cutover: u64, revision: i64 },
-    /// Makes a replica the primary and begins a new incarnation of the data, provided that the replica is at `revision`. `cluster_id`
-    /// is the replica's own cluster ID.
+    /// Makes a replica the primary and begins a new incarnation of the data, provided that the replica is at
+    /// `revision`. `cluster_id` is the replica's own cluster ID.
     Failover { revision: i64, cluster_id: u64, stamp: RestoreStamp },
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FollowRequest {
-    /// The source to follow. With `None`, the cluster only stops accepting writes, and a later request names the source.
+    /// The source to follow. With `None`, the cluster only stops accepting writes, and a later request names the
+    /// source.
     pub source: Option<SourceIdentity>,
     pub name: Bytes,
     /// The replica ID to assign if the cluster does not have one yet. It must not be 0.
@@ -78,8 +84,8 @@ pub struct FollowRequest {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FollowerReport {
-    /// The source that the report is about. If the replica has a different source or position than the report, only the report's
-    /// `problem` is recorded.
+    /// The source that the report is about. If the replica has a different source or position than the report, only the
+    /// report's `problem` is recorded.
     pub source: Option<SourceIdentity>,
     pub position: Option<SourcePosition>,
     pub check: Option<DataCheck>,
@@ -116,9 +122,9 @@ pub struct EtcdEvent {
 impl ReplicaCommand {
     /// Wraps an entry of the source's log.
     ///
-    /// If the entry is itself a replica command, the command is dropped unless it is `Follow`, `Demote` or `Resume`. These three change
-    /// the role of a primary or a demoted cluster. A replica never follows another replica, so the source has either rejected any other
-    /// replica command or applied it without changing its data.
+    /// If the entry is itself a replica command, the command is dropped unless it is `Follow`, `Demote` or `Resume`.
+    /// These three change the role of a primary or a demoted cluster. A replica never follows another replica, so the
+    /// source has either rejected any other replica command or applied it without changing its data.
     pub fn entry(
         source: SourceIdentity,
         after: SourcePosition,
@@ -175,8 +181,9 @@ impl ReplicaCommand {
 
     /// Whether the command can add data to a replica.
     ///
-    /// [`Command::grows`] is false for all replica commands. A replica must be able to exceed its quota slightly: otherwise it could not
-    /// follow a source that has filled the same quota, and would never reach the compaction that frees the space.
+    /// [`Command::grows`] is false for all replica commands. A replica must be able to exceed its quota slightly:
+    /// otherwise it could not follow a source that has filled the same quota, and would never reach the compaction that
+    /// frees the space.
     pub fn adds_data(&self) -> bool {
         match self {
             ReplicaCommand::Stage { .. } => true,
@@ -204,7 +211,8 @@ impl From<ReplicaCommand> for Command {
 }
 
 impl Command {
-    /// If this command raises a source's cluster version above `own`, the version of its replica, returns why the replica must halt.
+    /// If this command raises a source's cluster version above `own`, the version of its replica, returns why the
+    /// replica must halt.
     pub fn outgrows_replica(&self, own: ClusterVersion) -> Option<String> {
         let Command::ClusterVersion(version) = self.without_caller() else { return None };
         (*version > own).then(|| {
@@ -214,8 +222,8 @@ impl Command {
         })
     }
 
-    /// If this command wraps an entry from the source cluster's log, returns the command in that entry. Otherwise returns this command
-    /// itself.
+    /// If this command wraps an entry from the source cluster's log, returns the command in that entry. Otherwise
+    /// returns this command itself.
     pub fn as_on_primary(&self) -> &Command {
         match self {
             Command::Replica(wrapper) => match &**wrapper {
@@ -304,8 +312,8 @@ impl Command {
         }
     }
 
-    /// Whether the command changes only state that replicas do not copy, such as settings. A cluster accepts such a command in every
-    /// role.
+    /// Whether the command changes only state that replicas do not copy, such as settings. A cluster accepts such a
+    /// command in every role.
     pub(crate) fn is_site_local(&self) -> bool {
         match self.without_caller() {
             Command::ClusterVersion(_)
@@ -315,8 +323,9 @@ impl Command {
             | Command::RegisterEpoch { .. }
             | Command::ConsistencyCheck { .. }
             | Command::Auth(AuthCommand::AddTokenKey { .. }) => true,
-            // This command is an exception, because the dataset ID that it sets is copied to replicas. It is still safe: a demoted
-            // cluster and a replica of a Quorate cluster already have a dataset ID, and this command never changes an existing ID.
+            // This command is an exception, because the dataset ID that it sets is copied to replicas. It is still
+            // safe: a demoted cluster and a replica of a Quorate cluster already have a dataset ID, and this command
+            // never changes an existing ID.
             Command::Restore(RestoreCommand::Identify { .. }) => true,
             Command::Put(_)
             | Command::DeleteRange(_)
@@ -343,7 +352,8 @@ impl Command {
 /// The tag of [`ReplicaCommand::Entry`] in the layout below.
 const ENTRY: u8 = 4;
 
-/// Encodes the command inside a [`ReplicaCommand::Entry`]. Decoding rejects a nested `Entry`, which bounds the recursion.
+/// Encodes the command inside a [`ReplicaCommand::Entry`]. Decoding rejects a nested `Entry`, which bounds the
+/// recursion.
 impl StoredField for Box<Command> {
     fn put(&self, out: &mut BytesMut) {
         Command::put(self, out);

@@ -1,5 +1,5 @@
-//! Validation that needs no state. The API layer validates a command before proposing it. The state machine validates it again, because
-//! a log may contain commands from another version or a buggy peer.
+//! Validation that needs no state. The API layer validates a command before proposing it. The state machine validates
+//! it again, because a log may contain commands from another version or a buggy peer.
 
 use super::Command;
 use crate::model::error::StateError;

@@ -44,8 +44,8 @@ pub struct Txn {
     pub failure: Vec<TxnOp>,
 }
 
-/// One operation of a transaction. If an operation contains no request, the API layer returns [`crate::StateError::KeyNotFound`], as
-/// etcd does.
+/// One operation of a transaction. If an operation contains no request, the API layer returns
+/// [`crate::StateError::KeyNotFound`], as etcd does.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TxnOp {
     Range(Range),
@@ -54,8 +54,8 @@ pub enum TxnOp {
     Txn(Txn),
 }
 
-/// A condition that must hold for every key in `range`. If the range is a single key that does not exist, the key's numeric fields
-/// count as 0.
+/// A condition that must hold for every key in `range`. If the range is a single key that does not exist, the key's
+/// numeric fields count as 0.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Compare {
     pub range: KeyRange,
@@ -122,8 +122,8 @@ pub enum SortTarget {
 
 /// A set of keys in etcd's notation.
 ///
-/// If `range_end` is empty, the set is the single key `key`. If it is [`FROM_KEY`], the set is every key at or above `key`. Otherwise
-/// the set is `[key, range_end)`, which is empty when `range_end` ≤ `key`.
+/// If `range_end` is empty, the set is the single key `key`. If it is [`FROM_KEY`], the set is every key at or above
+/// `key`. Otherwise the set is `[key, range_end)`, which is empty when `range_end` ≤ `key`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct KeyRange {
     pub key: Bytes,
@@ -136,8 +136,8 @@ impl KeyRange {
         KeyRange { key: key.into(), range_end: Bytes::new() }
     }
 
-    /// Returns the range `[key, range_end)`. An empty `range_end` selects only `key`, and [`FROM_KEY`] selects every key at or above
-    /// `key`.
+    /// Returns the range `[key, range_end)`. An empty `range_end` selects only `key`, and [`FROM_KEY`] selects every
+    /// key at or above `key`.
     pub fn new(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> KeyRange {
         KeyRange { key: key.into(), range_end: range_end.into() }
     }
@@ -180,8 +180,8 @@ impl KeyRange {
 }
 
 impl Range {
-    /// The keys whose current values this request reads. Returns `None` for a read at a fixed revision, because no later write can
-    /// change its result.
+    /// The keys whose current values this request reads. Returns `None` for a read at a fixed revision, because no
+    /// later write can change its result.
     pub(crate) fn current_keys(&self) -> Option<&KeyRange> {
         (self.revision <= 0).then_some(&self.range)
     }
@@ -243,8 +243,9 @@ impl Txn {
         })
     }
 
-    /// Whether both branches contain only range reads, so that the transaction can be answered from a view without a log entry. As in
-    /// etcd, a transaction that contains a nested transaction counts as a write, even if the nested transaction only reads.
+    /// Whether both branches contain only range reads, so that the transaction can be answered from a view without a
+    /// log entry. As in etcd, a transaction that contains a nested transaction counts as a write, even if the nested
+    /// transaction only reads.
     pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             TxnOp::Range(_) => true,

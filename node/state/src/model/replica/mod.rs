@@ -1,11 +1,12 @@
 //! The role of a cluster: a primary, a demoted (fenced) primary, or a replica of a source cluster.
 //!
-//! The state has two parts. The *data* is what a replica copies: keys, leases, sessions, users and so on. The rest is local to the
-//! cluster, and is called the *site* state: settings, alarms, the keys that verify auth tokens, and the [`ClusterSite`] record itself.
-//! Only a primary lets clients change its data.
+//! The state has two parts. The *data* is what a replica copies: keys, leases, sessions, users and so on. The rest is
+//! local to the cluster, and is called the *site* state: settings, alarms, the keys that verify auth tokens, and the
+//! [`ClusterSite`] record itself. Only a primary lets clients change its data.
 //!
-//! A replica of a Quorate cluster applies each entry of the source's log as the source did, with the source's index, term and
-//! [`ApplyConditions`]. Both clusters then have the same data hash. A replica of etcd stores etcd's revisions unchanged.
+//! A replica of a Quorate cluster applies each entry of the source's log as the source did, with the source's index,
+//! term and [`ApplyConditions`]. Both clusters then have the same data hash. A replica of etcd stores etcd's revisions
+//! unchanged.
 //!
 //! The *data hash* is the state hash without the site's part. Members record it in the marks of the
 //! log archive, and a replica compares it at every mark that its follower sends. A mismatch halts
@@ -29,8 +30,8 @@ pub(crate) use super::replica_refusal::ReplicaRefusal;
 use super::version::KeyValue;
 pub use token::HandoverToken;
 
-/// A replica counts as cut off from its source if the follower process, which copies the source's changes, has not reported contact
-/// with the source for this long.
+/// A replica counts as cut off from its source if the follower process, which copies the source's changes, has not
+/// reported contact with the source for this long.
 const CUT_OFF_AFTER_US: u64 = 5_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,8 +49,8 @@ pub struct SourceIdentity {
     pub dataset_id: u64,
 }
 
-/// The position of an entry in the source's log. For an etcd source, `index` counts the applied changes, and `term` identifies the
-/// request that applied the last change.
+/// The position of an entry in the source's log. For an etcd source, `index` counts the applied changes, and `term`
+/// identifies the request that applied the last change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SourcePosition {
     pub index: u64,
@@ -64,8 +65,8 @@ pub struct DataCheck {
     pub data_hash: u64,
 }
 
-/// The cluster-local state that affects the results of log entries. A replica records the source's values and applies the source's
-/// entries with them, because its own values may differ.
+/// The cluster-local state that affects the results of log entries. A replica records the source's values and applies
+/// the source's entries with them, because its own values may differ.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ApplyConditions {
     pub cluster_version: ClusterVersion,
@@ -81,7 +82,8 @@ impl ApplyConditions {
     }
 }
 
-/// Why a replica has stopped following. The discriminants are the numbers of `ReplicaStatus.Halt` in the Replica service.
+/// Why a replica has stopped following. The discriminants are the numbers of `ReplicaStatus.Halt` in the Replica
+/// service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaHalt {
     /// The next change that the replica needs is no longer available on the source.
@@ -94,8 +96,8 @@ pub enum ReplicaHalt {
     SourceNewer = 4,
 }
 
-/// The source's status as last reported by the follower process, which copies the source's changes. Times are Unix microseconds, or 0
-/// if unknown.
+/// The source's status as last reported by the follower process, which copies the source's changes. Times are Unix
+/// microseconds, or 0 if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SourceProgress {
     pub source_revision: i64,
@@ -131,12 +133,13 @@ pub struct FollowedSource {
     /// If the replica has halted, the explanation for `halt`. Otherwise, the latest error of the follower process.
     pub problem: Bytes,
     pub upload: SeedUpload,
-    /// Whether an administrator allowed a copy of the source to replace this cluster's existing data. If so, the cluster cannot become
-    /// a primary again until that copy is installed.
+    /// Whether an administrator allowed a copy of the source to replace this cluster's existing data. If so, the
+    /// cluster cannot become a primary again until that copy is installed.
     pub discards_data: bool,
     /// The etcd auth revision at which the stored users and roles were copied.
     pub auth_revision: u64,
-    /// The ID of the latest cutover from etcd, or 0 if no cutover has begun. Only that cutover may promote this replica.
+    /// The ID of the latest cutover from etcd, or 0 if no cutover has begun. Only that cutover may promote this
+    /// replica.
     pub cutover: u64,
 }
 
@@ -149,8 +152,8 @@ impl FollowedSource {
         self.halt == Some(ReplicaHalt::Diverged)
     }
 
-    /// Returns the replication lag: the time since the last moment at which the replica is known to have had all of the source's
-    /// writes. Returns `None` if the follower process has not reported such a moment.
+    /// Returns the replication lag: the time since the last moment at which the replica is known to have had all of the
+    /// source's writes. Returns `None` if the follower process has not reported such a moment.
     pub fn lag_us(&self, now_us: u64) -> Option<u64> {
         (self.progress.complete_us > 0).then(|| now_us.saturating_sub(self.progress.complete_us))
     }
@@ -161,7 +164,8 @@ impl FollowedSource {
 pub enum ClusterRole {
     #[default]
     Primary,
-    /// A demoted primary. Its data does not change until it becomes the primary again or starts to follow its successor.
+    /// A demoted primary. Its data does not change until it becomes the primary again or starts to follow its
+    /// successor.
     Fenced {
         token: HandoverToken,
     },
@@ -170,8 +174,8 @@ pub enum ClusterRole {
     },
 }
 
-/// Describes a promotion that used a handover token. A cluster whose data still matches that token can become a replica of the promoted
-/// cluster without copying all data again.
+/// Describes a promotion that used a handover token. A cluster whose data still matches that token can become a replica
+/// of the promoted cluster without copying all data again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RejoinTicket {
     pub token: HandoverToken,
@@ -193,23 +197,25 @@ impl RejoinTicket {
     }
 }
 
-/// This cluster's role, and its record of earlier roles. A cluster that has always been a primary stores no such record.
+/// This cluster's role, and its record of earlier roles. A cluster that has always been a primary stores no such
+/// record.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ClusterSite {
     pub role: ClusterRole,
-    /// A random number that identifies this cluster when a demotion names it as the successor. It is 0 if the cluster has never been a
-    /// replica.
+    /// A random number that identifies this cluster when a demotion names it as the successor. It is 0 if the cluster
+    /// has never been a replica.
     pub replica_id: u64,
     /// The ID of the cluster that this cluster follows or last followed.
     pub peer_cluster_id: u64,
-    /// How often a new copy of the source has replaced this cluster's revision history instead of extending it. Existing watchers must
-    /// restart whenever this number increases.
+    /// How often a new copy of the source has replaced this cluster's revision history instead of extending it.
+    /// Existing watchers must restart whenever this number increases.
     pub replaced_histories: u64,
     /// Describes the last promotion with a handover token. It is kept until the cluster becomes a replica again.
     pub ticket: Option<RejoinTicket>,
     /// The cluster's revision at its last promotion without a handover token, so that a retry can be recognized.
     pub promoted_at: Option<i64>,
-    /// The index of the log entry that last made this cluster the primary, or 0 if the cluster has always been a primary.
+    /// The index of the log entry that last made this cluster the primary, or 0 if the cluster has always been a
+    /// primary.
     pub primary_since: u64,
 }
 
@@ -233,7 +239,8 @@ impl ClusterSite {
     }
 
     /// # Errors
-    /// Fails if the cluster is not the primary. Such a cluster must reject writes, lease renewals and reads that require current data.
+    /// Fails if the cluster is not the primary. Such a cluster must reject writes, lease renewals and reads that
+    /// require current data.
     pub fn require_primary(&self) -> Result<(), ReplicaRefusal> {
         match &self.role {
             ClusterRole::Primary => Ok(()),
@@ -243,23 +250,24 @@ impl ClusterSite {
     }
 
     /// # Errors
-    /// Fails if the cluster is a replica that has not yet installed a copy of its source. Such a replica must reject all reads,
-    /// including reads that accept stale data.
+    /// Fails if the cluster is a replica that has not yet installed a copy of its source. Such a replica must reject
+    /// all reads, including reads that accept stale data.
     pub fn require_data(&self) -> Result<(), ReplicaRefusal> {
         let awaits_seed = self.followed().is_some_and(|followed| followed.position.is_none());
         if awaits_seed { Err(ReplicaRefusal::AwaitsSeed) } else { Ok(()) }
     }
 
     /// # Errors
-    /// Fails if new writes no longer reach this cluster. The error lets a watcher that must not miss writes switch to another cluster.
+    /// Fails if new writes no longer reach this cluster. The error lets a watcher that must not miss writes switch to
+    /// another cluster.
     pub fn require_updates(&self, now_us: u64) -> Result<(), ReplicaRefusal> {
         let Some(followed) = self.followed() else { return self.require_primary() };
         let has_contact = now_us.saturating_sub(followed.progress.contact_us) < CUT_OFF_AFTER_US;
         if has_contact && followed.halt.is_none() { Ok(()) } else { Err(ReplicaRefusal::IsCutOff) }
     }
 
-    /// Whether the cluster frees compacted versions when it applies its own log entries. A demoted cluster and a replica of a Quorate
-    /// cluster must not do so, because their data has to stay identical to another cluster's data.
+    /// Whether the cluster frees compacted versions when it applies its own log entries. A demoted cluster and a
+    /// replica of a Quorate cluster must not do so, because their data has to stay identical to another cluster's data.
     pub fn frees_compacted_versions(&self) -> bool {
         self.is_primary() || self.followed().is_some_and(FollowedSource::follows_etcd)
     }

@@ -5,8 +5,8 @@ use std::fmt;
 use crate::model::hash;
 use crate::model::layout::layout;
 
-/// A token which proves that a primary has stopped accepting writes, and describes the primary's final data. Only the successor cluster
-/// can use the token, and only once.
+/// A token which proves that a primary has stopped accepting writes, and describes the primary's final data. Only the
+/// successor cluster can use the token, and only once.
 ///
 /// The token only prevents mistakes. It is not a secret, and the calls that accept it require the root role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,7 +15,8 @@ pub struct HandoverToken {
     pub nonce: u64,
     /// The [replica ID](super::ClusterSite::replica_id) of the successor, or 0 if the data moves to etcd.
     pub successor: u64,
-    /// `cluster_id` is the ID of the demoted cluster. The next field is the index of the demotion in that cluster's log.
+    /// `cluster_id` is the ID of the demoted cluster. The next field is the index of the demotion in that cluster's
+    /// log.
     pub cluster_id: u64,
     pub index: u64,
     pub data_hash: u64,
@@ -31,8 +32,8 @@ impl HandoverToken {
         Some(HandoverToken { nonce, successor, cluster_id, index, data_hash })
     }
 
-    /// Returns the receipt for declining this token. The successor sends the receipt after it has recorded that it will never use the
-    /// token.
+    /// Returns the receipt for declining this token. The successor sends the receipt after it has recorded that it will
+    /// never use the token.
     pub fn receipt(&self) -> String {
         format!("{:016x}", hash::of_numbers(&[self.nonce, self.successor, self.index]))
     }

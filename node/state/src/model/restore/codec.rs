@@ -10,8 +10,8 @@ use crate::model::history::RestoreStamp;
 use crate::model::layout::layout;
 use crate::model::version::{KeyValue, KeyValueFields};
 
-/// The setting name under which users and roles are encoded. No real setting can have this name. Encoding them as a setting means that
-/// a part without users and roles keeps the format of version 0.2.
+/// The setting name under which users and roles are encoded. No real setting can have this name. Encoding them as a
+/// setting means that a part without users and roles keeps the format of version 0.2.
 const AUTH_SETTING: &[u8] = b"";
 /// The setting name under which the description of the backup is encoded. No real setting can have this name.
 const LABEL_SETTING: &[u8] = b"\0label";

@@ -1,8 +1,9 @@
-//! Restoring a backup. The backup replaces the state in one atomic step, which begins a new [incarnation](crate::history).
+//! Restoring a backup. The backup replaces the state in one atomic step, which begins a new
+//! [incarnation](crate::history).
 //!
-//! A new member starts from [`crate::Machine::restored`]. A running cluster instead receives the backup in parts through the log. The
-//! parts are stored in the catalog and stay invisible until one entry installs them all. They are attached to a lease, so an
-//! interrupted upload changes nothing and disappears when the lease expires.
+//! A new member starts from [`crate::Machine::restored`]. A running cluster instead receives the backup in parts
+//! through the log. The parts are stored in the catalog and stay invisible until one entry installs them all. They are
+//! attached to a lease, so an interrupted upload changes nothing and disappears when the lease expires.
 //!
 //! A restore installs a state instead of replaying puts, because a replay would change the create
 //! revisions that order lock queues. It continues far above the backup's revision and marks older
@@ -31,8 +32,8 @@ pub enum RestoreCommand {
     Identify { dataset_id: u64 },
     /// Sets the [founding ID](crate::Catalog::founding_id) unless the cluster already has one.
     SetFoundingId { founding_id: u64 },
-    /// Grants the lease with the ID `upload`, unless that lease exists. Unlike an ordinary grant, this command is permitted while the
-    /// CORRUPT alarm is raised.
+    /// Grants the lease with the ID `upload`, unless that lease exists. Unlike an ordinary grant, this command is
+    /// permitted while the CORRUPT alarm is raised.
     Open { upload: i64, ttl: i64 },
     /// Stores an encoded [`RestoreImage`] under the lease `upload`. Part 0 discards the parts of other uploads.
     Stage { upload: i64, number: u64, part: Bytes },
@@ -44,8 +45,8 @@ pub enum RestoreCommand {
 pub struct RestorePlan {
     pub source: ImageSource,
     pub stamp: RestoreStamp,
-    /// The minimum amount by which the restored revision exceeds the backup's revision. With `Some(0)`, the cluster continues directly
-    /// after the backup's revision.
+    /// The minimum amount by which the restored revision exceeds the backup's revision. With `Some(0)`, the cluster
+    /// continues directly after the backup's revision.
     pub bump: Option<u64>,
     /// Whether the cluster may already have keys. Existing keys that are not in the backup are kept.
     pub overwrite: bool,
@@ -101,9 +102,11 @@ pub struct RestoreImage {
     /// TTLs in seconds, by lease ID.
     pub leases: BTreeMap<i64, i64>,
     pub settings: BTreeMap<Bytes, Bytes>,
-    /// The transactions, from [`crate::Catalog::export_transactions`]. If the image has several parts, their bytes are concatenated.
+    /// The transactions, from [`crate::Catalog::export_transactions`]. If the image has several parts, their bytes are
+    /// concatenated.
     pub transactions: Vec<u8>,
-    /// The users and roles, from [`crate::auth::AuthImage::encode`]. If the image has several parts, their bytes are concatenated.
+    /// The users and roles, from [`crate::auth::AuthImage::encode`]. If the image has several parts, their bytes are
+    /// concatenated.
     pub auth: Vec<u8>,
     /// The description of the backup. An uploaded part may include it only if the cluster supports
     /// [`crate::Feature::RecordedRestores`].
@@ -112,12 +115,13 @@ pub struct RestoreImage {
 
 /// `participant/NAME`: the client URLs of another cluster that takes part in transactions.
 pub const PARTICIPANT: &str = "participant/";
-/// `unconfirmed-participant/NAME`: the client URLs of a participant that this cluster inherited from a backup. Members send such a
-/// participant only read-only requests.
+/// `unconfirmed-participant/NAME`: the client URLs of a participant that this cluster inherited from a backup. Members
+/// send such a participant only read-only requests.
 pub const UNCONFIRMED_PARTICIPANT: &str = "unconfirmed-participant/";
 /// `participant-tls/NAME`: the cluster name and CAs that authenticate that participant's members.
 pub const PARTICIPANT_TLS: &str = "participant-tls/";
-/// `participant-secret/NAME`: a shared secret with which the two clusters authenticate each other. It is never displayed.
+/// `participant-secret/NAME`: a shared secret with which the two clusters authenticate each other. It is never
+/// displayed.
 pub const PARTICIPANT_SECRET: &str = "participant-secret/";
 
 /// Whether a setting decides which clusters are trusted. Such a setting can be changed only through the admin port.
@@ -125,8 +129,8 @@ pub fn is_trust_setting(name: &str) -> bool {
     name.starts_with(PARTICIPANT_TLS) || name.starts_with(PARTICIPANT_SECRET)
 }
 
-/// Renames each `participant/NAME` setting to `unconfirmed-participant/NAME`, so that a restored copy of a cluster cannot write to the
-/// transaction participants of the original cluster.
+/// Renames each `participant/NAME` setting to `unconfirmed-participant/NAME`, so that a restored copy of a cluster
+/// cannot write to the transaction participants of the original cluster.
 pub fn unconfirm_participants(settings: &mut BTreeMap<Bytes, Bytes>) {
     let rename = |(name, value): (Bytes, Bytes)| match name.strip_prefix(PARTICIPANT.as_bytes()) {
         Some(participant) => ([UNCONFIRMED_PARTICIPANT.as_bytes(), participant].concat().into(), value),
@@ -147,8 +151,8 @@ pub fn unconfirmed_warning<'a>(settings: impl Iterator<Item = &'a str>) -> Optio
     })
 }
 
-/// Whether a setting remains meaningful in a cluster with different members. The setting `transactions` is also excluded, because it
-/// only marks a shutdown in progress.
+/// Whether a setting remains meaningful in a cluster with different members. The setting `transactions` is also
+/// excluded, because it only marks a shutdown in progress.
 pub fn is_portable_setting(name: &str) -> bool {
     !name.starts_with("failure-domain/") && !name.starts_with("registers-lost/") && name != "transactions"
 }

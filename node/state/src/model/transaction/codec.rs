@@ -101,7 +101,8 @@ impl StoredField for Acceptor {
     }
 }
 
-/// Decodes a table entry. This cannot fail: only this module encodes entries, and checkpoints are verified by their hash.
+/// Decodes a table entry. This cannot fail: only this module encodes entries, and checkpoints are verified by their
+/// hash.
 pub(crate) fn read<T>(value: &Bytes, get: impl Fn(&mut Bytes) -> Result<T>) -> T {
     get(&mut value.clone()).expect("the transaction tables contain only valid entries")
 }
@@ -124,8 +125,8 @@ pub(crate) fn put_record(out: &mut BytesMut, record: &TransactionRecord, request
     put_u64(out, request_hash);
     bounded::put(participants, out);
     why.put(out);
-    // Append the remaining fields only if the record has an abort cause or an abandoned participant. All other records then keep the
-    // same encoding as in release 0.1.
+    // Append the remaining fields only if the record has an abort cause or an abandoned participant. All other records
+    // then keep the same encoding as in release 0.1.
     if cause.is_some() || participants.iter().any(|one| one.is_abandoned) {
         participants.iter().for_each(|one| put_flags(out, [one.is_abandoned]));
     }
@@ -157,16 +158,16 @@ pub(crate) fn get_record(input: &mut Bytes) -> Result<(TransactionRecord, u64)> 
     ))
 }
 
-/// Encodes what a participant tracks about one coordinator: the highest finished transaction number whose tombstone was evicted, and
-/// the number of tombstones. `at` is the index of the log entry that wrote these values.
+/// Encodes what a participant tracks about one coordinator: the highest finished transaction number whose tombstone was
+/// evicted, and the number of tombstones. `at` is the index of the log entry that wrote these values.
 pub(crate) fn put_note(out: &mut BytesMut, note: CoordinatorNote, at: u64) {
     put_u64(out, note.forgotten);
     put_u64(out, note.tombstones);
     put_u64(out, at);
 }
 
-/// Decodes the result of [`put_note`], including the index of the log entry that wrote the values. The index is 0 in older checkpoints,
-/// which do not store it.
+/// Decodes the result of [`put_note`], including the index of the log entry that wrote the values. The index is 0 in
+/// older checkpoints, which do not store it.
 pub(crate) fn get_note(input: &mut Bytes) -> Result<(CoordinatorNote, u64)> {
     let note = CoordinatorNote { forgotten: get_u64(input, "forgotten")?, tombstones: get_u64(input, "tombstones")? };
     Ok((note, if input.is_empty() { 0 } else { get_u64(input, "index")? }))

@@ -1,8 +1,8 @@
 //! The commands with which a cluster coordinates transactions across clusters and takes part in them.
 //!
-//! The protocol rules are in [`quorate_patterns`]. A participant's operations in a transaction are called its *share*. While the
-//! transaction is prepared, they are stored only in the catalog, so readers and watchers cannot see them. Committing them creates one
-//! revision.
+//! The protocol rules are in [`quorate_patterns`]. A participant's operations in a transaction are called its *share*.
+//! While the transaction is prepared, they are stored only in the catalog, so readers and watchers cannot see them.
+//! Committing them creates one revision.
 
 pub(crate) mod codec;
 
@@ -21,10 +21,11 @@ use super::kv::{KeyRange, Txn, TxnOp};
 use super::layout::StoredField;
 use super::version::KeyValue;
 
-/// The maximum number of open transactions that this cluster coordinates. The same limit applies separately to prepared transactions.
+/// The maximum number of open transactions that this cluster coordinates. The same limit applies separately to prepared
+/// transactions.
 pub const TRANSACTIONS_MAX: u64 = 4_096;
-/// The limit on the total size of the operations in open transactions. It applies separately to the transactions that this cluster
-/// coordinates and to the transactions that it has prepared.
+/// The limit on the total size of the operations in open transactions. It applies separately to the transactions that
+/// this cluster coordinates and to the transactions that it has prepared.
 pub const TRANSACTION_BYTES_MAX: u64 = 32 << 20;
 /// The maximum number of participants in one transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
@@ -52,7 +53,8 @@ pub enum TransactionCommand {
         number: u64,
         step: CoordinatorStep,
     },
-    /// Asks this cluster to prepare its part of the transaction and to vote. `share` lists the compares, reads and writes of that part.
+    /// Asks this cluster to prepare its part of the transaction and to vote. `share` lists the compares, reads and
+    /// writes of that part.
     Prepare {
         message: Addressed,
         now_ms: u64,
@@ -64,7 +66,8 @@ pub enum TransactionCommand {
         /// All participants of a three-phase transaction. Empty for two-phase commit.
         acceptors: Vec<ClusterHistory>,
     },
-    /// Like [`TransactionCommand::Prepare`], and stores the list of all participants for as long as the transaction is prepared.
+    /// Like [`TransactionCommand::Prepare`], and stores the list of all participants for as long as the transaction is
+    /// prepared.
     PrepareWithList {
         message: Addressed,
         now_ms: u64,
@@ -76,7 +79,8 @@ pub enum TransactionCommand {
     },
     Commit(Addressed),
     Abort(Addressed),
-    /// Starts an attempt by the participants to decide a three-phase transaction without its coordinator, which is unreachable.
+    /// Starts an attempt by the participants to decide a three-phase transaction without its coordinator, which is
+    /// unreachable.
     TakeOver(Addressed),
     /// Paxos phase 1: asks this cluster to reject lower ballots.
     Promise {
@@ -93,8 +97,8 @@ pub enum TransactionCommand {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginTransaction {
-    /// The idempotency key. Its upper 48 bits are its creation time in milliseconds. An unknown key is rejected if it is older than the
-    /// newest key that has been evicted, so no transaction is executed twice.
+    /// The idempotency key. Its upper 48 bits are its creation time in milliseconds. An unknown key is rejected if it
+    /// is older than the newest key that has been evicted, so no transaction is executed twice.
     pub client_id: Option<u128>,
     /// A hash of the request. It detects the reuse of a client ID for a different request.
     pub request_hash: u64,
@@ -117,8 +121,8 @@ pub enum TransactionAnswer {
     Voted(Result<Vec<KeyValue>, NoVote>),
     /// The result of applying the decision. After a commit, the value is the revision of the commit.
     Ended(Result<i64, Unresolvable>),
-    /// The Paxos ballot with which this cluster tries to decide the transaction in place of its coordinator. `None` if there is no such
-    /// transaction to decide.
+    /// The Paxos ballot with which this cluster tries to decide the transaction in place of its coordinator. `None` if
+    /// there is no such transaction to decide.
     TakenOver(Option<Ballot>),
     Acceptor(Result<AcceptorAnswer, Unresolvable>),
 }
@@ -133,8 +137,8 @@ impl TransactionCommand {
         }
     }
 
-    /// Like [`TransactionCommand::step`], but omits the cause of an abort if members at the cluster version `version` could not decode
-    /// the cause.
+    /// Like [`TransactionCommand::step`], but omits the cause of an abort if members at the cluster version `version`
+    /// could not decode the cause.
     pub fn step_for(
         version: ClusterVersion,
         incarnation: u64,
@@ -211,8 +215,8 @@ impl TransactionCommand {
         }
     }
 
-    /// Whether the command may be refused for lack of space. Only commands that start new work may be refused, because a prepared
-    /// transaction must be able to finish.
+    /// Whether the command may be refused for lack of space. Only commands that start new work may be refused, because
+    /// a prepared transaction must be able to finish.
     pub(crate) fn grows(&self) -> bool {
         match self {
             TransactionCommand::Begin(_)
@@ -229,8 +233,8 @@ impl TransactionCommand {
         }
     }
 
-    /// An upper bound on the bytes that the command adds to the state. A participant's operations count twice: they are stored when the
-    /// transaction is prepared, and they create key versions when it commits.
+    /// An upper bound on the bytes that the command adds to the state. A participant's operations count twice: they are
+    /// stored when the transaction is prepared, and they create key versions when it commits.
     pub(crate) fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         match self {
             TransactionCommand::Begin(begin) | TransactionCommand::BeginFenced { begin, .. } => {

@@ -15,10 +15,11 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 const NAME_BYTES_MAX: usize = 1_024;
-/// The size limit for users and roles. They are exempt from the storage quota, so that an administrator can log in to free space.
+/// The size limit for users and roles. They are exempt from the storage quota, so that an administrator can log in to
+/// free space.
 const STORE_BYTES_MAX: u64 = 16 << 20;
-/// The maximum number of public keys that verify auth tokens. Each start of a member adds at most one key. If a key is dropped, the
-/// clients whose tokens it verified must log in again.
+/// The maximum number of public keys that verify auth tokens. Each start of a member adds at most one key. If a key is
+/// dropped, the clients whose tokens it verified must log in again.
 const TOKEN_KEYS_MAX: usize = 64;
 
 fn ensure(holds: bool, otherwise: AuthError) -> Result<(), AuthError> {
@@ -34,7 +35,8 @@ impl AuthStore {
         self.role(name).map(<[_]>::to_vec).ok_or(AuthError::RoleNotFound)
     }
 
-    /// Checks whether a change of users or roles is allowed. `used_bytes` is the current size that counts toward [`STORE_BYTES_MAX`].
+    /// Checks whether a change of users or roles is allowed. `used_bytes` is the current size that counts toward
+    /// [`STORE_BYTES_MAX`].
     fn check_change(&self, command: &AuthCommand, used_bytes: u64) -> Result<(), AuthError> {
         let has_capacity = ensure(used_bytes < STORE_BYTES_MAX, AuthError::StoreFull);
         let keeps_root = |is_root: bool| ensure(!(self.is_enabled() && is_root), AuthError::InvalidManagement);
@@ -75,8 +77,8 @@ impl<S: Store> State<S> {
     pub(crate) fn manage_auth(&mut self, command: &AuthCommand) -> Result<Response, StateError> {
         self.require(Feature::Authentication)?;
         let before = self.catalog.auth().clone();
-        // Exclude the keys that verify auth tokens from the size. These keys differ between a replica cluster and its source, but the
-        // command must have the same result in both clusters.
+        // Exclude the keys that verify auth tokens from the size. These keys differ between a replica cluster and its
+        // source, but the command must have the same result in both clusters.
         let exempt_bytes = if self.require(Feature::Replicas).is_ok() { before.token_key_bytes } else { 0 };
         before.check_change(command, before.size_bytes - exempt_bytes)?;
         if let Some(header) = self.change_auth(&before, command)? {
@@ -171,8 +173,9 @@ impl<S: Store> State<S> {
         self.set_entry(Table::Auth, &[&[kind], name].concat(), None);
     }
 
-    /// Adds the users and roles of a backup and invalidates all tokens. If authentication is enabled in this cluster, existing users
-    /// and roles are not overwritten, so that a restore neither brings back an old password nor locks out the administrator.
+    /// Adds the users and roles of a backup and invalidates all tokens. If authentication is enabled in this cluster,
+    /// existing users and roles are not overwritten, so that a restore neither brings back an old password nor locks
+    /// out the administrator.
     pub(crate) fn import_auth(&mut self, image: &AuthImage) {
         let own = self.catalog.auth().clone();
         if image.is_empty() && !own.is_in_use() {
@@ -184,8 +187,8 @@ impl<S: Store> State<S> {
         for (name, role) in image.roles.iter().filter(|(name, _)| !own.is_enabled() || own.role(name).is_none()) {
             self.put_auth(ROLE, name, role);
         }
-        // Use at least the incarnation number as the new auth revision. The incarnation is derived from the clock, so it exceeds every
-        // auth revision that the original cluster reached after the backup.
+        // Use at least the incarnation number as the new auth revision. The incarnation is derived from the clock, so
+        // it exceeds every auth revision that the original cluster reached after the backup.
         let revision = self.catalog.incarnation().max(own.revision() + 1);
         let is_enabled = own.is_enabled() || image.is_enabled;
         self.put_auth(HEADER, b"", &AuthHeader { is_enabled, revision, tokens_from: revision });

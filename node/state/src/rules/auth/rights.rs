@@ -53,9 +53,9 @@ impl<S> State<S> {
         Ok(Rights { store, leases: &self.leases, owners, caller, roles: roles.filter(|roles| !roles.contains(ROOT)) })
     }
 
-    /// Checks that the caller may read the keys in a response. Authorizing the request is not enough. A retry finds its stored response
-    /// by a hash of the request, so a caller could construct a hash collision and get the response to a different request. The response
-    /// of a newly executed command always passes this check.
+    /// Checks that the caller may read the keys in a response. Authorizing the request is not enough. A retry finds its
+    /// stored response by a hash of the request, so a caller could construct a hash collision and get the response to a
+    /// different request. The response of a newly executed command always passes this check.
     pub(crate) fn disclose(&self, command: &Command, response: Response) -> Result<Response, StateError> {
         if let Command::As { caller, command } = command
             && matches!(**command, Command::Guarded { .. })
@@ -90,8 +90,9 @@ impl<S> State<S> {
             Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {
                 rights()?.key(KeyAccess::Read, &fence.lock_key)
             }
-            // These commands need no permission, because members propose them on their own and a revoked permission must not block
-            // them. If an RPC also proposes such a command, the RPC's handler authorizes the caller first.
+            // These commands need no permission, because members propose them on their own and a revoked permission
+            // must not block them. If an RPC also proposes such a command, the RPC's handler authorizes the caller
+            // first.
             Command::Auth(AuthCommand::AddTokenKey { .. })
             | Command::Restore(RestoreCommand::Identify { .. } | RestoreCommand::SetFoundingId { .. })
             | Command::Transaction(_)
@@ -146,8 +147,8 @@ impl Rights<'_> {
         if id == 0 || self.roles.is_none() {
             return Ok(());
         }
-        // After a permitted key, skip all other keys in the same permitted interval. This keeps the check cheap for a lease with many
-        // keys.
+        // After a permitted key, skip all other keys in the same permitted interval. This keeps the check cheap for a
+        // lease with many keys.
         let mut next = self.leases.keys(id).next();
         while let Some(key) = next {
             next = match self.reach(access, key).ok_or(AuthError::PermissionDenied)? {
@@ -191,7 +192,8 @@ impl Rights<'_> {
         self.all_except(KeyAccess::Read)
     }
 
-    /// The keys that the caller's permissions cover. Permissions that grant only the kind of access `excluded` are ignored.
+    /// The keys that the caller's permissions cover. Permissions that grant only the kind of access `excluded` are
+    /// ignored.
     fn all_except(self, excluded: KeyAccess) -> KeyIntervals {
         let Some(names) = self.roles else { return KeyIntervals::everything() };
         let permissions = names.iter().filter_map(|name| self.store.roles.get(name)).flat_map(|role| &role.permissions);
@@ -218,7 +220,8 @@ impl Rights<'_> {
         }
     }
 
-    /// Returns the end of an interval that contains `key` and to which the caller has `access`, or `None` if there is no such interval.
+    /// Returns the end of an interval that contains `key` and to which the caller has `access`, or `None` if there is
+    /// no such interval.
     fn reach(&self, access: KeyAccess, key: &[u8]) -> Option<&IntervalEnd> {
         let Some(names) = self.roles else { return Some(&IntervalEnd::Unbounded) };
         let roles = names.iter().filter_map(|name| self.store.roles.get(name));

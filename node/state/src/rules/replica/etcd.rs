@@ -1,6 +1,7 @@
 //! Stores the history and the changes of an etcd source with their original revisions, versions and lease IDs.
 //!
-//! etcd can change a key twice in one revision, but this store cannot. In that case only the last change of the key is kept.
+//! etcd can change a key twice in one revision, but this store cannot. In that case only the last change of the key is
+//! kept.
 //!
 //! A change holds one revision of etcd, with lease grants and ends, a compaction, and the users.
 //! The replica checks that each event's version and create revision continue its own history before
@@ -22,8 +23,8 @@ use crate::storage::catalog::auth::{HEADER, ROLE, USER};
 use crate::storage::state::{FIRST_REVISION, NEVER_COMPACTED, State};
 use crate::storage::store::{Store, TreeStore};
 
-/// The TTL in seconds for a lease whose real TTL is unknown. This happens if a key refers to a lease that ended on etcd before the
-/// follower process could query its TTL.
+/// The TTL in seconds for a lease whose real TTL is unknown. This happens if a key refers to a lease that ended on etcd
+/// before the follower process could query its TTL.
 const UNKNOWN_TTL: i64 = 60;
 
 impl<S: Store> State<S> {
@@ -66,7 +67,8 @@ impl<S: Store> State<S> {
         Ok(events)
     }
 
-    /// Checks that the events continue the stored history. Returns the last event of each key, in the original order of the events.
+    /// Checks that the events continue the stored history. Returns the last event of each key, in the original order of
+    /// the events.
     fn check_etcd_events<'a>(&self, change: &'a EtcdChange) -> Result<Vec<&'a EtcdEvent>, (ReplicaHalt, String)> {
         let (revision, next) = (change.revision, self.revision + 1);
         if !change.events.is_empty() && revision != next {
@@ -166,7 +168,8 @@ impl<S: Store> State<S> {
 }
 
 impl State<TreeStore> {
-    /// Builds a state from the contents of an etcd snapshot. A checkpoint of this state becomes the initial data of a replica of etcd.
+    /// Builds a state from the contents of an etcd snapshot. A checkpoint of this state becomes the initial data of a
+    /// replica of etcd.
     pub(crate) fn from_etcd(history: EtcdHistory) -> Result<State<TreeStore>, ReplicaRefusal> {
         let EtcdHistory { versions, revision, compact_revision, leases, auth, auth_revision } = history;
         let is_valid = |kv: &KeyValue| {
@@ -217,7 +220,8 @@ fn retained_versions(mut versions: Vec<KeyValue>, compact_revision: i64) -> Vec<
         }
         retained.push(version);
     }
-    // Assign new sub-revisions so that each version has a unique position, regardless of the sub-revisions that the caller gave.
+    // Assign new sub-revisions so that each version has a unique position, regardless of the sub-revisions that the
+    // caller gave.
     retained.sort_by_key(|version| version.at());
     for revision in retained.chunk_by_mut(|a, b| a.mod_revision() == b.mod_revision()) {
         for (sub_revision, version) in (0..).zip(revision).filter(|(sub, version)| version.sub_revision() != *sub) {

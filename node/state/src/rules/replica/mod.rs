@@ -37,8 +37,8 @@ use crate::storage::store::Store;
 use seed::SeedLoader;
 
 impl<S: Store> State<S> {
-    /// Applies a replica command. A command that makes the replica stop following its source still returns success, because it changes
-    /// the state by recording the reason.
+    /// Applies a replica command. A command that makes the replica stop following its source still returns success,
+    /// because it changes the state by recording the reason.
     pub(crate) fn apply_replica_command(&mut self, command: &ReplicaCommand, load_seed: SeedLoader) -> Executed {
         if let Err(too_old) = self.require(Feature::Replicas) {
             return (Err(too_old), Vec::new());

@@ -59,8 +59,8 @@ impl<S: Store> State<S> {
     }
 
     pub(super) fn store_followed(&mut self, mut followed: FollowedSource) {
-        // If replication has halted for a new reason, discard any copy of the source whose upload began earlier. The new problem may
-        // need an administrator's decision.
+        // If replication has halted for a new reason, discard any copy of the source whose upload began earlier. The
+        // new problem may need an administrator's decision.
         if followed.halt.is_some() && self.catalog.site().followed().is_some_and(|stored| stored.halt != followed.halt)
         {
             self.discard_seed_parts(&mut followed);
@@ -68,8 +68,8 @@ impl<S: Store> State<S> {
         self.update_site(|site| site.role = ClusterRole::Replica { followed });
     }
 
-    /// Returns a copy of what this replica records about its source. To change the record, modify the copy and pass it to
-    /// [`State::store_followed`].
+    /// Returns a copy of what this replica records about its source. To change the record, modify the copy and pass it
+    /// to [`State::store_followed`].
     pub(super) fn followed(&self) -> Result<FollowedSource, ReplicaRefusal> {
         self.catalog.site().followed().cloned().ok_or(ReplicaRefusal::NotReplica)
     }
@@ -79,8 +79,8 @@ impl<S: Store> State<S> {
         ensure(followed.source == Some(source), ReplicaRefusal::OtherSource).map(|()| followed)
     }
 
-    /// Checks that the replica is at the expected position in the source's log, so that commands from a duplicate or outdated follower
-    /// process have no effect. Returns the record of the source and the next index.
+    /// Checks that the replica is at the expected position in the source's log, so that commands from a duplicate or
+    /// outdated follower process have no effect. Returns the record of the source and the next index.
     pub(super) fn followed_at(
         &self,
         source: SourceIdentity,
@@ -99,8 +99,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Records that replication works again. Also discards any copy of the source that was being uploaded to recover from the
-    /// interruption.
+    /// Records that replication works again. Also discards any copy of the source that was being uploaded to recover
+    /// from the interruption.
     pub(super) fn clear_halt(&mut self, followed: &mut FollowedSource) {
         if followed.halt.take().is_some() {
             self.discard_seed_parts(followed);
@@ -108,7 +108,8 @@ impl<S: Store> State<S> {
         followed.problem = Bytes::new();
     }
 
-    /// Stops replication if the replica's revision or data hash differs from what the source had at the same log position.
+    /// Stops replication if the replica's revision or data hash differs from what the source had at the same log
+    /// position.
     pub(super) fn verify(&self, followed: &mut FollowedSource, DataCheck { revision, data_hash }: DataCheck) {
         let (own_revision, own_hash) = (self.revision, self.data_hash());
         if revision != own_revision || (data_hash != 0 && data_hash != own_hash) {
@@ -134,8 +135,8 @@ impl<S: Store> State<S> {
             if is_in_future && self.require(Feature::CorrectedClocks).is_ok() {
                 followed.progress.complete_us = 0;
             }
-            // Limit `complete_us` to the time of the last contact with the source. Otherwise a follower process whose clock is ahead
-            // could hide later replication lag.
+            // Limit `complete_us` to the time of the last contact with the source. Otherwise a follower process whose
+            // clock is ahead could hide later replication lag.
             let complete_us =
                 report.progress.complete_us.min(report.progress.contact_us).max(followed.progress.complete_us);
             followed.progress = SourceProgress { complete_us, ..report.progress };

@@ -55,8 +55,8 @@ impl<S: Store> State<S> {
         Ok(events)
     }
 
-    /// Applies an entry as the source cluster did. For the duration of the call, this cluster's index, term, cluster version and alarms
-    /// are replaced with those of the source.
+    /// Applies an entry as the source cluster did. For the duration of the call, this cluster's index, term, cluster
+    /// version and alarms are replaced with those of the source.
     fn as_source(
         &mut self,
         followed: &mut FollowedSource,
@@ -98,8 +98,9 @@ impl<S: Store> State<S> {
             Command::RegisterEpoch { follows, .. } if *follows == followed.conditions.register_epoch => {
                 followed.conditions.register_epoch = self.applied_index;
             }
-            // At this point, the state holds the source's cluster version and alarms in place of this cluster's own values. Executing
-            // these two commands therefore changes only the values that are recorded for the source, as intended.
+            // At this point, the state holds the source's cluster version and alarms in place of this cluster's own
+            // values. Executing these two commands therefore changes only the values that are recorded for the source,
+            // as intended.
             Command::ClusterVersion(_) | Command::Alarm { .. } => drop(authorize_and_execute(self, command)),
             _ if command.is_site_local() || followed.fence.is_some() => {}
             _ => return Ok(authorize_and_execute(self, command).1),
@@ -125,8 +126,8 @@ impl<S: Store> State<S> {
                 self.restart_leases(self.applied_index);
                 followed.fence = None;
             }
-            // The source has become a replica, so stop following it. Keep the recorded handover token, so that this replica can still
-            // be promoted or follow the source's successor.
+            // The source has become a replica, so stop following it. Keep the recorded handover token, so that this
+            // replica can still be promoted or follow the source's successor.
             ReplicaCommand::Follow { request } if self.plan_follow(followed.fence, request).is_ok() => {
                 let problem = "the source has become a replica itself: follow the new primary".to_owned();
                 return Err((ReplicaHalt::SourceChanged, problem));

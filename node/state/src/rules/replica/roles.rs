@@ -1,8 +1,8 @@
 //! Changes of a cluster's role.
 //!
-//! Three rules ensure that two clusters are never both primaries of the same incarnation. First, a handover token exists only after its
-//! cluster has stopped accepting writes. Second, the token names a single successor. Third, that successor records in its own log
-//! whether it used or declined the token.
+//! Three rules ensure that two clusters are never both primaries of the same incarnation. First, a handover token
+//! exists only after its cluster has stopped accepting writes. Second, the token names a single successor. Third, that
+//! successor records in its own log whether it used or declined the token.
 //!
 //! # Switchover
 //!
@@ -64,8 +64,8 @@ const DECLINED: &[u8] = b"declined";
 
 /// How a cluster begins to follow a source.
 pub(super) enum FollowStart<'a> {
-    /// The cluster needs no copy of the source. Its data equals the data that the source had immediately before the promotion that the
-    /// ticket describes.
+    /// The cluster needs no copy of the source. Its data equals the data that the source had immediately before the
+    /// promotion that the ticket describes.
     Rejoin(&'a RejoinTicket),
     /// The cluster needs no copy of the etcd source, because it already has the same data.
     RejoinEtcd,
@@ -75,8 +75,8 @@ pub(super) enum FollowStart<'a> {
 }
 
 impl<S: Store> State<S> {
-    /// Whether a cluster can become a replica without losing data. The result is false for any cluster that was ever promoted, so that
-    /// a follower process that is still running cannot turn the promoted cluster back into a replica.
+    /// Whether a cluster can become a replica without losing data. The result is false for any cluster that was ever
+    /// promoted, so that a follower process that is still running cannot turn the promoted cluster back into a replica.
     pub(crate) fn is_unused(&self) -> bool {
         self.store.count(&KeyRange::all(), self.revision) == 0
             && self.leases.is_empty()
@@ -88,9 +88,9 @@ impl<S: Store> State<S> {
         self.catalog.open_transaction_count() + self.catalog.in_doubt_count() > 0
     }
 
-    /// Decides how a cluster starts to follow a source. The cluster is either a primary, or its data is frozen by the demotion with the
-    /// handover token `fence`. The result depends only on the data and the cluster version, so a replica can compute what the same
-    /// request did on its source.
+    /// Decides how a cluster starts to follow a source. The cluster is either a primary, or its data is frozen by the
+    /// demotion with the handover token `fence`. The result depends only on the data and the cluster version, so a
+    /// replica can compute what the same request did on its source.
     pub(super) fn plan_follow<'a>(
         &self,
         fence: Option<HandoverToken>,
@@ -126,7 +126,8 @@ impl<S: Store> State<S> {
                 FollowStart::AwaitSeed { discards_data: own.discards_data || request.discard_revision.is_some() }
             }
             Some(own) => match self.plan_follow(own.fence.filter(|_| !own.has_diverged()), request) {
-                // A replica with data switches to an unrelated source only if the request explicitly discards that data.
+                // A replica with data switches to an unrelated source only if the request explicitly discards that
+                // data.
                 Ok(FollowStart::AwaitSeed { discards_data: false }) | Err(ReplicaRefusal::NotEmpty) => {
                     return Err(ReplicaRefusal::OtherSource);
                 }
@@ -170,16 +171,16 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Makes the changes to the data that a demotion causes, and returns the handover token. A replica of the demoted cluster makes the
-    /// same changes, and so derives the same token.
+    /// Makes the changes to the data that a demotion causes, and returns the handover token. A replica of the demoted
+    /// cluster makes the same changes, and so derives the same token.
     pub(super) fn fence_data(
         &mut self,
         nonce: u64,
         successor: u64,
         cluster_id: u64,
     ) -> Result<HandoverToken, ReplicaRefusal> {
-        // Refuse the demotion while cross-cluster transactions are open. The successor could not finish them, because the participants
-        // know the coordinator by this cluster's ID.
+        // Refuse the demotion while cross-cluster transactions are open. The successor could not finish them, because
+        // the participants know the coordinator by this cluster's ID.
         ensure(!self.has_open_transactions(), ReplicaRefusal::TransactionsOpen)?;
         self.set_history_number(DATASET_ID, self.catalog.dataset_id().unwrap_or(nonce));
         Ok(HandoverToken { nonce, successor, cluster_id, index: self.applied_index, data_hash: self.data_hash() })
@@ -203,8 +204,8 @@ impl<S: Store> State<S> {
         ensure(number == register_epoch, ReplicaRefusal::DemotionOutdated)?;
         let placement = placement.to_vec();
         let token = self.fence_data(nonce, successor, cluster_id)?;
-        // Start a new register epoch with the same contents. The new epoch number invalidates every duplicate of this command, and any
-        // proposal in flight that would reopen the registers.
+        // Start a new register epoch with the same contents. The new epoch number invalidates every duplicate of this
+        // command, and any proposal in flight that would reopen the registers.
         self.begin_register_epoch(register_epoch, &placement)
             .expect("every cluster version with replicas supports registers");
         self.update_site(|site| site.role = ClusterRole::Fenced { token });
@@ -236,9 +237,9 @@ impl<S: Store> State<S> {
     pub(super) fn decline(&mut self, token: &HandoverToken) -> Result<(), ReplicaRefusal> {
         if self.token_fate(token) != Some(DECLINED) {
             self.check_successor(token)?;
-            // A successor that is still demoted from an earlier switchover may also decline the token, because otherwise both clusters
-            // would stay demoted. A cluster that was promoted by a failover may not decline the token, because it has begun its own
-            // incarnation.
+            // A successor that is still demoted from an earlier switchover may also decline the token, because
+            // otherwise both clusters would stay demoted. A cluster that was promoted by a failover may not decline the
+            // token, because it has begun its own incarnation.
             let site = self.catalog.site();
             ensure(!site.is_primary() && site.promoted_at.is_none(), ReplicaRefusal::NotReplica)?;
             self.set_entry(Table::Site, &token.nonce.to_be_bytes(), Some(Bytes::from_static(DECLINED)));
@@ -278,8 +279,8 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Checks that this replica may be promoted at `revision`, and returns its record of the source. Returns `None` if that promotion
-    /// has already happened.
+    /// Checks that this replica may be promoted at `revision`, and returns its record of the source. Returns `None` if
+    /// that promotion has already happened.
     fn promotable_at(&self, revision: i64) -> Result<Option<FollowedSource>, ReplicaRefusal> {
         let site = self.catalog.site();
         if site.is_primary() && site.promoted_at == Some(revision) {
@@ -302,9 +303,9 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Promotes the replica by restoring its own data into a new incarnation. A new incarnation is needed because the source may have
-    /// acknowledged writes and granted locks that the replica has not received. If the replica is still waiting for a copy of the
-    /// source to replace its old data, the old data is restored.
+    /// Promotes the replica by restoring its own data into a new incarnation. A new incarnation is needed because the
+    /// source may have acknowledged writes and granted locks that the replica has not received. If the replica is still
+    /// waiting for a copy of the source to replace its old data, the old data is restored.
     pub(super) fn fail_over(&mut self, revision: i64, own_id: u64, stamp: RestoreStamp) -> Result<(), ReplicaRefusal> {
         let Some(followed) = self.promotable_at(revision)? else { return Ok(()) };
         let writer_id = followed.position.and(followed.source).map_or(own_id, |source| source.cluster_id);
@@ -319,8 +320,8 @@ impl<S: Store> State<S> {
         let image_source = ImageSource { revision, incarnation: self.catalog.incarnation(), dataset_id: 0 };
         let mut restored = self.clone();
         restored.discard_pending_writes();
-        // Clear the transaction tables first, because a restore is refused while the cluster has open transactions. The restore image
-        // contains these transactions, so they are not lost.
+        // Clear the transaction tables first, because a restore is refused while the cluster has open transactions. The
+        // restore image contains these transactions, so they are not lost.
         restored.import_transactions(&Bytes::new());
         let plan = RestorePlan { source: image_source, stamp, bump: None, overwrite: true };
         restored.install(image, &plan).map_err(|_| ReplicaRefusal::SeedInvalid)?;
@@ -339,9 +340,9 @@ impl<S: Store> State<S> {
         });
     }
 
-    /// Adapts the data to the successor's log at a promotion. The data contains indexes of the demoted cluster's log, which are
-    /// converted here. `index` is the index of the promotion in the successor's log. The successor and each of its replicas apply this
-    /// change to the same data, so they stay identical.
+    /// Adapts the data to the successor's log at a promotion. The data contains indexes of the demoted cluster's log,
+    /// which are converted here. `index` is the index of the promotion in the successor's log. The successor and each
+    /// of its replicas apply this change to the same data, so they stay identical.
     fn take_over(&mut self, token: &HandoverToken, index: u64) {
         self.restart_leases(index);
         self.record_origin(token.cluster_id);
@@ -356,9 +357,9 @@ impl<S: Store> State<S> {
         self.set_history_number(ORIGIN, self.catalog.recorded_origin().unwrap_or(cluster_id));
     }
 
-    /// Treats every lease as granted at `index`, so that the leader restarts the lease at its full TTL and earlier expiry commands no
-    /// longer match. A lease from before a restore still cannot be renewed. Also discards the pending writes, because they refer to the
-    /// old log and were never acknowledged.
+    /// Treats every lease as granted at `index`, so that the leader restarts the lease at its full TTL and earlier
+    /// expiry commands no longer match. A lease from before a restore still cannot be renewed. Also discards the
+    /// pending writes, because they refer to the old log and were never acknowledged.
     pub(super) fn restart_leases(&mut self, index: u64) {
         self.discard_pending_writes();
         self.remove_entries(Table::LeaseRemainders, |_| true);

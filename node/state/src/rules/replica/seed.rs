@@ -1,4 +1,5 @@
-//! Stores an uploaded checkpoint of the source cluster in the catalog, and then installs it as the replica's data in one atomic step.
+//! Stores an uploaded checkpoint of the source cluster in the catalog, and then installs it as the replica's data in
+//! one atomic step.
 //!
 //! A seed is a checkpoint of the source. For etcd, the follower builds one with
 //! `Machine::from_etcd`, including the older versions. The parts are stored in the catalog, and one
@@ -23,7 +24,8 @@ use crate::storage::store::{Store, TreeStore};
 /// A function that decodes and verifies a checkpoint that was split into parts at arbitrary offsets.
 pub(crate) type SeedLoader = fn(&[Bytes]) -> Option<State<TreeStore>>;
 
-/// The highest revision and log index that a copy of the source may have, so that both can still increase without overflowing.
+/// The highest revision and log index that a copy of the source may have, so that both can still increase without
+/// overflowing.
 const COUNTER_MAX: i64 = BUMPED_REVISION_MAX + BUMPED_REVISION_MAX / 2;
 
 impl<S: Store> State<S> {
@@ -81,8 +83,8 @@ impl<S: Store> State<S> {
                 true
             }
             _ => {
-                // The revision must not decrease even if the cluster has no keys, because the cluster may have issued its revisions as
-                // fencing tokens.
+                // The revision must not decrease even if the cluster has no keys, because the cluster may have issued
+                // its revisions as fencing tokens.
                 ensure(before.discards_data || seed.revision >= self.revision, ReplicaRefusal::SeedTooOld)?;
                 self.revision == FIRST_REVISION
             }
@@ -97,8 +99,8 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Checks that the uploaded copy is a state of the source, and returns the replica's record as it will be after installing the
-    /// copy.
+    /// Checks that the uploaded copy is a state of the source, and returns the replica's record as it will be after
+    /// installing the copy.
     fn describe_seed(&self, source: SourceIdentity, seed: &State<TreeStore>) -> Result<FollowedSource, ReplicaRefusal> {
         let is_sound = (FIRST_REVISION..=COUNTER_MAX).contains(&seed.revision)
             && seed.applied_index <= COUNTER_MAX.cast_unsigned()
@@ -109,8 +111,8 @@ impl<S: Store> State<S> {
         if source.kind == ReplicaSourceKind::Etcd {
             let converted = site.followed().filter(|converted| converted.source.is_none());
             let auth_revision = converted.ok_or(ReplicaRefusal::SeedInvalid)?.auth_revision;
-            // Use this cluster's applied index as the position in the etcd source. It is higher than every earlier position, because
-            // each log entry advances the position by at most one.
+            // Use this cluster's applied index as the position in the etcd source. It is higher than every earlier
+            // position, because each log entry advances the position by at most one.
             let position = Some(SourcePosition { index: self.applied_index, term: 0 });
             return Ok(FollowedSource { position, auth_revision, ..followed });
         }
@@ -125,8 +127,8 @@ impl<S: Store> State<S> {
 
     /// Replaces the data with the source's copy. The cluster-local state is kept, except for the uploaded parts.
     fn replace_data(&mut self, mut seed: State<TreeStore>, kind: ReplicaSourceKind) {
-        // Merge etcd's users into this cluster's table instead of replacing the table, so that a token stays valid if its user's
-        // password is unchanged.
+        // Merge etcd's users into this cluster's table instead of replacing the table, so that a token stays valid if
+        // its user's password is unchanged.
         let etcd_users = (kind == ReplicaSourceKind::Etcd).then(|| seed.catalog.auth().image());
         let whole_auth_table = etcd_users.as_ref().map(|_| (Table::Auth, &b""[..]));
         for (table, prefix) in SITE_ENTRIES.into_iter().chain(whole_auth_table) {

@@ -25,11 +25,11 @@ use crate::storage::state::{BUMPED_REVISION_MAX, State};
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
-    /// Returns the revision at which the cluster continues after a restore. `used` is the highest revision that either the cluster or
-    /// the backup has used.
+    /// Returns the revision at which the cluster continues after a restore. `used` is the highest revision that either
+    /// the cluster or the backup has used.
     fn revision_after(&self, plan: &RestorePlan, used: i64) -> Option<i64> {
-        // A watch that has seen revision `used` resumes at `used + 1`, and must get a compaction error there. The new revision is
-        // therefore at least `used + 2`.
+        // A watch that has seen revision `used` resumes at `used + 1`, and must get a compaction error there. The new
+        // revision is therefore at least `used + 2`.
         let least = used.unsigned_abs() + 2;
         let from_clock = if self.require(Feature::RecordedRestores).is_ok() {
             plan.stamp.revision_above(least, plan.source.incarnation.max(self.catalog.incarnation()))
@@ -99,10 +99,12 @@ impl<S: Store> State<S> {
         self.set_history_number(RESTORED_TIME, record.time_us);
     }
 
-    /// Adds this cluster's keys and leases to the image, unless the image already has them. Returns the highest revision in use.
+    /// Adds this cluster's keys and leases to the image, unless the image already has them. Returns the highest
+    /// revision in use.
     ///
-    /// A key in this cluster and a key in the backup can contend for the same lock and have the same create revision. This cluster's
-    /// leased keys therefore get new create revisions, which place them after the backup's keys and preserve their relative order.
+    /// A key in this cluster and a key in the backup can contend for the same lock and have the same create revision.
+    /// This cluster's leased keys therefore get new create revisions, which place them after the backup's keys and
+    /// preserve their relative order.
     fn merge_own_keys(&self, image: &mut RestoreImage, mut used: i64) -> i64 {
         let is_kept = |kv: &&KeyValue| image.keys.binary_search_by(|saved| saved.key().cmp(kv.key())).is_err();
         let mut kept: Vec<_> = self.store.scan(&KeyRange::all(), self.revision).filter(is_kept).cloned().collect();
@@ -135,7 +137,8 @@ impl<S: Store> State<S> {
             self.size_bytes += LEASE_BYTES;
         }
         for (position, kv) in (0..).zip(&mut keys) {
-            // Assign a new sub-revision, because a backup file needs a distinct (revision, sub-revision) pair for each version.
+            // Assign a new sub-revision, because a backup file needs a distinct (revision, sub-revision) pair for each
+            // version.
             *kv = kv.with_same_value(KeyValueFields { sub_revision: position, ..kv.fields() });
             self.account(kv);
             self.leases.move_key(kv.key(), 0, kv.lease());

@@ -1,8 +1,9 @@
 //! Begins and advances the transactions that this cluster coordinates.
 //!
-//! The records of finished transactions are kept for a while, for retries and inspection. The oldest records are deleted as new
-//! transactions begin. A client ID is the idempotency key of a transaction and contains its creation time. The creation time of the
-//! newest deleted client ID is kept permanently, and an unknown client ID that is not newer is refused.
+//! The records of finished transactions are kept for a while, for retries and inspection. The oldest records are
+//! deleted as new transactions begin. A client ID is the idempotency key of a transaction and contains its creation
+//! time. The creation time of the newest deleted client ID is kept permanently, and an unknown client ID that is not
+//! newer is refused.
 
 use bytes::Bytes;
 use quorate_patterns::{AbortKind, AbortReason, CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
@@ -23,18 +24,19 @@ use crate::storage::catalog::transaction::table_key;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// How long the records of finished transactions are kept. A client that retries within this time gets the outcome, regardless of how
-/// many transactions have run since.
+/// How long the records of finished transactions are kept. A client that retries within this time gets the outcome,
+/// regardless of how many transactions have run since.
 const OVER_KEPT_MS: u64 = 10 * 60 * 1000;
 /// This many records of finished transactions are kept for inspection even after their retention time has passed.
 const OVER_KEPT: u64 = 4_096;
-/// The limit on the total size of the records of finished transactions. It is enough for about 50,000 write-only transactions.
+/// The limit on the total size of the records of finished transactions. It is enough for about 50,000 write-only
+/// transactions.
 const OVER_BYTES_MAX: u64 = 8 << 20;
-/// The maximum number of old transaction records that are deleted when a transaction begins. This number lets a backlog shrink without
-/// making any log entry slow to apply.
+/// The maximum number of old transaction records that are deleted when a transaction begins. This number lets a backlog
+/// shrink without making any log entry slow to apply.
 const FORGOTTEN_AT_ONCE: usize = 4;
-/// The maximum number of old records that are deleted to make space for the record of a newly finished transaction. The new record may
-/// be much larger than the oldest records.
+/// The maximum number of old records that are deleted to make space for the record of a newly finished transaction. The
+/// new record may be much larger than the oldest records.
 const EVICTIONS_MAX: usize = 1_000;
 
 impl<S: Store> State<S> {
@@ -87,9 +89,9 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Turns a decision to commit into an abort if the lock in the transaction's fence is no longer held. The check is sufficient
-    /// because all of the transaction's keys are locked at this point. A later holder of the fence's lock therefore cannot access those
-    /// keys before the transaction commits.
+    /// Turns a decision to commit into an abort if the lock in the transaction's fence is no longer held. The check is
+    /// sufficient because all of the transaction's keys are locked at this point. A later holder of the fence's lock
+    /// therefore cannot access those keys before the transaction commits.
     fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
         let is_own = |id: TransactionId| {
             id.number == number && self.catalog.prepared(id).is_some_and(|share| share.history == id.coordinator)
@@ -104,13 +106,14 @@ impl<S: Store> State<S> {
         step.clone()
     }
 
-    /// Cleans up after the votes on a transaction have been counted. Removes the transaction's lock fence, and its operations if it was
-    /// aborted. Otherwise, if a participant was abandoned, updates the highest number of such a transaction.
+    /// Cleans up after the votes on a transaction have been counted. Removes the transaction's lock fence, and its
+    /// operations if it was aborted. Otherwise, if a participant was abandoned, updates the highest number of such a
+    /// transaction.
     fn after_voting(&mut self, number: u64, record: &mut TransactionRecord) {
         self.set_entry(Table::Transactions, &table_key(FENCE, [number]), None);
         if record.decision() == Some(false) {
-            // The transaction was aborted, so its operations will never be applied. Drop them, so that they do not count toward the
-            // size limit while a participant is unreachable.
+            // The transaction was aborted, so its operations will never be applied. Drop them, so that they do not
+            // count toward the size limit while a participant is unreachable.
             record.participants.iter_mut().for_each(|one| one.operations = Bytes::new());
         } else if record.participants.iter().any(|one| one.is_abandoned) {
             let highest = self.catalog.highest_abandoned().max(number);
@@ -189,9 +192,9 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Deletes a client ID. Afterwards, all unknown IDs with the same or an earlier timestamp are refused. An ID whose timestamp is in
-    /// the future is therefore kept until that time has passed. Otherwise a client whose clock is ahead would lock out clients with
-    /// correct clocks.
+    /// Deletes a client ID. Afterwards, all unknown IDs with the same or an earlier timestamp are refused. An ID whose
+    /// timestamp is in the future is therefore kept until that time has passed. Otherwise a client whose clock is ahead
+    /// would lock out clients with correct clocks.
     fn forget_client_id(&mut self, id: u128, now_ms: u64) {
         if made_ms(id) <= now_ms {
             self.set_entry(Table::Transactions, &client_key(id), None);
@@ -199,8 +202,9 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Rejects every unknown client ID that was created up to `until_ms`. A restore passes its own time as `until_ms`. Transactions
-    /// that ran after the backup have no record here, and a retry must not execute them a second time in other clusters.
+    /// Rejects every unknown client ID that was created up to `until_ms`. A restore passes its own time as `until_ms`.
+    /// Transactions that ran after the backup have no record here, and a retry must not execute them a second time in
+    /// other clusters.
     pub(crate) fn expire_client_ids(&mut self, until_ms: u64) {
         let forgotten = self.catalog.forgotten_ms().max(until_ms);
         self.set_entry(Table::Transactions, &[FORGOTTEN], Some(write(|out| put_u64(out, forgotten))));

@@ -15,11 +15,13 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
-    /// Removes unfinished transactions as if they had not begun. It removes the prepared transactions, this cluster's coordinator
-    /// records for them, and the records of all undecided transactions. If `keeps_committed` is true, a transaction stays if this
-    /// cluster has already decided to commit it. Returns the IDs of the prepared transactions that were removed.
+    /// Removes unfinished transactions as if they had not begun. It removes the prepared transactions, this cluster's
+    /// coordinator records for them, and the records of all undecided transactions. If `keeps_committed` is true, a
+    /// transaction stays if this cluster has already decided to commit it. Returns the IDs of the prepared transactions
+    /// that were removed.
     ///
-    /// This change is never applied through the log. It is made on a copy of the state that is about to become a backup.
+    /// This change is never applied through the log. It is made on a copy of the state that is about to become a
+    /// backup.
     pub(crate) fn discard_unapplied(&mut self, keeps_committed: bool) -> Vec<TransactionId> {
         let (catalog, mut discarded) = (self.catalog.clone(), Vec::new());
         for (id, share) in catalog.in_doubt(TransactionId::default()) {
@@ -40,13 +42,13 @@ impl<S: Store> State<S> {
         discarded
     }
 
-    /// Preserves the outcomes that this cluster knows for transactions that are still open in the backup. A cluster that is overwritten
-    /// with its own backup may be the only place where those outcomes are recorded.
+    /// Preserves the outcomes that this cluster knows for transactions that are still open in the backup. A cluster
+    /// that is overwritten with its own backup may be the only place where those outcomes are recorded.
     fn keep_replaced_outcomes(&mut self, exported: &ExportedTransactions, replaced: &Catalog) {
         let records = exported.open_records().map(|(id, record)| (id, record.began_ms));
         for (id, began_ms) in records.chain(exported.prepared().map(|(id, share)| (*id, share.began_ms))) {
-            // Match the transaction record by its number and start time, because the cluster identity of the replaced state is not
-            // known here.
+            // Match the transaction record by its number and start time, because the cluster identity of the replaced
+            // state is not known here.
             let record = replaced.transaction(id.number).filter(|(record, _)| record.began_ms == began_ms);
             let decision = match replaced.participation(id).map(|share| share.state) {
                 Some(ParticipantState::Committed) => Some(true),
@@ -58,8 +60,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Replaces all transaction state with the contents of `exported`. Nothing changes if `exported` is invalid, as determined by
-    /// [`describe_transactions`].
+    /// Replaces all transaction state with the contents of `exported`. Nothing changes if `exported` is invalid, as
+    /// determined by [`describe_transactions`].
     pub(crate) fn import_transactions(&mut self, exported: &Bytes) {
         let Ok(exported) = get_whole(exported.clone(), ExportedTransactions::get) else { return };
         let replaced = self.catalog.clone();

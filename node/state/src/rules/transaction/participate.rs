@@ -28,11 +28,11 @@ use crate::storage::catalog::transaction::table_key;
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// The maximum number of coordinators for which this participant keeps tombstones, which record finished transactions. Above this
-/// limit, the tombstones of the least recently active coordinator are evicted.
+/// The maximum number of coordinators for which this participant keeps tombstones, which record finished transactions.
+/// Above this limit, the tombstones of the least recently active coordinator are evicted.
 const COORDINATORS_MAX: u64 = 256;
-/// The maximum number of coordinators that are tracked after their tombstones have been evicted. For each, only the highest finished
-/// transaction number is kept, so that no finished transaction is prepared again.
+/// The maximum number of coordinators that are tracked after their tombstones have been evicted. For each, only the
+/// highest finished transaction number is kept, so that no finished transaction is prepared again.
 const SILENT_MAX: u64 = 65_536;
 
 /// A transaction whose keys exceed this total size is rejected instead of waiting for locks.
@@ -98,8 +98,8 @@ impl<S: Store> State<S> {
         self.has_share_left(tenant, HoldingKind::Waiting, fill)
     }
 
-    /// Checks the limits for preparing a transaction. They are checked before the vote, because a prepared transaction must be able to
-    /// commit.
+    /// Checks the limits for preparing a transaction. They are checked before the vote, because a prepared transaction
+    /// must be able to commit.
     fn check_prepare_limits(&self, tenant: Option<&Tenant>, writes: &KeyWrites<'_>) -> Result<(), AbortReason> {
         let fill = self.catalog.usage(IN_DOUBT).into();
         if tenant.is_some_and(|tenant| !self.has_share_left(tenant, HoldingKind::Prepared, fill)) {
@@ -109,8 +109,9 @@ impl<S: Store> State<S> {
         self.check_byte_quotas(writes).map_err(|refused| AbortReason::new(AbortKind::NoSpace, refused.to_string()))
     }
 
-    /// Records which user owns a transaction that has begun to wait for locks or has been prepared. For a prepared transaction, also
-    /// reserves the bytes that it will add, so that other writes cannot use up the quota before it commits.
+    /// Records which user owns a transaction that has begun to wait for locks or has been prepared. For a prepared
+    /// transaction, also reserves the bytes that it will add, so that other writes cannot use up the quota before it
+    /// commits.
     fn record_participation(&mut self, id: TransactionId, tenant: Option<&Tenant>, writes: &KeyWrites<'_>) {
         let (kind, holding) = match self.participant_state(id) {
             Some(ParticipantState::Prepared) => (IN_DOUBT, HoldingKind::Prepared),
@@ -161,8 +162,8 @@ impl<S: Store> State<S> {
         self.catalog.coordinator_note(coordinator).is_some() || self.catalog.usage(SILENT).count < SILENT_MAX
     }
 
-    /// Removes the tombstones of the least recently active coordinator. The highest number among that coordinator's finished
-    /// transactions is kept, so a late message about any of them is still recognized.
+    /// Removes the tombstones of the least recently active coordinator. The highest number among that coordinator's
+    /// finished transactions is kept, so a late message about any of them is still recognized.
     fn evict_coordinator_tombstones(&mut self) {
         let known = self.catalog.scan(Table::Prepared, &[COORDINATOR]).take_while(|(key, _)| key[0] == COORDINATOR);
         let notes = known.map(|(key, value)| (coordinator_of(key), read(value, get_note)));
@@ -184,8 +185,8 @@ impl<S: Store> State<S> {
         participant::abort(self, message).map(|()| 0)
     }
 
-    /// Whether the transaction is unknown here and its coordinator is rejected because there are too many coordinators. Such a
-    /// transaction can never be prepared, so it needs no tombstone.
+    /// Whether the transaction is unknown here and its coordinator is rejected because there are too many coordinators.
+    /// Such a transaction can never be prepared, so it needs no tombstone.
     fn will_never_vote(&self, message: Addressed) -> bool {
         self.catalog.participation(message.id).is_none() && !self.may_take(message.id.coordinator)
     }

@@ -38,7 +38,8 @@ pub struct AuthStore {
     pub(crate) header: AuthHeader,
     pub(crate) users: OrdMap<Bytes, UserRecord>,
     pub(crate) roles: OrdMap<Bytes, RoleRecord>,
-    /// The public keys that verify auth tokens. Each is stored under the big-endian index of the log entry that added it.
+    /// The public keys that verify auth tokens. Each is stored under the big-endian index of the log entry that added
+    /// it.
     pub(crate) token_keys: OrdMap<Bytes, Bytes>,
     pub(crate) size_bytes: u64,
     /// The part of `size_bytes` that the token keys take.

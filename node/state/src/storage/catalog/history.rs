@@ -22,34 +22,34 @@ impl Catalog {
         self.history_number(INCARNATION).unwrap_or(FIRST_INCARNATION)
     }
 
-    /// A random number that identifies the data across restores. It is generated at the first backup. The cluster ID cannot serve this
-    /// purpose, because it is derived from flags. A cluster that loses its data and is recreated empty has the same cluster ID as
-    /// before.
+    /// A random number that identifies the data across restores. It is generated at the first backup. The cluster ID
+    /// cannot serve this purpose, because it is derived from flags. A cluster that loses its data and is recreated
+    /// empty has the same cluster ID as before.
     pub fn dataset_id(&self) -> Option<u64> {
         self.history_number(DATASET_ID)
     }
 
-    /// A random number by which clients recognize a cluster that was re-created with the same flags. Replicas share it, and backups do
-    /// not contain it. It is generated as soon as the cluster version allows. The dataset ID cannot be generated that early, because
-    /// its absence shows that the cluster was never backed up.
+    /// A random number by which clients recognize a cluster that was re-created with the same flags. Replicas share it,
+    /// and backups do not contain it. It is generated as soon as the cluster version allows. The dataset ID cannot be
+    /// generated that early, because its absence shows that the cluster was never backed up.
     pub fn founding_id(&self) -> Option<u64> {
         self.history_number(FOUNDING_ID)
     }
 
-    /// The ID of the cluster that served this data before a replica was first promoted. Returns `None` if no replica was ever promoted
-    /// with this data.
+    /// The ID of the cluster that served this data before a replica was first promoted. Returns `None` if no replica
+    /// was ever promoted with this data.
     pub(crate) fn recorded_origin(&self) -> Option<u64> {
         self.history_number(ORIGIN)
     }
 
-    /// Whether the lease was granted before the latest restore. Such a lease lasts until it expires but cannot be renewed, because its
-    /// owner may rely on a lock or a write that the restore lost.
+    /// Whether the lease was granted before the latest restore. Such a lease lasts until it expires but cannot be
+    /// renewed, because its owner may rely on a lock or a write that the restore lost.
     pub fn is_inherited(&self, lease: Lease) -> bool {
         self.history_number(RESTORED_INDEX).is_some_and(|index| lease.granted_at <= index)
     }
 
-    /// Whether a revision was created before the latest restore. A lock key from such a revision no longer grants the lock, because
-    /// another client may have acquired the lock after the backup was taken.
+    /// Whether a revision was created before the latest restore. A lock key from such a revision no longer grants the
+    /// lock, because another client may have acquired the lock after the backup was taken.
     pub fn predates_restore(&self, revision: i64) -> bool {
         self.history_number(RESTORED_REVISION).is_some_and(|restored| revision <= restored.cast_signed())
     }

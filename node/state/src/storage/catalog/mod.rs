@@ -1,8 +1,9 @@
-//! Internal metadata that is stored alongside user keys: settings, and the state of requests that span several log entries.
+//! Internal metadata that is stored alongside user keys: settings, and the state of requests that span several log
+//! entries.
 //!
-//! The catalog is replicated, hashed and checkpointed like the rest of the state. It has no revisions, history or watchers, so a store
-//! without user writes stays at revision 1. Each table is encoded by a single module. That module must keep the table small, because
-//! every checkpoint contains the whole catalog.
+//! The catalog is replicated, hashed and checkpointed like the rest of the state. It has no revisions, history or
+//! watchers, so a store without user writes stays at revision 1. Each table is encoded by a single module. That module
+//! must keep the table small, because every checkpoint contains the whole catalog.
 
 pub(crate) mod auth;
 pub(crate) mod history;
@@ -31,7 +32,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 128;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Table {
-    /// Cluster settings, such as the defaults for requests and the information about members that the operator provides.
+    /// Cluster settings, such as the defaults for requests and the information about members that the operator
+    /// provides.
     Settings = 1,
     /// Writes that are waiting until enough members have stored them.
     PendingWrites = 2,

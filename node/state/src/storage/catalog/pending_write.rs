@@ -7,8 +7,8 @@ use crate::model::codec::get_u64;
 use crate::model::command::pending_write::PendingWrite;
 use crate::model::layout::StoredField;
 
-/// The key of the entry that holds the number and total size of all pending writes. It cannot collide with the other keys, which are
-/// eight bytes long.
+/// The key of the entry that holds the number and total size of all pending writes. It cannot collide with the other
+/// keys, which are eight bytes long.
 pub(crate) const TOTAL_KEY: &[u8] = b"";
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

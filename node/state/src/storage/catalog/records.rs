@@ -1,5 +1,5 @@
-//! Functions that read the catalog's small tables: the probe write, CORRUPT alarms, remaining lease times, settings and the
-//! register epoch.
+//! Functions that read the catalog's small tables: the probe write, CORRUPT alarms, remaining lease times, settings and
+//! the register epoch.
 //!
 //! This module treats the register epoch as opaque bytes. The crate `quorate-register` decodes them.
 
@@ -54,8 +54,8 @@ impl Catalog {
         self.corrupt_alarms().any(|alarm| alarm == CorruptAlarm { member, origin: AlarmOrigin::ConsistencyCheck })
     }
 
-    /// Returns the last recorded remaining TTL of a lease, in the stored form that `LeaseRemainder::to_micros` decodes. `None` means
-    /// that the lease has its full TTL.
+    /// Returns the last recorded remaining TTL of a lease, in the stored form that `LeaseRemainder::to_micros` decodes.
+    /// `None` means that the lease has its full TTL.
     pub fn lease_remainder(&self, id: i64) -> Option<u64> {
         number_of(self.get(Table::LeaseRemainders, &id.to_be_bytes()))
     }
@@ -73,8 +73,8 @@ impl Catalog {
             .filter_map(move |(name, value)| texts((name, &value[..])))
     }
 
-    /// Returns the number and the encoded contents of the current register epoch. The number is the index of the log entry that started
-    /// the epoch. Returns `None` before the first epoch.
+    /// Returns the number and the encoded contents of the current register epoch. The number is the index of the log
+    /// entry that started the epoch. Returns `None` before the first epoch.
     pub fn register_epoch(&self) -> Option<(u64, &[u8])> {
         let (index, epoch) = self.get(Table::Registers, EPOCH_KEY)?.split_at_checked(EPOCH_INDEX_BYTES)?;
         Some((u64::from_le_bytes(index.try_into().ok()?), epoch))
@@ -85,8 +85,8 @@ fn number_of(entry: Option<&Bytes>) -> Option<u64> {
     entry.and_then(|bytes| (&bytes[..]).try_get_u64_le().ok())
 }
 
-/// Returns the term and sequence number of the latest command that cleared the recorded remaining TTL of a lease. Both values are
-/// stored under the empty key.
+/// Returns the term and sequence number of the latest command that cleared the recorded remaining TTL of a lease. Both
+/// values are stored under the empty key.
 pub(crate) fn newest_taken_back(catalog: &Catalog) -> (u64, u64) {
     let Some((term, number)) = catalog.get(Table::LeaseRemainders, b"").and_then(|bytes| bytes.split_at_checked(8))
     else {

@@ -1,5 +1,5 @@
-//! The table that stores the cluster's role. This module also defines which catalog entries replicas copy and which entries are local
-//! to the cluster.
+//! The table that stores the cluster's role. This module also defines which catalog entries replicas copy and which
+//! entries are local to the cluster.
 //!
 //! A new catalog table is data, which replicas copy, unless `SITE_ENTRIES` lists it.
 
@@ -14,11 +14,12 @@ use crate::model::hash;
 use crate::model::layout::StoredField;
 use crate::model::replica::ClusterSite;
 
-/// The key of the [`ClusterSite`] record. The table's other keys are the nonces of handover tokens that were used or declined.
+/// The key of the [`ClusterSite`] record. The table's other keys are the nonces of handover tokens that were used or
+/// declined.
 pub(crate) const SITE_KEY: &[u8] = b"";
 
-/// The catalog entries that replicas do not copy, listed by table and key prefix. These entries must not affect how a command changes
-/// the copied data, except through [`crate::replica::ApplyConditions`].
+/// The catalog entries that replicas do not copy, listed by table and key prefix. These entries must not affect how a
+/// command changes the copied data, except through [`crate::replica::ApplyConditions`].
 pub(crate) const SITE_ENTRIES: [(Table, &[u8]); 7] = [
     (Table::Settings, b""),
     (Table::ConsistencyCheck, b""),
@@ -38,8 +39,8 @@ pub(super) struct SiteIndex {
 }
 
 impl SiteIndex {
-    /// Updates the derived values for a change that sets the entry `key` to `after`. Call this before making the change in `entries`.
-    /// `key` includes the table's prefix.
+    /// Updates the derived values for a change that sets the entry `key` to `after`. Call this before making the change
+    /// in `entries`. `key` includes the table's prefix.
     pub(super) fn update(&mut self, entries: &OrdMap<Bytes, Bytes>, key: &Bytes, after: Option<&Bytes>) {
         let Some((&table, rest)) = key.split_first() else { return };
         if !SITE_ENTRIES.iter().any(|(local, prefix)| *local as u8 == table && rest.starts_with(prefix)) {
@@ -68,8 +69,8 @@ impl Catalog {
         self.site.hash
     }
 
-    /// Whether an administrator's CORRUPT alarm blocks changes of the data. A replica uses the alarm of its source cluster instead of
-    /// its own alarm.
+    /// Whether an administrator's CORRUPT alarm blocks changes of the data. A replica uses the alarm of its source
+    /// cluster instead of its own alarm.
     pub(crate) fn is_data_protected(&self) -> bool {
         match self.site().followed() {
             Some(followed) => followed.conditions.is_write_protected(),

@@ -1,5 +1,5 @@
-//! Indexes over the quotas, and over the users that own entries in the tables that all users share. The catalog updates the indexes
-//! whenever an entry changes.
+//! Indexes over the quotas, and over the users that own entries in the tables that all users share. The catalog updates
+//! the indexes whenever an entry changes.
 
 use std::sync::Arc;
 
@@ -10,10 +10,11 @@ use super::{Catalog, Table};
 use crate::model::auth::{Caller, ROOT};
 use crate::model::quota::{DELEGATED_NAME_BYTES_MAX, QUOTA_SETTING, Quota, QuotaName, Resource, tenant_name};
 
-/// The kind of resource whose owner an entry of [`Table::Holdings`] records. The kind is the first byte of the key, so the numbers must
-/// never change.
+/// The kind of resource whose owner an entry of [`Table::Holdings`] records. The kind is the first byte of the key, so
+/// the numbers must never change.
 ///
-/// The rest of the key identifies the resource. The value contains the resource's size as eight bytes, followed by the owner's name.
+/// The rest of the key identifies the resource. The value contains the resource's size as eight bytes, followed by the
+/// owner's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HoldingKind {
     Lease = 0,
@@ -34,7 +35,8 @@ pub(crate) enum HoldingKind {
 const HOLDING_KINDS: usize = 8;
 
 impl HoldingKind {
-    /// Returns the kind of entry that records the owners of `resource`, or `None` if the resource is not stored in a replicated table.
+    /// Returns the kind of entry that records the owners of `resource`, or `None` if the resource is not stored in a
+    /// replicated table.
     pub(crate) fn of(resource: Resource) -> Option<HoldingKind> {
         match resource {
             Resource::Leases => Some(HoldingKind::Lease),
@@ -75,7 +77,8 @@ pub(crate) struct TableAmount {
 pub struct Tenant {
     /// See [`tenant_name`].
     pub name: Bytes,
-    /// Whether the caller has the root role. The root role is exempt from the per-user limits on shared tables, but not from quotas.
+    /// Whether the caller has the root role. The root role is exempt from the per-user limits on shared tables, but not
+    /// from quotas.
     pub is_root: bool,
 }
 
@@ -116,8 +119,8 @@ impl QuotaIndex {
         self.by_user.get(tenant).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the quotas whose prefixes cover `key`. The cost depends on how deeply the quotas' prefixes are nested, and grows only
-    /// logarithmically with the number of prefixes.
+    /// Returns the quotas whose prefixes cover `key`. The cost depends on how deeply the quotas' prefixes are nested,
+    /// and grows only logarithmically with the number of prefixes.
     pub fn of_key<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Arc<Quota>> {
         // Loop invariant: every stored prefix of `key` that has not been returned yet is also a prefix of `rest`.
         let mut rest = Some(key);
@@ -153,8 +156,8 @@ impl QuotaIndex {
         let Some(new) = text.and_then(|text| Quota::parse(name.as_str(), text).ok()).map(Arc::new) else { return };
         for (index, keys) in [(&mut self.by_user, &new.users), (&mut self.by_prefix, &new.prefixes)] {
             for key in keys {
-                // Keep the quotas sorted. Their order decides which quota an error names, so the order must be the same on a member
-                // that has loaded a checkpoint.
+                // Keep the quotas sorted. Their order decides which quota an error names, so the order must be the same
+                // on a member that has loaded a checkpoint.
                 let quotas = index.entry(key.clone()).or_default();
                 quotas.insert(quotas.partition_point(|quota| quota.name < name), new.clone());
             }
@@ -172,8 +175,8 @@ pub(super) struct TenantIndex {
 }
 
 impl TenantIndex {
-    /// Updates the derived values for a change that sets the entry `key` to `after`. Call this before making the change in `entries`.
-    /// `key` includes the table's prefix.
+    /// Updates the derived values for a change that sets the entry `key` to `after`. Call this before making the change
+    /// in `entries`. `key` includes the table's prefix.
     pub(super) fn update(&mut self, entries: &OrdMap<Bytes, Bytes>, key: &Bytes, after: Option<&Bytes>) {
         match &key[..] {
             [table, name @ ..] if *table == Table::Quotas as u8 => Arc::make_mut(&mut self.quotas).update(name, after),
@@ -204,7 +207,8 @@ impl Catalog {
         self.quotas().iter().map(|quota| (format!("{QUOTA_SETTING}{}", quota.name.as_str()), quota.to_string()))
     }
 
-    /// Returns the tenant that the caller belongs to, or `None` if authentication is disabled or the caller is not a user.
+    /// Returns the tenant that the caller belongs to, or `None` if authentication is disabled or the caller is not a
+    /// user.
     pub fn tenant(&self, caller: &Caller) -> Option<Tenant> {
         let store = Some(self.auth()).filter(|store| store.is_enabled())?;
         match caller {

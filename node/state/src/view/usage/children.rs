@@ -21,8 +21,8 @@ pub(super) enum ChildRule<'a> {
 }
 
 impl ChildRule<'_> {
-    /// Returns the length of the child's prefix within `rest`, which is the key without the parent's prefix. Returns `None` if the key
-    /// itself is the child.
+    /// Returns the length of the child's prefix within `rest`, which is the key without the parent's prefix. Returns
+    /// `None` if the key itself is the child.
     fn prefix_len(self, rest: &[u8]) -> Option<usize> {
         match self {
             ChildRule::Separator(separator) => {
@@ -31,8 +31,8 @@ impl ChildRule<'_> {
             ChildRule::NextByte => (!rest.is_empty()).then_some(1),
             ChildRule::Resource => {
                 let first = segment_end(rest, 0, b"/")?;
-                // The keys of custom resources start with their API group, and the keys of Services and Endpoints start with
-                // `services/`. In both cases, the resource also includes the second segment.
+                // The keys of custom resources start with their API group, and the keys of Services and Endpoints start
+                // with `services/`. In both cases, the resource also includes the second segment.
                 let is_group = rest[..first].contains(&b'.') || &rest[..first] == b"services/";
                 if is_group { segment_end(rest, first, b"/") } else { Some(first) }
             }
@@ -86,9 +86,9 @@ impl Children<'_> {
         }
     }
 
-    /// Returns the first `steps` children. If there are more, samples the rest at `steps` evenly spaced offsets in the running sum of
-    /// `measure`, and also returns the child at each offset. The sampling finds every child that is at least as large as the distance
-    /// between two offsets.
+    /// Returns the first `steps` children. If there are more, samples the rest at `steps` evenly spaced offsets in the
+    /// running sum of `measure`, and also returns the child at each offset. The sampling finds every child that is at
+    /// least as large as the distance between two offsets.
     pub fn search(mut self, measure: Measure, steps: usize) -> FoundChildren {
         let mut children: Vec<KeyGroup> = self.by_ref().take(steps).collect();
         let (mut offset, end) = (measure(self.rest.start), measure(self.rest.end));

@@ -1,5 +1,5 @@
-//! Reports the size of a prefix and of its children from the sums in the key tree. The work depends on the size of the report, and only
-//! logarithmically on the number of keys.
+//! Reports the size of a prefix and of its children from the sums in the key tree. The work depends on the size of the
+//! report, and only logarithmically on the number of keys.
 //!
 //! The sums are derived from the versions, so they are in neither checkpoints nor the state hash,
 //! and need no cluster version. They take under one byte per key, and eight more for a key with
@@ -27,8 +27,8 @@ use children::{ChildRule, Children, KeyGroup};
 use readable::{KeySpan, Measure, ReadableKeys};
 pub use tables::TableUsage;
 
-/// The number of steps that a search for children may take. A prefix with at most this many children is ranked exactly. Prefixes at
-/// deeper levels share these steps in proportion to their size.
+/// The number of steps that a search for children may take. A prefix with at most this many children is ranked exactly.
+/// Prefixes at deeper levels share these steps in proportion to their size.
 const SEARCH_STEPS: usize = 1_024;
 /// The maximum number of entries in a report. A prefix is not expanded if its children could exceed this limit.
 pub const REPORT_ENTRIES_MAX: usize = 2_000;
@@ -37,7 +37,8 @@ pub const REPORT_ENTRIES_MAX: usize = 2_000;
 pub enum UsageGrouping {
     /// A child's prefix ends with the next occurrence of this separator. The separator must not be empty.
     Separator(Bytes),
-    /// Groups keys by the first byte in which they differ. Each child is named after the longest prefix that its keys share.
+    /// Groups keys by the first byte in which they differ. Each child is named after the longest prefix that its keys
+    /// share.
     CommonPrefix,
     /// Groups keys by Kubernetes resource, then by namespace, then by object.
     KubernetesResource,
@@ -97,8 +98,8 @@ pub struct UsageReport {
     pub unlisted: KeyUsage,
     /// With [`UsageOrder::Name`], the start of the next page.
     pub next_start: Option<Bytes>,
-    /// If this is nonzero, the ranking is approximate. A child of up to this size may be missing from the report, even though smaller
-    /// children are listed.
+    /// If this is nonzero, the ranking is approximate. A child of up to this size may be missing from the report, even
+    /// though smaller children are listed.
     pub resolution: u64,
 }
 
@@ -146,7 +147,8 @@ fn usage_of(groups: &[KeyGroup]) -> KeyUsage {
 }
 
 impl<'a> ReportBuilder<'a> {
-    /// Adds the children of `parent` and their descendants to the report. Returns the usage of the children that were left out.
+    /// Adds the children of `parent` and their descendants to the report. Returns the usage of the children that were
+    /// left out.
     fn add_children(&mut self, parent: &KeyGroup, depth: u32) -> KeyUsage {
         let mut children = self.select_children(parent, depth);
         if self.query.grouping == UsageGrouping::CommonPrefix {
@@ -211,8 +213,8 @@ impl<'a> ReportBuilder<'a> {
         usize::try_from(share).unwrap_or(SEARCH_STEPS).max(least)
     }
 
-    /// Keeps the `limit` largest items, and raises `resolution` if a missed item could be among them. `missing_max` is the largest size
-    /// of an item that the search may have missed.
+    /// Keeps the `limit` largest items, and raises `resolution` if a missed item could be among them. `missing_max` is
+    /// the largest size of an item that the search may have missed.
     fn keep_largest<T>(&mut self, mut items: Vec<T>, usage: fn(&T) -> KeyUsage, missing_max: u64) -> Vec<T> {
         let measure = self.measure;
         items.sort_by_key(|item| Reverse((measure(usage(item)), usage(item).total_bytes())));
@@ -245,8 +247,8 @@ impl<'a> ReportBuilder<'a> {
         unlisted
     }
 
-    /// Returns each namespace with its keys grouped by resource, and an upper bound on the size of any namespace that the search
-    /// missed.
+    /// Returns each namespace with its keys grouped by resource, and an upper bound on the size of any namespace that
+    /// the search missed.
     fn find_namespaces(&self, root: &KeyGroup) -> (Vec<(Bytes, Vec<KeyGroup>)>, u64) {
         let found = self.children(root, ChildRule::NamespacedResource).search(self.measure, 2 * SEARCH_STEPS);
         let mut by_name = BTreeMap::<Bytes, Vec<KeyGroup>>::new();
@@ -259,8 +261,8 @@ impl<'a> ReportBuilder<'a> {
         if found.is_complete {
             return (namespaces, 0);
         }
-        // The search skipped some keys, so take the namespaces that are likely to be largest and measure each of them in every
-        // resource.
+        // The search skipped some keys, so take the namespaces that are likely to be largest and measure each of them
+        // in every resource.
         let mut resources = self.children(root, ChildRule::Resource).search(self.measure, SEARCH_STEPS).children;
         resources.retain(|resource| resource.is_prefix);
         namespaces.sort_by_key(|(_, parts)| Reverse((self.measure)(usage_of(parts))));

@@ -11,8 +11,8 @@ use crate::storage::tree::KeyTree;
 
 pub(super) type Measure = fn(KeyUsage) -> u64;
 
-/// A span of consecutive readable keys. `start` and `end` each represent a position as the total usage of the readable keys before that
-/// position.
+/// A span of consecutive readable keys. `start` and `end` each represent a position as the total usage of the readable
+/// keys before that position.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeySpan {
     pub start: KeyUsage,
@@ -34,7 +34,8 @@ struct ReadableInterval {
     through: KeyUsage,
 }
 
-/// The keys that a caller may read. The results of all methods are independent of the keys that the caller may not read.
+/// The keys that a caller may read. The results of all methods are independent of the keys that the caller may not
+/// read.
 #[derive(Debug)]
 pub(super) struct ReadableKeys<'a> {
     tree: &'a KeyTree,
@@ -76,8 +77,8 @@ impl<'a> ReadableKeys<'a> {
         KeySpan { start, end: start + self.tree.usage_of(key) }
     }
 
-    /// Returns the first readable key at which the running sum of `measure` exceeds `offset`. `offset` must be less than the sum over
-    /// all readable keys.
+    /// Returns the first readable key at which the running sum of `measure` exceeds `offset`. `offset` must be less
+    /// than the sum over all readable keys.
     pub fn key_at(&self, measure: Measure, offset: u64) -> &'a [u8] {
         let interval = &self.intervals[self.intervals.partition_point(|interval| measure(interval.through) <= offset)];
         self.tree.key_at_offset(measure, offset + measure(interval.hidden)).expect("the offset is below the total")

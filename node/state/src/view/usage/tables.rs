@@ -13,7 +13,8 @@ pub struct TableUsage {
     pub bytes: u64,
 }
 
-/// The user-visible names of the catalog's tables. Tables that are not listed here are small, and are reported together.
+/// The user-visible names of the catalog's tables. Tables that are not listed here are small, and are reported
+/// together.
 const NAMES: &[(Table, &str)] = &[
     (Table::Settings, "settings"),
     (Table::PendingWrites, "pending writes"),
@@ -31,8 +32,8 @@ const NAMES: &[(Table, &str)] = &[
 const OTHER: &str = "other metadata";
 
 impl<S> View<S> {
-    /// The tables that are not empty, largest first. Together with the keys they add up to [`View::size_bytes`]. Visits every entry of
-    /// the catalog.
+    /// The tables that are not empty, largest first. Together with the keys they add up to [`View::size_bytes`]. Visits
+    /// every entry of the catalog.
     pub fn table_usage(&self) -> Vec<TableUsage> {
         let leases = self.leases().len() as u64;
         let mut by_table = [(0, 0); 256];

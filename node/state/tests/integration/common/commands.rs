@@ -1,4 +1,5 @@
-//! Generates random commands that use only a few keys, so that the commands conflict. Some commands are deliberately invalid.
+//! Generates random commands that use only a few keys, so that the commands conflict. Some commands are deliberately
+//! invalid.
 
 use bytes::Bytes;
 use quorate_state::{
@@ -121,8 +122,8 @@ fn op(rng: &mut Rng, current: i64, depth: usize) -> TxnOp {
     }
 }
 
-/// Generates a write that may have a fence and a request ID. The lock keys and request IDs come from small sets, so that different
-/// writes use the same values.
+/// Generates a write that may have a fence and a request ID. The lock keys and request IDs come from small sets, so
+/// that different writes use the same values.
 fn guarded(rng: &mut Rng, current: i64) -> Command {
     let fence = Fence { lock_key: key(rng), token: revision(rng, current) };
     let request = RequestId { session: lease(rng), number: rng.below(6) };

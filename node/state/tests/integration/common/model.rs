@@ -1,5 +1,5 @@
-//! A simple reference model of the state machine. It keeps all versions in one list, copies itself for atomicity and scans
-//! everything on each read. It shares only types with the real implementation.
+//! A simple reference model of the state machine. It keeps all versions in one list, copies itself for atomicity and
+//! scans everything on each read. It shares only types with the real implementation.
 
 use std::collections::BTreeMap;
 

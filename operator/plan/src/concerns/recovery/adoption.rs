@@ -68,8 +68,9 @@ fn settle_identity(cluster: &ValidatedCluster, observed: &Observation) -> Next {
     }
 }
 
-/// Finds the cluster's actual identity from the objects that the cluster owns, if the identity annotation is outdated. That can happen
-/// because `kubectl replace` removes the annotation, and applying an exported manifest restores an old value.
+/// Finds the cluster's actual identity from the objects that the cluster owns, if the identity annotation is outdated.
+/// That can happen because `kubectl replace` removes the annotation, and applying an exported manifest restores an old
+/// value.
 fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInventory) -> Option<&'a ObjectGroup> {
     let identity = &cluster.identity;
     let records = inventory.records.iter().map(|found| (found.owner, &found.group));
@@ -87,8 +88,8 @@ fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInven
         .max_by_key(|group| group.incarnation)
 }
 
-/// Whether the cluster has never served a client. Such a cluster may already have a bootstrap member, because a backup tool may restore
-/// the ConsistentCluster before it restores the volumes.
+/// Whether the cluster has never served a client. Such a cluster may already have a bootstrap member, because a backup
+/// tool may restore the ConsistentCluster before it restores the volumes.
 fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
     matches!(cluster.identity.origin, DataOrigin::Spec | DataOrigin::Empty)
         && observed.objects.bootstrapped.is_none()
@@ -98,8 +99,8 @@ fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
 
 fn adopt_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory, claims: &[&FoundClaim]) -> Next {
     let lineage = &claims.first()?.group.lineage;
-    // Do not adopt a StatefulSet that is being deleted. The operator would treat the deletion as a request to replace the member, and
-    // would delete the member's volume.
+    // Do not adopt a StatefulSet that is being deleted. The operator would treat the deletion as a request to replace
+    // the member, and would delete the member's volume.
     let mut records = inventory.records.iter().filter(|found| found.group.lineage == *lineage);
     if let Some(found) =
         records.find(|found| found.owner == ObjectOwner::Previous || found.deletion == Deletion::Requested)

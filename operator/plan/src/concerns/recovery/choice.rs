@@ -22,12 +22,13 @@ pub(super) struct ChosenCopy {
     pub source: BackupLocation,
     pub data: RestoredData,
     pub possible_loss: String,
-    /// Whether all voters' volumes were read completely, and the chosen copy contains every write that is on any of those volumes.
+    /// Whether all voters' volumes were read completely, and the chosen copy contains every write that is on any of
+    /// those volumes.
     pub is_complete: bool,
 }
 
-/// Sorts the inspected volumes and backups, best first. A backup that the user requested comes first. Volumes are ordered by how up to
-/// date their logs are, as in a Raft election.
+/// Sorts the inspected volumes and backups, best first. A backup that the user requested comes first. Volumes are
+/// ordered by how up to date their logs are, as in a Raft election.
 pub(super) fn rank(copies: &mut [CandidateCopy]) {
     copies.sort_by_key(|copy| {
         let position = copy.contents.as_ref().ok().map(|c| (c.incarnation, c.last_term, c.last_index));
@@ -35,8 +36,8 @@ pub(super) fn rank(copies: &mut [CandidateCopy]) {
     });
 }
 
-/// Plans the recovery from the first entry of `ranked`, the sorted list of inspected volumes and backups. `best` describes the contents
-/// of that entry.
+/// Plans the recovery from the first entry of `ranked`, the sorted list of inspected volumes and backups. `best`
+/// describes the contents of that entry.
 pub(super) fn choose(
     ranked: &[CandidateCopy],
     best: &CopyContents,
@@ -68,8 +69,8 @@ pub(super) fn choose(
 /// A member and the contents of its volume.
 type ReadVolume<'a> = (&'a String, &'a CopyContents);
 
-/// Restricts the source location to the backup that was inspected, because the user's approval does not cover a backup that is stored
-/// later.
+/// Restricts the source location to the backup that was inspected, because the user's approval does not cover a backup
+/// that is stored later.
 fn pin_backup(source: &mut BackupLocation, inspected: &CopyContents) {
     if let Some(file) = inspected.path.as_deref().and_then(|path| path.strip_prefix(VolumeTask::MOUNT)) {
         file.trim_start_matches('/').clone_into(&mut source.path);
@@ -87,8 +88,8 @@ fn backup_loss(
     volumes: &[ReadVolume<'_>],
 ) -> Vec<String> {
     let mut loss = Vec::new();
-    // Do not describe the loss by revision if the backup belongs to another cluster, because revisions of different clusters cannot be
-    // compared.
+    // Do not describe the loss by revision if the backup belongs to another cluster, because revisions of different
+    // clusters cannot be compared.
     if !matches!(provenance, BackupProvenance::OtherCluster(_)) {
         let revision = backup.revision;
         loss.push(match source.to_time.clone().or_else(|| backup.rounded_time()) {
@@ -102,13 +103,13 @@ fn backup_loss(
     loss
 }
 
-/// Returns descriptions of the possible data loss, and whether `best` is known to contain every write. `are_copies` means that the
-/// volumes may be copies of the original volumes, made before the last write.
+/// Returns descriptions of the possible data loss, and whether `best` is known to contain every write. `are_copies`
+/// means that the volumes may be copies of the original volumes, made before the last write.
 fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool) -> (Vec<String>, bool) {
     let (same, others): (Vec<&ReadVolume<'_>>, Vec<_>) =
         volumes.iter().partition(|(_, volume)| volume.cluster_id == best.cluster_id);
-    // Do not count a volume with a damaged log as read. The unreadable part of its log may hold acknowledged writes that no other
-    // volume has.
+    // Do not count a volume with a damaged log as read. The unreadable part of its log may hold acknowledged writes
+    // that no other volume has.
     let read = same.iter().filter(|(member, c)| best.voters.contains(member) && c.log_damage.is_none()).count();
     let (voters, revision) = (best.voters.len(), best.revision);
     let how = if same.iter().any(|(_, volume)| volume.log_damage.is_some()) { " to their end" } else { "" };

@@ -7,9 +7,9 @@
 //! restore    delete superseded members ─> restore the seed's volume ─> ordinary bootstrap ─> release old volumes
 //! ```
 //!
-//! The `SetIdentity` step is the only commit point of a recovery. Before that step, members may be stopped but are not otherwise
-//! changed, and deleting the ConsistentRecovery restarts them. After that step, all further steps are derived from the stored identity.
-//! No step writes to or deletes an old volume.
+//! The `SetIdentity` step is the only commit point of a recovery. Before that step, members may be stopped but are not
+//! otherwise changed, and deleting the ConsistentRecovery restarts them. After that step, all further steps are derived
+//! from the stored identity. No step writes to or deletes an old volume.
 
 pub(crate) mod adoption;
 mod choice;
@@ -31,8 +31,8 @@ pub(super) fn delete_tasks(inventory: &NamespaceInventory, is_obsolete: impl Fn(
 }
 
 impl VolumeTask {
-    /// Creates a task that inspects or restores a copy of the data. `key` contains the UIDs of the objects that the task's result
-    /// depends on.
+    /// Creates a task that inspects or restores a copy of the data. `key` contains the UIDs of the objects that the
+    /// task's result depends on.
     pub(crate) fn new(pass: &Pass<'_>, source: BackupLocation, restore_into: Option<String>, key: &str) -> VolumeTask {
         let identity = &pass.cluster.identity;
         let inputs = [&identity.uid, &pass.template_hash, &serde_json::json!(source).to_string(), key].join("\n");

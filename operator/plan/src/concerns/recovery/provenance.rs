@@ -8,14 +8,15 @@ use crate::model::inventory::{CopyContents, parse_id};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BackupProvenance {
     Own,
-    /// The backup belongs to another cluster. Holds that cluster's dataset ID, or its cluster ID if the backup has no dataset ID.
+    /// The backup belongs to another cluster. Holds that cluster's dataset ID, or its cluster ID if the backup has no
+    /// dataset ID.
     OtherCluster(u64),
     Unknown,
 }
 
 impl BackupProvenance {
-    /// Determines which cluster a backup belongs to. A dataset ID survives restores, whereas every rebuild changes the cluster ID.
-    /// Members before 0.4 do not report their dataset ID.
+    /// Determines which cluster a backup belongs to. A dataset ID survives restores, whereas every rebuild changes the
+    /// cluster ID. Members before 0.4 do not report their dataset ID.
     pub fn of(backup: &CopyContents, known: &LastKnown) -> BackupProvenance {
         let (dataset_id, cluster_id) = (parse_id(&backup.dataset_id), parse_id(&backup.cluster_id));
         let own = |id: &Option<String>| id.as_deref().and_then(parse_id);
@@ -31,7 +32,8 @@ impl BackupProvenance {
         }
     }
 
-    /// Returns a warning about the backup's origin, which the recovery plan adds to its description of the possible data loss.
+    /// Returns a warning about the backup's origin, which the recovery plan adds to its description of the possible
+    /// data loss.
     pub fn remark(self) -> Option<String> {
         match self {
             BackupProvenance::Own => None,
@@ -45,8 +47,8 @@ impl BackupProvenance {
     }
 }
 
-/// Whether the location explicitly selects a backup history or another cluster's folder, in which case data from another cluster is
-/// expected.
+/// Whether the location explicitly selects a backup history or another cluster's folder, in which case data from
+/// another cluster is expected.
 pub(super) fn names_its_cluster(location: &BackupLocation, identity: &ClusterIdentity) -> bool {
     let ClusterIdentity { namespace, name, .. } = identity;
     let folder = location.folder(namespace, name);

@@ -1,8 +1,9 @@
-//! Runs a recovery up to its commit point: stops the members, inspects the surviving volumes and backups, and waits for approval.
+//! Runs a recovery up to its commit point: stops the members, inspects the surviving volumes and backups, and waits for
+//! approval.
 //!
-//! The same steps run without a ConsistentRecovery when the cluster finds volumes that may be copies of the original volumes. That case
-//! needs no approval if the copies are known to contain every write. With `spec.replaceData`, only the backup is inspected, so the
-//! members are stopped after the approval instead of before the inspection.
+//! The same steps run without a ConsistentRecovery when the cluster finds volumes that may be copies of the original
+//! volumes. That case needs no approval if the copies are known to contain every write. With `spec.replaceData`, only
+//! the backup is inspected, so the members are stopped after the approval instead of before the inspection.
 
 use quorate_api::{
     BackupLocation, ConsistentRecoverySpec, DataOrigin, RecoveryPhase, RecoveryStatus, RestoredData, StoredIdentity,
@@ -24,8 +25,8 @@ use crate::parse::repository::check_location;
 use crate::pass::{Next, Pass, act};
 use crate::view::ClusterView;
 
-/// The inspection of a member's volume normally finishes within this time. If it takes longer, the status suggests that the member may
-/// be permanently lost.
+/// The inspection of a member's volume normally finishes within this time. If it takes longer, the status suggests that
+/// the member may be permanently lost.
 const INSPECTION_MS: u64 = 60_000;
 
 pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
@@ -53,8 +54,8 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
         set_status(pass, request, RecoveryStatus { message, ..status });
     }
     if keeps_serving {
-        // The cluster is still serving. Return the decision only if it is a step that can run now, so that repairs are not blocked by a
-        // pending approval or by an inspection pod that Kubernetes rejects.
+        // The cluster is still serving. Return the decision only if it is a step that can run now, so that repairs are
+        // not blocked by a pending approval or by an inspection pod that Kubernetes rejects.
         return Some(decision).filter(|decision| matches!(decision, Decision::Act(step) if !pass.is_put_off(step)));
     }
     pass.operate(Operation::Recover, None);
@@ -155,8 +156,8 @@ impl RebuildAttempt<'_> {
         )))
     }
 
-    /// Checks that the API server would admit the new member's objects. This is done before any member stops, because a recovery cannot
-    /// be cancelled after its commit point.
+    /// Checks that the API server would admit the new member's objects. This is done before any member stops, because a
+    /// recovery cannot be cancelled after its commit point.
     fn admission_obstacle(&self) -> Next {
         self.request_uid.as_ref()?;
         match &self.inventory.seed_admission {
@@ -243,7 +244,8 @@ impl RebuildAttempt<'_> {
         pending.unwrap_or_else(|| self.propose(&copies, status))
     }
 
-    /// Checks that the first of the `ranked` copies may be used, and plans the recovery from it. The error message includes the remedy.
+    /// Checks that the first of the `ranked` copies may be used, and plans the recovery from it. The error message
+    /// includes the remedy.
     fn choose_source(&self, ranked: &[CandidateCopy]) -> Result<ChosenCopy, String> {
         let (cluster, first) = (self.pass.cluster, &ranked[0]);
         let contents = first.contents.as_ref().map_err(|error| {

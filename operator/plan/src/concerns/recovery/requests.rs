@@ -8,8 +8,8 @@ use crate::model::member::Pod;
 use crate::model::report::Decision;
 use crate::pass::Pass;
 
-/// Selects the oldest recovery request that is not blocked, or the newest request if all are blocked. Marks all other requests as
-/// failed, so that they cannot take effect during a later outage.
+/// Selects the oldest recovery request that is not blocked, or the newest request if all are blocked. Marks all other
+/// requests as failed, so that they cannot take effect during a later outage.
 pub(super) fn active_request<'a>(
     pass: &mut Pass<'_>,
     inventory: &'a NamespaceInventory,
@@ -58,8 +58,8 @@ fn fail(pass: &mut Pass<'_>, request: &ConsistentRecovery, message: String) {
     set_status(pass, request, RecoveryStatus { phase: RecoveryPhase::Failed, message, ..RecoveryStatus::default() });
 }
 
-/// Updates the status of the recovery request that started the current incarnation. This runs after the planner has chosen its
-/// decision, `next`.
+/// Updates the status of the recovery request that started the current incarnation. This runs after the planner has
+/// chosen its decision, `next`.
 pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
     let mut requests = pass.view.observed.inventory.iter().flat_map(|inventory| &inventory.requests);
     let Some(request) = requests.find(|request| request.metadata.uid == pass.cluster.identity.recovery) else { return };
@@ -69,8 +69,8 @@ pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
         let served = restored.unwrap_or_else(|| "clients".to_owned());
         (RecoveryPhase::Completed, format!("the cluster serves {served}; it is Ready when all members have joined"))
     } else {
-        // If a rejected step is waiting for a retry, report that step instead of the current decision, because the recovery may depend
-        // on the rejected step.
+        // If a rejected step is waiting for a retry, report that step instead of the current decision, because the
+        // recovery may depend on the rejected step.
         let postponed = pass.report.refused.clone();
         (RecoveryPhase::Restoring, postponed.unwrap_or_else(|| describe(pass, next)))
     };

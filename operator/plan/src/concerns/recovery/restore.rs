@@ -1,4 +1,5 @@
-//! Starts a new incarnation of the cluster from an old volume or a backup, and removes the members of earlier incarnations.
+//! Starts a new incarnation of the cluster from an old volume or a backup, and removes the members of earlier
+//! incarnations.
 
 use quorate_api::recovery::NoBackupPolicy;
 use quorate_api::{BackupLocation, DataOrigin, RestoredData, StoredIdentity, names};
@@ -15,8 +16,8 @@ use crate::parse::parse_cluster_version;
 use crate::pass::{Next, Pass, act};
 
 impl ValidatedCluster {
-    /// Returns the source (a backup or an old volume) that must be restored into the bootstrap member's volume before that member
-    /// starts.
+    /// Returns the source (a backup or an old volume) that must be restored into the bootstrap member's volume before
+    /// that member starts.
     pub fn seed_source(&self) -> Option<&BackupLocation> {
         match &self.identity.origin {
             DataOrigin::Spec => self.restore.as_ref(),
@@ -26,7 +27,8 @@ impl ValidatedCluster {
     }
 }
 
-/// Returns the data that the operator restored into the bootstrap member of this incarnation, or `None` if that member started empty.
+/// Returns the data that the operator restored into the bootstrap member of this incarnation, or `None` if that member
+/// started empty.
 pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) -> Option<RestoredData> {
     let identity = &cluster.identity;
     let stored = identity.restored.as_deref().cloned();
@@ -37,8 +39,8 @@ pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) 
     let restore = tasks.find(|task| task.is_restore && task.termination == Termination::No);
     let download = restore.and_then(|task| CopyContents::of_fetch(Ok(task.download.clone()?)).ok());
     let Some(download) = download else { return Some(planned) };
-    // The log archive may have grown since the inspection. In that case, omit the planned description of the data loss, which names the
-    // wrong revision.
+    // The log archive may have grown since the inspection. In that case, omit the planned description of the data loss,
+    // which names the wrong revision.
     let possible_loss = planned.possible_loss.filter(|_| planned.revision == Some(download.revision));
     Some(RestoredData { possible_loss, ..download.as_restored(planned.source) })
 }
@@ -46,8 +48,8 @@ pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) 
 /// The lowest cluster version at which a member can restore a backup.
 const RESTORE_VERSION_MIN: (u16, u16) = (0, 3);
 
-/// Returns an error message if `spec.maxClusterVersion` is too low for a restore. `source` is the cluster version of the data to
-/// restore, if it is known.
+/// Returns an error message if `spec.maxClusterVersion` is too low for a restore. `source` is the cluster version of
+/// the data to restore, if it is known.
 pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) -> Option<String> {
     let held = parse_cluster_version(cluster.max_cluster_version.as_deref()?)?;
     let needed @ (major, minor) = source.and_then(parse_cluster_version).unwrap_or_default().max(RESTORE_VERSION_MIN);
@@ -59,8 +61,8 @@ pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) 
     })
 }
 
-/// Restores the data into the bootstrap member's volume before that member starts. In local mode, the member's process does this
-/// itself.
+/// Restores the data into the bootstrap member's volume before that member starts. In local mode, the member's process
+/// does this itself.
 pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let failed = |why| Some(Decision::Blocked(Blocked::RestoreFailed { why }));
     let inventory = pass.view.observed.inventory.as_ref()?;
@@ -77,8 +79,8 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let start_empty = || {
         act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Empty, ..pass.cluster.identity.stored() }))
     };
-    // Only a new cluster may start empty if the source has no data. An approved recovery has already found data in the source, so it
-    // must never fall back to an empty cluster.
+    // Only a new cluster may start empty if the source has no data. An approved recovery has already found data in the
+    // source, so it must never fall back to an empty cluster.
     let is_new = pass.cluster.identity.origin == DataOrigin::Spec;
     let field = if is_new { "spec.bootstrap.restore" } else { "a new ConsistentRecovery's spec.backup" };
     let is_optional = is_new && source.if_no_backup == Some(NoBackupPolicy::StartEmpty);
@@ -97,8 +99,8 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     })
 }
 
-/// Deletes all inspection and restore pods. A pod that has mounted the bootstrap member's claim prevents the claim's deletion, even
-/// after the pod has finished.
+/// Deletes all inspection and restore pods. A pod that has mounted the bootstrap member's claim prevents the claim's
+/// deletion, even after the pod has finished.
 pub(crate) fn abort_restore(pass: &Pass<'_>) -> Next {
     delete_tasks(pass.view.observed.inventory.as_ref()?, |_| true)
 }
@@ -124,14 +126,15 @@ pub(crate) fn delete_superseded(pass: &mut Pass<'_>) -> Next {
     act(RecoveryStep::DeletePod { name: names::pod(&pod.member), uid: pod.uid.clone() })
 }
 
-/// Marks the restore as finished. This runs before the bootstrap member starts serving clients, so that the operator never adopts or
-/// restores the old data again after a client has written new data.
+/// Marks the restore as finished. This runs before the bootstrap member starts serving clients, so that the operator
+/// never adopts or restores the old data again after a client has written new data.
 pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
     pass.view.observed.objects.bootstrapped?;
     let identity = &pass.cluster.identity;
-    // Release the volumes of earlier incarnations only after a rebuild, because the rebuild has inspected them. Without a rebuild, such
-    // volumes must have appeared after the bootstrap. They are then left in place so that they can still be adopted.
+    // Release the volumes of earlier incarnations only after a rebuild, because the rebuild has inspected them. Without
+    // a rebuild, such volumes must have appeared after the bootstrap. They are then left in place so that they can
+    // still be adopted.
     let is_rebuilt = matches!(identity.origin, DataOrigin::Restore(_));
     let mut claims = inventory.claims.iter().filter(|claim| is_rebuilt && claim.group.lineage == identity.lineage);
     if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {

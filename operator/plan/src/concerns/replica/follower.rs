@@ -1,5 +1,5 @@
-//! Keeps one follower pod running for a cluster that has a replication source. The follower pod copies the source's data into this
-//! cluster. It has no state of its own, so running two follower pods at once is harmless.
+//! Keeps one follower pod running for a cluster that has a replication source. The follower pod copies the source's
+//! data into this cluster. It has no state of its own, so running two follower pods at once is harmless.
 
 use quorate_api::{TlsMode, names};
 use serde_json::json;
@@ -16,8 +16,8 @@ use crate::model::step::ObjectStep;
 use crate::pass::{Next, Pass, act};
 use crate::view::ConfirmedLeader;
 
-/// A pod whose repository credentials are rejected is replaced when it reaches this age, because a pod reads its credentials only at
-/// startup.
+/// A pod whose repository credentials are rejected is replaced when it reaches this age, because a pod reads its
+/// credentials only at startup.
 const RELOAD_AFTER_MS: u64 = 300_000;
 
 /// Deletes the follower pods of a cluster that has no replication source or no members. This needs no leader.
@@ -36,7 +36,8 @@ pub(crate) fn keep_follower(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
         return act(deletion(live_pods(observed).next()?));
     }
     let local_source = match source {
-        // Keep the existing pod while the source cluster's endpoints are unknown, for example just after the operator has restarted.
+        // Keep the existing pod while the source cluster's endpoints are unknown, for example just after the operator
+        // has restarted.
         SourceIntent::Local(_) => Some(observed.followers.local_source.clone()?),
         SourceIntent::Quorate(_) | SourceIntent::Etcd(_) | SourceIntent::Repository { .. } => None,
     };
@@ -66,7 +67,8 @@ fn short_hash(text: &str) -> String {
     format!("{:08x}", names::seed(text) & 0xffff_ffff)
 }
 
-/// Hashes the follower pod's connection settings. The cluster's role is not hashed, so a switchover does not wait for a new pod.
+/// Hashes the follower pod's connection settings. The cluster's role is not hashed, so a switchover does not wait for a
+/// new pod.
 fn settings_hash(cluster: &ValidatedCluster, observed: &Observation) -> String {
     let replica = cluster.replica.as_ref();
     let settings = replica.map(|replica| (&replica.source, replica.delay_ms, &replica.resources));
@@ -93,8 +95,8 @@ fn template(
     let discard_revision = leader.report.replica.as_ref().filter(is_requested).map(|state| state.revision);
     let endpoints_hash = short_hash(&json!([own, local_source, discard_revision]).to_string());
     let hash = format!("{}-{endpoints_hash}", settings_hash(cluster, observed));
-    // The name is deterministic, so concurrent operators create the same pod. A pod that is stuck terminating on a dead node keeps its
-    // name, so its successor takes the next free name.
+    // The name is deterministic, so concurrent operators create the same pod. A pod that is stuck terminating on a dead
+    // node keeps its name, so its successor takes the next free name.
     let name = (0..=observed.followers.pods.len())
         .map(|attempt| format!("{}-follower-{}", cluster.identity.name, short_hash(&format!("{hash}/{attempt}"))))
         .find(|name| observed.followers.pods.iter().all(|pod| pod.name != *name))?;
@@ -105,8 +107,8 @@ fn template(
 
 fn is_usable(pod: &FollowerPod, wanted: &FollowerTemplate, source: &SourceIntent, now_ms: u64) -> bool {
     let report = pod.report.as_ref().ok();
-    // Keep a follower pod that is making the initial copy, even if its list of members is outdated because the new cluster has grown. A
-    // new pod would restart the copy.
+    // Keep a follower pod that is making the initial copy, even if its list of members is outdated because the new
+    // cluster has grown. A new pod would restart the copy.
     let is_copying = has_settings(pod, &wanted.hash) && report.is_some_and(|report| report.phase == "Seeding");
     let needs_reload = matches!(source, SourceIntent::Repository { .. })
         && now_ms.saturating_sub(pod.created_ms) >= RELOAD_AFTER_MS
@@ -114,8 +116,8 @@ fn is_usable(pod: &FollowerPod, wanted: &FollowerTemplate, source: &SourceIntent
     (pod.hash == wanted.hash || is_copying) && !pod.is_lost && !needs_reload
 }
 
-/// Returns the follower pod that matches the current spec. Other follower pods are ignored, because a report about an earlier source
-/// must not authorize a role change.
+/// Returns the follower pod that matches the current spec. Other follower pods are ignored, because a report about an
+/// earlier source must not authorize a role change.
 pub(crate) fn current_follower<'a>(cluster: &ValidatedCluster, observed: &'a Observation) -> Option<&'a FollowerPod> {
     let settings = settings_hash(cluster, observed);
     live_pods(observed).find(|pod| has_settings(pod, &settings))

@@ -7,7 +7,8 @@
 //! | Primary | Replica | promote after the handover has arrived, or on a failover request |
 //! | Primary | Demoted | wait, or resume on a failover request |
 //!
-//! Omitting a spec field never triggers a failover or discards data. Only the annotations described in the `requests` module do.
+//! Omitting a spec field never triggers a failover or discards data. Only the annotations described in the `requests`
+//! module do.
 
 use quorate_api::names::ANNOTATION_RESEED;
 use quorate_api::replica::{ObservedRole, ReplicaRole};
@@ -28,8 +29,8 @@ use crate::model::step::MemberStep;
 use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
-/// A primary is demoted only if its replica's lag is at most this long. Writes pause until the replica has caught up, so a larger lag
-/// would mean a long outage.
+/// A primary is demoted only if its replica's lag is at most this long. Writes pause until the replica has caught up,
+/// so a larger lag would mean a long outage.
 const SWITCHOVER_LAG_MS_MAX: u64 = 2_000;
 /// The source is considered alive if the replica was fully caught up with the source within this period.
 const SOURCE_SILENT_MS_MIN: u64 = 10_000;
@@ -57,8 +58,8 @@ struct RoleFacts<'a> {
     other: String,
 }
 
-/// Returns the role change that is due, if any. This rule never waits. The separate rule [`await_role`] does the waiting, so that a
-/// pending role change never delays a repair.
+/// Returns the role change that is due, if any. This rule never waits. The separate rule [`await_role`] does the
+/// waiting, so that a pending role change never delays a repair.
 pub(crate) fn change_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let verdict = verdict(pass, leader);
     matches!(verdict, RoleVerdict::Change(_)).then(|| decide(pass, leader, verdict))?
@@ -69,8 +70,8 @@ pub(crate) fn await_role(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
     (!matches!(verdict, RoleVerdict::Change(_))).then(|| decide(pass, leader, verdict))?
 }
 
-/// Keeps a new or recovered cluster from serving clients while it still has to become a replica. Clients can then connect only after
-/// the cluster has started to reject writes.
+/// Keeps a new or recovered cluster from serving clients while it still has to become a replica. Clients can then
+/// connect only after the cluster has started to reject writes.
 pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_new = leader.voters().count() == 1 && !leader.report.activated;
     if !is_new || pass.cluster.replica.as_ref()?.role != ReplicaRole::Replica || !is_primary(leader.report) {
@@ -78,10 +79,11 @@ pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     }
     let verdict = verdict(pass, leader);
     match decide(pass, leader, verdict)? {
-        // If the role change failed recently and is waiting for a retry, return a wait. Otherwise, later planner rules would add
-        // members to the cluster.
+        // If the role change failed recently and is waiting for a retry, return a wait. Otherwise, later planner rules
+        // would add members to the cluster.
         Decision::Act(step) if pass.is_put_off(&step) => pass.aside.last().cloned().map(Decision::Wait),
-        // While waiting, still update the member's pod template, because a newer image may be what the role change needs.
+        // While waiting, still update the member's pod template, because a newer image may be what the role change
+        // needs.
         waiting @ Decision::Wait(_) => {
             pass.record_of(leader.id()).and_then(|seed| fix_template(pass, seed)).or(Some(waiting))
         }
@@ -89,13 +91,14 @@ pub(crate) fn hold_activation(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     }
 }
 
-/// Whether a demotion is waiting for cross-cluster transactions to finish. If so, the members must refuse new transactions.
+/// Whether a demotion is waiting for cross-cluster transactions to finish. If so, the members must refuse new
+/// transactions.
 pub(crate) fn awaits_transactions(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     matches!(verdict(pass, leader), RoleVerdict::Drain(_))
 }
 
-/// Whether this replica is waiting for its source to hand over. That is the case if the spec requests the primary role, the source is
-/// alive, and the source's demotion has not arrived yet.
+/// Whether this replica is waiting for its source to hand over. That is the case if the spec requests the primary role,
+/// the source is alive, and the source's demotion has not arrived yet.
 pub(crate) fn awaits_handover(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     RoleFacts::of(pass, leader).is_some_and(|facts| {
         (facts.wanted.role, facts.state.role) == (ReplicaRole::Primary, ObservedRole::Replica)
@@ -113,8 +116,8 @@ pub(crate) fn failover_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Op
 /// Returns the reseed token if the cluster cannot follow its source without a new copy of the data.
 pub(crate) fn reseed_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<String> {
     let facts = RoleFacts::of(pass, leader)?;
-    // If the source cluster was replaced before the follower pod started, the pod reports the error `SourceChanged` but does not halt
-    // the replica. Check for that error too.
+    // If the source cluster was replaced before the follower pod started, the pod reports the error `SourceChanged` but
+    // does not halt the replica. Check for that error too.
     let is_replaced =
         follower_error(facts.cluster, facts.observed).is_some_and(|error| error.reason == "SourceChanged");
     let has_stopped =
@@ -124,7 +127,8 @@ pub(crate) fn reseed_token(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Opti
     DataRequest::Reseed.token(pass.cluster, leader.report).filter(|_| needs_copy && !is_outdated)
 }
 
-/// Whether `source` has this cluster's data from before a failover or a restore. A new copy would then erase the newer data.
+/// Whether `source` has this cluster's data from before a failover or a restore. A new copy would then erase the newer
+/// data.
 pub(crate) fn is_outdated_for(leader: &MemberReport, source: &SourceReport) -> bool {
     let history = |incarnation, dataset_id| SourceId { incarnation, dataset_id, ..SourceId::default() };
     history(leader.incarnation, leader.dataset_id).supersedes(history(source.incarnation, source.dataset_id))
@@ -219,8 +223,8 @@ fn verdict(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> RoleVerdict {
 }
 
 impl<'a> RoleFacts<'a> {
-    /// Collects the inputs for deciding the cluster's role. Returns `None` if `spec.replica` is absent or the cluster version is below
-    /// 0.4.
+    /// Collects the inputs for deciding the cluster's role. Returns `None` if `spec.replica` is absent or the cluster
+    /// version is below 0.4.
     fn of(pass: &Pass<'a>, leader: ConfirmedLeader<'a>) -> Option<RoleFacts<'a>> {
         let (cluster, observed) = (pass.cluster, pass.view.observed);
         let wanted = cluster.replica.as_ref()?;
@@ -250,8 +254,8 @@ impl<'a> RoleFacts<'a> {
 
     fn stop_writing(&self) -> RoleVerdict {
         let RoleFacts { other, state, .. } = self;
-        // Only an empty cluster without a dataset ID becomes a replica directly. A cluster with a dataset ID may already have a replica
-        // of its own, which must be promoted first.
+        // Only an empty cluster without a dataset ID becomes a replica directly. A cluster with a dataset ID may
+        // already have a replica of its own, which must be promoted first.
         if state.is_empty && self.leader.dataset_id == 0 {
             return RoleVerdict::Change(RoleChange::BecomeReplica { discard_revision: None });
         }
@@ -273,8 +277,8 @@ impl<'a> RoleFacts<'a> {
         let demote = |source: &SourceReport| {
             RoleVerdict::Change(RoleChange::Demote {
                 successor: source.replica_id,
-                // If this primary's replica has already been promoted by a failover, demote this primary even if it has quorum
-                // registers. Otherwise, two primaries would keep accepting writes.
+                // If this primary's replica has already been promoted by a failover, demote this primary even if it has
+                // quorum registers. Otherwise, two primaries would keep accepting writes.
                 leave_registers: self.wanted.leave_registers || self.is_superseded(),
                 primary_since: state.primary_since,
             })
@@ -343,8 +347,9 @@ impl<'a> RoleFacts<'a> {
         }
     }
 
-    /// Decides whether a demoted cluster may accept writes again. The replica that it named as its successor may be promoted at any
-    /// time. The demotion is therefore undone only if the user requests it and the successor does not respond.
+    /// Decides whether a demoted cluster may accept writes again. The replica that it named as its successor may be
+    /// promoted at any time. The demotion is therefore undone only if the user requests it and the successor does not
+    /// respond.
     fn resume(&self) -> RoleVerdict {
         if self.may_fail_over() {
             return RoleVerdict::Change(RoleChange::Resume { token: self.state.token.clone() });

@@ -1,8 +1,9 @@
-//! The steps that the operator executes. A step contains all of its inputs, so the code that executes it makes no decisions.
+//! The steps that the operator executes. A step contains all of its inputs, so the code that executes it makes no
+//! decisions.
 //!
-//! Each step is one mutating call with its preconditions. A precondition can be the UID and resource version of a member record
-//! (StatefulSet), the UID of a pod or volume, a member ID, or the committed Raft configuration. A failed precondition is not an error.
-//! The operator just observes the cluster again.
+//! Each step is one mutating call with its preconditions. A precondition can be the UID and resource version of a
+//! member record (StatefulSet), the UID of a pod or volume, a member ID, or the committed Raft configuration. A failed
+//! precondition is not an error. The operator just observes the cluster again.
 
 pub(crate) mod recovery;
 
@@ -22,10 +23,11 @@ pub enum RecordFor {
     Seed,
     /// A member to be added.
     Joiner,
-    /// A new member that will replace the member with the given ID. The old member stays in the cluster until the replacement is
-    /// complete.
+    /// A new member that will replace the member with the given ID. The old member stays in the cluster until the
+    /// replacement is complete.
     Successor(MemberId),
-    /// A member of the committed configuration whose StatefulSet has disappeared. It keeps its name, its ID and its volume.
+    /// A member of the committed configuration whose StatefulSet has disappeared. It keeps its name, its ID and its
+    /// volume.
     Returning(MemberId),
     /// A member whose volume is its only remaining object. Its member ID is stored only on that volume.
     Remembered,
@@ -41,9 +43,11 @@ pub enum Step {
 /// A step that is sent to a member. It changes the configuration, the leader or a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberStep {
-    /// Adds a member as a learner. The UID of its member record (StatefulSet) is the idempotency key. The request is sent to `leader`.
+    /// Adds a member as a learner. The UID of its member record (StatefulSet) is the idempotency key. The request is
+    /// sent to `leader`.
     AddLearner { record: RecordRef, leader: MemberId, expect: ConfigId },
-    /// Makes a learner a voter. The leader refuses the promotion if the learner is more than `lag_max` log entries behind.
+    /// Makes a learner a voter. The leader refuses the promotion if the learner is more than `lag_max` log entries
+    /// behind.
     Promote { record: String, member_id: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
     /// Replaces the old voter with the learner in one joint configuration change.
     SwapVoter { record: String, new: MemberId, old: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
@@ -55,10 +59,12 @@ pub enum MemberStep {
     Configure { member_id: MemberId, settings: BTreeMap<String, String> },
     /// Enables or disables client authentication.
     SetAuthentication { member_id: MemberId, enabled: bool },
-    /// Lets the first member serve clients. This step follows `RecordBootstrap`, which durably records that the cluster exists.
+    /// Lets the first member serve clients. This step follows `RecordBootstrap`, which durably records that the cluster
+    /// exists.
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
-    /// Makes the cluster a replica or the primary. The step includes the spec's `generation`, so that the steps of successive
-    /// switchovers differ. Otherwise, the operator would mistake them for a single step that another actor keeps undoing.
+    /// Makes the cluster a replica or the primary. The step includes the spec's `generation`, so that the steps of
+    /// successive switchovers differ. Otherwise, the operator would mistake them for a single step that another actor
+    /// keeps undoing.
     ChangeRole { member_id: MemberId, generation: i64, change: RoleChange },
 }
 
@@ -75,30 +81,31 @@ pub enum ObjectStep {
     SetBudget { min_available: Option<u32> },
     /// Durably records that the cluster has been bootstrapped, by annotating an object that the cluster owns.
     RecordBootstrap { cluster_id: ClusterId },
-    /// Creates a member record (StatefulSet) with `replicas: 0`. The step fails with a conflict if a record of that name exists. The
-    /// new record is not marked for removal. Its `start` field is unset, except for `RecordFor::Returning`, which sets it to
-    /// `StartAs::Member`.
+    /// Creates a member record (StatefulSet) with `replicas: 0`. The step fails with a conflict if a record of that
+    /// name exists. The new record is not marked for removal. Its `start` field is unset, except for
+    /// `RecordFor::Returning`, which sets it to `StartAs::Member`.
     CreateMember { name: String, template_hash: String, purpose: RecordFor },
     /// Stores the member's ID from the committed configuration on its member record (StatefulSet).
     RecordMemberId { record: RecordRef, member_id: MemberId },
-    /// Starts a member by rendering its pod template for the start mode `start` and setting `replicas: 1`. If `start` is
-    /// `StartAs::Member`, `member_id` is set.
+    /// Starts a member by rendering its pod template for the start mode `start` and setting `replicas: 1`. If `start`
+    /// is `StartAs::Member`, `member_id` is set.
     StartMember { record: RecordRef, start: StartAs, member_id: Option<MemberId>, template_hash: String },
-    /// Gives the first member the pod template of a regular member, so that it never bootstraps a cluster again, even on an empty disk.
-    /// This step does not restart the pod.
+    /// Gives the first member the pod template of a regular member, so that it never bootstraps a cluster again, even
+    /// on an empty disk. This step does not restart the pod.
     SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
-    /// Updates the pod template of a member record (StatefulSet). This step restarts nothing, because a pod is replaced only when it is
-    /// deleted.
+    /// Updates the pod template of a member record (StatefulSet). This step restarts nothing, because a pod is replaced
+    /// only when it is deleted.
     ///
     /// With the hash `host::KEPT_RESOURCES`, the template gets the CPU and memory that the running pod has.
     ApplyTemplate { record: RecordRef, template_hash: String },
-    /// Recreates the member's pod from its StatefulSet's template. A running member is evicted. If the cluster's own disruption budget
-    /// keeps rejecting the eviction, the pod is deleted instead, which is safe because the planner has checked the quorum. A member
-    /// that is down is deleted directly. The pod's UID is the precondition.
+    /// Recreates the member's pod from its StatefulSet's template. A running member is evicted. If the cluster's own
+    /// disruption budget keeps rejecting the eviction, the pod is deleted instead, which is safe because the planner
+    /// has checked the quorum. A member that is down is deleted directly. The pod's UID is the precondition.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
     /// Gives a running pod the CPU and memory of the template. If Kubernetes refuses, that is noted on the pod.
     ResizeMember { record: RecordRef, pod_uid: String, template_hash: String },
-    /// Marks the member for removal, and removes its voter label, so that the disruption budget no longer covers the member.
+    /// Marks the member for removal, and removes its voter label, so that the disruption budget no longer covers the
+    /// member.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
     /// Stops the member by setting `replicas: 0` on its StatefulSet.
     StopMember { record: RecordRef },
@@ -106,11 +113,12 @@ pub enum ObjectStep {
     DeletePod { record: RecordRef, pod_uid: String },
     /// Removes the finalizer from a member record (StatefulSet) and deletes the record.
     DeleteRecord { record: RecordRef },
-    /// Creates a member's volume, marked with the cluster UID, the incarnation and the UID of the member record (StatefulSet).
+    /// Creates a member's volume, marked with the cluster UID, the incarnation and the UID of the member record
+    /// (StatefulSet).
     CreateVolume { record: RecordRef },
-    /// Assigns an existing volume to a recreated member record (StatefulSet) by writing the record's UID to the volume. The volume must
-    /// already belong to a record of the same name, and to this cluster's UID and incarnation. The member verifies the identity that is
-    /// stored on the volume before it starts.
+    /// Assigns an existing volume to a recreated member record (StatefulSet) by writing the record's UID to the volume.
+    /// The volume must already belong to a record of the same name, and to this cluster's UID and incarnation. The
+    /// member verifies the identity that is stored on the volume before it starts.
     AdoptVolume { record: RecordRef, volume: VolumeRef },
     /// Raises the requested size of a volume claim.
     GrowVolume { volume: VolumeRef, size: String },
@@ -130,10 +138,11 @@ pub enum ObjectStep {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Eviction {
-    /// The pod is evicted. The member is running, so its restart counts against the same disruption budget as node drains.
+    /// The pod is evicted. The member is running, so its restart counts against the same disruption budget as node
+    /// drains.
     Evict,
-    /// The pod is deleted without an eviction. Either the member is already down, or the cluster is too small to tolerate a failure and
-    /// the user requested the change.
+    /// The pod is deleted without an eviction. Either the member is already down, or the cluster is too small to
+    /// tolerate a failure and the user requested the change.
     Delete,
 }
 

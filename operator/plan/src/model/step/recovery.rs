@@ -25,8 +25,8 @@ pub enum RecoveryStep {
 /// A pod that inspects or restores one copy of the data, which is a volume or a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeTask {
-    /// The pod's name. It is derived from all of the task's inputs, so that the result of one pod is never used for a task with
-    /// different inputs.
+    /// The pod's name. It is derived from all of the task's inputs, so that the result of one pod is never used for a
+    /// task with different inputs.
     pub name: String,
     pub source: Box<BackupLocation>,
     /// The container image that reads a backup repository. It is the operator's image, if that is known.
@@ -58,7 +58,8 @@ impl VolumeTask {
     /// Where the task's pod mounts the source.
     pub const MOUNT: &str = "/source";
 
-    /// Returns the task's state, or `None` if the task must be started. The result of a pod that is being deleted is ignored.
+    /// Returns the task's state, or `None` if the task must be started. The result of a pod that is being deleted is
+    /// ignored.
     pub(crate) fn state(&self, inventory: &NamespaceInventory) -> Option<VolumeTaskState> {
         let found = inventory.tasks.iter().find(|task| task.name == self.name)?;
         Some(match found.termination {

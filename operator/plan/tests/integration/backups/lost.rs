@@ -1,7 +1,7 @@
 //! Simulates a backup repository that loses data, running the same sequence of decisions as the controllers.
 //!
-//! Every tick checks two invariants. First, a lost backup or restore window is reported as restorable for at most one scan interval.
-//! Second, an intact backup is never reported as lost.
+//! Every tick checks two invariants. First, a lost backup or restore window is reported as restorable for at most one
+//! scan interval. Second, an intact backup is never reported as lost.
 
 use std::collections::BTreeMap;
 
@@ -97,8 +97,8 @@ impl RepositoryWorld {
         }
     }
 
-    /// Advances the Job of the latest backup. A Job stores its backup and applies retention in one tick, and completes in the next
-    /// tick.
+    /// Advances the Job of the latest backup. A Job stores its backup and applies retention in one tick, and completes
+    /// in the next tick.
     fn run_job(&mut self) {
         let (now_ms, Some(backup)) = (self.rig.now_ms, self.rig.backups.last().cloned()) else { return };
         let clusters = || backup.spec.settings.cluster_names();

@@ -1,7 +1,7 @@
 //! Simulated Kubernetes objects for members that run the production Raft and log code.
 //!
-//! Member records (StatefulSets), pods and volumes are plain versioned data, and a simulated kubelet starts and stops processes
-//! according to them. Membership changes and status reports go through the real Raft code.
+//! Member records (StatefulSets), pods and volumes are plain versioned data, and a simulated kubelet starts and stops
+//! processes according to them. Membership changes and status reports go through the real Raft code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -221,7 +221,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a member process on its existing data. On an empty disk, the process starts in the mode that its member record specifies.
+    /// Starts a member process on its existing data. On an empty disk, the process starts in the mode that its member
+    /// record specifies.
     fn start(&mut self, name: &str, start: Option<StartAs>, known: Option<MemberId>) -> Result<(), SimViolation> {
         let Some(volume) = self.volumes.get(name).map(|volume| volume.uid.clone()) else { return Ok(()) };
         let owner = self.data.get(&volume).copied();
@@ -231,8 +232,8 @@ impl Cluster {
             (None, Some(StartAs::Member), Some(id)) if !self.data.values().any(|other| *other == core_id(id)) => {
                 core_id(id)
             }
-            // A member refuses to start on an empty disk if it has run before. A bootstrap member also refuses if the cluster has run
-            // before.
+            // A member refuses to start on an empty disk if it has run before. A bootstrap member also refuses if the
+            // cluster has run before.
             _ => return Ok(()),
         };
         self.data.insert(volume, id);

@@ -1,7 +1,8 @@
 //! Runs the planner against members with the real Raft and log code, in a seeded simulation.
 //!
-//! Under any sequence of edits and faults, the simulator's invariants must hold, and no step may destroy a member that is still needed.
-//! After the faults end, the cluster must converge to the last spec and keep serving while it does so. No data may be lost.
+//! Under any sequence of edits and faults, the simulator's invariants must hold, and no step may destroy a member that
+//! is still needed. After the faults end, the cluster must converge to the last spec and keep serving while it does so.
+//! No data may be lost.
 //!
 //! `SEEDS=1000 START=5000 cargo test -p quorate-plan --test integration cores` runs more seeds.
 
@@ -25,10 +26,11 @@ const FAULTY_US: u64 = 240_000_000;
 const TICK_US: u64 = 250_000;
 /// A cluster without faults must match its spec within this many passes.
 const PASSES_MAX: u64 = 600;
-/// The longest allowed gap between acknowledged writes when there are no faults: ten election timeouts plus one client timeout.
+/// The longest allowed gap between acknowledged writes when there are no faults: ten election timeouts plus one client
+/// timeout.
 const OUTAGE_US: u64 = 5_000_000;
-/// How long the operator is paused after a disk is permanently lost. No planner could undo a step that it decided just before the loss,
-/// so the simulation avoids that case.
+/// How long the operator is paused after a disk is permanently lost. No planner could undo a step that it decided just
+/// before the loss, so the simulation avoids that case.
 const HOLD_AFTER_LOSS_US: u64 = 2_000_000;
 const CONVERGE_US: u64 = 20_000_000;
 

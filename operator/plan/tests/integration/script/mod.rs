@@ -1,9 +1,9 @@
-//! Runs test scripts. A script describes a cluster, and stores the expected planner decision and status as its results. `UPDATE=1`
-//! rewrites the stored results.
+//! Runs test scripts. A script describes a cluster, and stores the expected planner decision and status as its results.
+//! `UPDATE=1` rewrites the stored results.
 //!
-//! Members have one-letter names. `cluster b c d leader=b` creates three caught-up voters on the current template, and each further
-//! line changes one thing. `plan` shows the decision and the steps that would follow, `status` shows all conditions, and `conditions
-//! Ready Writable` shows only the named conditions.
+//! Members have one-letter names. `cluster b c d leader=b` creates three caught-up voters on the current template, and
+//! each further line changes one thing. `plan` shows the decision and the steps that would follow, `status` shows all
+//! conditions, and `conditions Ready Writable` shows only the named conditions.
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
@@ -236,8 +236,8 @@ impl Stage {
                 self.observed.volumes.iter_mut().find(|v| v.record == full(name))?.deletion = Deletion::Requested;
             }
             ["fault", name, what] => self.report(Some(&full(name)))?.fault = what.to_owned(),
-            // The remaining words name the failure domains that the replication policy requires but that are missing. If the first of
-            // these words is `degraded`, writes proceed without those domains.
+            // The remaining words name the failure domains that the replication policy requires but that are missing.
+            // If the first of these words is `degraded`, writes proceed without those domains.
             ["policy", policy, ref words @ ..] => {
                 let is_degraded = words.first() == Some(&"degraded");
                 let missing: Vec<_> =
@@ -366,8 +366,8 @@ impl Stage {
         self.observed.neighbours.get_or_insert(plain)
     }
 
-    /// Adds another cluster to the script's environment. `words` may contain the options `names=`, `allows=`, `tls`, `leaving` and
-    /// `unseen`.
+    /// Adds another cluster to the script's environment. `words` may contain the options `names=`, `allows=`, `tls`,
+    /// `leaving` and `unseen`.
     fn other(&mut self, name: &str, words: &[&str]) {
         let (name, namespace) = name.split_once('.').unwrap_or((name, "default"));
         let mut cluster = ConsistentCluster::new(name, ConsistentClusterSpec::default());
@@ -672,8 +672,8 @@ impl Stage {
         }
     }
 
-    /// Marks the member's pod as terminating. If the member responds, termination has just begun; otherwise the pod is stuck on a dead
-    /// node.
+    /// Marks the member's pod as terminating. If the member responds, termination has just begun; otherwise the pod is
+    /// stuck on a dead node.
     fn ending(&mut self, name: &str) -> Option<()> {
         let answers = self.report(Some(name)).is_some();
         let pod = self.get(name)?.pod.as_mut()?;
@@ -694,8 +694,9 @@ impl Stage {
         self.observed.probe = Some(Probe { age_ms: 0, outcome: Err("no leader".to_owned()) });
     }
 
-    /// Sets a member's pod template according to `which`. With `old`, both the StatefulSet and the pod have the old template. With
-    /// `applied`, only the StatefulSet has the new template. With `taken-back`, only the pod has the new template.
+    /// Sets a member's pod template according to `which`. With `old`, both the StatefulSet and the pod have the old
+    /// template. With `applied`, only the StatefulSet has the new template. With `taken-back`, only the pod has the new
+    /// template.
     fn template(&mut self, name: &str, which: &str) -> Option<()> {
         let wanted = self.template_hash();
         let record = self.get(name)?;

@@ -1,4 +1,5 @@
-//! Script commands for adoption and recovery. `run` executes steps until the planner waits or chooses a step that needs a real member.
+//! Script commands for adoption and recovery. `run` executes steps until the planner waits or chooses a step that needs
+//! a real member.
 
 use std::fmt::Write as _;
 
@@ -128,7 +129,8 @@ impl Stage {
                 let created_ms = NOW_MS - seconds.parse::<u64>().ok()? * 1_000;
                 self.inventory().tasks.iter_mut().for_each(|task| task.created_ms = created_ms);
             }
-            // Simulate that the restore pod has downloaded and installed a backup. `output` describes the download as JSON.
+            // Simulate that the restore pod has downloaded and installed a backup. `output` describes the download as
+            // JSON.
             ["downloaded", output] => {
                 let task = self.inventory().tasks.last_mut()?;
                 (task.download, task.state) =

@@ -1,4 +1,5 @@
-//! Script commands for replica clusters. They set `spec.replica`, the role that the members report, and the report of the follower pod.
+//! Script commands for replica clusters. They set `spec.replica`, the role that the members report, and the report of
+//! the follower pod.
 
 use quorate_api::names;
 use quorate_plan::replica::{FollowerError, FollowerPod, FollowerResponse, HaltCause, ReplicaReport, SourceReport};
@@ -19,8 +20,8 @@ impl Stage {
                 let source = (!words.contains(&"no-source")).then(|| json!({kind: {"endpoints": ["https://west"]}}));
                 self.spec.replica = from_value(json!({"role": role, "source": source})).ok()?;
             }
-            // Set the cluster role that the members have stored. Lag options are given in seconds. The option `silent` is the time since
-            // the last contact with the source, and defaults to the lag beyond the delay.
+            // Set the cluster role that the members have stored. Lag options are given in seconds. The option `silent`
+            // is the time since the last contact with the source, and defaults to the lag beyond the delay.
             ["role", role, ..] => {
                 let halt = words.contains(&"diverged").then_some(HaltCause::Diverged);
                 let excess = number("lag").map(|seconds| seconds.saturating_sub(number("delay").unwrap_or(0)));
@@ -92,8 +93,8 @@ impl Stage {
                 self.observed.followers.pods.first_mut()?.report =
                     Ok(FollowerResponse { error, ..FollowerResponse::default() });
             }
-            // Set the source cluster's role, as the follower pod reports it. The option `ours` means that the source is a replica of
-            // this cluster, or was one before the source was promoted.
+            // Set the source cluster's role, as the follower pod reports it. The option `ours` means that the source is
+            // a replica of this cluster, or was one before the source was promoted.
             ["source", role, ..] => {
                 let related = if words.contains(&"ours") { OWN_ID } else { 0 };
                 let source = SourceReport {

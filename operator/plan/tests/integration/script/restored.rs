@@ -1,4 +1,5 @@
-//! Script commands that set what members report about their data, and that show the status fields that describe a restore.
+//! Script commands that set what members report about their data, and that show the status fields that describe a
+//! restore.
 
 use quorate_plan::{ClusterId, ConfigMember, RestoreReport};
 use serde_json::json;

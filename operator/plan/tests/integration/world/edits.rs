@@ -51,7 +51,8 @@ impl World {
         Some(AlarmReport { no_space, size_bytes: load.bytes, quota_bytes, ..AlarmReport::default() })
     }
 
-    /// Models the affinity of a successor's pod for the zone of its predecessor. The other tests use a scheduler that ignores it.
+    /// Models the affinity of a successor's pod for the zone of its predecessor. The other tests use a scheduler that
+    /// ignores it.
     pub(super) fn place_successor(&mut self, name: &str, purpose: RecordFor) {
         let (RecordFor::Successor(id), Some(_)) = (purpose, &self.load) else { return };
         let predecessor = self.records.values().find(|record| record.member_id == Some(id));

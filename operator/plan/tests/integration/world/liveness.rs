@@ -1,5 +1,5 @@
-//! Liveness invariants, which limit how long a bad state may last. They compare the status with the model's own state, never with the
-//! observation.
+//! Liveness invariants, which limit how long a bad state may last. They compare the status with the model's own state,
+//! never with the observation.
 //!
 //! - If writes have failed for 15 s, the status says so.
 //! - If the cluster has lacked a voter for longer than `spec.progressDeadline`, it is `Stalled`.
@@ -12,11 +12,11 @@ use quorate_plan::MemberId;
 use super::{TICK_MS, World};
 
 const FAILING_WRITES_MS_MAX: u64 = 15_000;
-/// Extra time that is added to the liveness limits. It is needed because the operator may be down for some ticks, and because the
-/// status is built only at every tenth tick.
+/// Extra time that is added to the liveness limits. It is needed because the operator may be down for some ticks, and
+/// because the status is built only at every tenth tick.
 const SLACK_MS: u64 = 30_000;
-/// The maximum downtime of a voter that was stopped so that its replacement can use its node. The replacement, which is a learner, has
-/// two minutes to start on that node.
+/// The maximum downtime of a voter that was stopped so that its replacement can use its node. The replacement, which is
+/// a learner, has two minutes to start on that node.
 const VOTER_DOWN_MS_MAX: u64 = 120_000 + 2 * SLACK_MS;
 
 /// A state that may persist over several ticks, together with the time at which it began.
@@ -43,7 +43,8 @@ impl<T: PartialEq> Lasting<T> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct LastingStates {
     failing_writes: Lasting<()>,
-    /// How long the cluster has had too few voters. The value is the set of voters, so the timer restarts when that set changes.
+    /// How long the cluster has had too few voters. The value is the set of voters, so the timer restarts when that set
+    /// changes.
     missing_voter: Lasting<Vec<MemberId>>,
     voter_down: Lasting<String>,
     drain_blocked: Lasting<()>,
@@ -74,8 +75,8 @@ impl World {
         }
     }
 
-    /// Whether any invariant currently depends on the status. Building the status costs as much as planning, so it is built only if it
-    /// is needed.
+    /// Whether any invariant currently depends on the status. Building the status costs as much as planning, so it is
+    /// built only if it is needed.
     pub(super) fn needs_status(&self) -> bool {
         self.lasting.failing_writes.age_ms(self.now_ms) >= FAILING_WRITES_MS_MAX
             || (self.now_ms / TICK_MS).is_multiple_of(10)

@@ -1,6 +1,6 @@
-//! A model of the planner's environment. It has versioned API objects, pods that take time to start, disks, and a Raft cluster with
-//! elections, commits and catch-up. The model executes each step as the operator would, checking the preconditions first. A broken
-//! invariant is immediately recorded as a violation.
+//! A model of the planner's environment. It has versioned API objects, pods that take time to start, disks, and a Raft
+//! cluster with elections, commits and catch-up. The model executes each step as the operator would, checking the
+//! preconditions first. A broken invariant is immediately recorded as a violation.
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
@@ -30,7 +30,8 @@ const START_MS: u64 = 1_760_000_000_000;
 const WRITES_PER_TICK: u64 = 400;
 /// The number of ticks that a newly started member with an empty log needs to catch up.
 const CATCH_UP_TICKS: u64 = 4;
-/// The number of entries per tick by which a slow learner reduces its lag. Such a learner needs more than ten minutes to catch up.
+/// The number of entries per tick by which a slow learner reduces its lag. Such a learner needs more than ten minutes
+/// to catch up.
 const CRAWL_PER_TICK: u64 = 20;
 /// The termination grace period.
 const GRACE_MS: u64 = 30_000;
@@ -76,7 +77,8 @@ pub struct World {
     pub generation: i64,
     /// The annotations of the resource.
     pub asked: BTreeMap<String, String>,
-    /// The members that have been fenced at any time during the run. A planner step that is applied late may still stop them.
+    /// The members that have been fenced at any time during the run. A planner step that is applied late may still stop
+    /// them.
     pub was_fenced: BTreeSet<String>,
     /// Whether the cluster was scaled to zero at any time. If so, a delayed planner step may still stop a member.
     pub was_zero: bool,
@@ -100,11 +102,12 @@ pub struct World {
     pub dead: BTreeSet<String>,
     /// Partitioned members. Their processes keep running, and their pods never finish terminating.
     pub cut_off: BTreeSet<String>,
-    /// The zones that have capacity. The set is empty if nodes have no zone. A pod is scheduled in the zone of its volume if there is
-    /// one, and otherwise in the emptiest zone.
+    /// The zones that have capacity. The set is empty if nodes have no zone. A pod is scheduled in the zone of its
+    /// volume if there is one, and otherwise in the emptiest zone.
     pub zones: BTreeSet<String>,
     pub placed: BTreeMap<String, String>,
-    /// The Kubernetes nodes. Each can run one member and has node-local volumes. If the set is empty, every pod can be scheduled.
+    /// The Kubernetes nodes. Each can run one member and has node-local volumes. If the set is empty, every pod can be
+    /// scheduled.
     pub nodes: BTreeSet<String>,
     cordoned: BTreeSet<String>,
     /// The pod templates that request more than a node has.
@@ -233,14 +236,15 @@ impl World {
         format!("{prefix}{}", self.serial)
     }
 
-    // ---- facts -----------------------------------------------------------------------------------------------------------
+    // ----
+    // facts -----------------------------------------------------------------------------------------------------------
 
     pub fn voters(&self) -> Vec<&ConfigMember> {
         self.raft.members.iter().filter(|m| !m.is_learner).collect()
     }
 
-    /// Returns the member record whose running process has this member ID. A terminating pod counts as running until the next tick,
-    /// which tests that the planner does not rely on such a pod.
+    /// Returns the member record whose running process has this member ID. A terminating pod counts as running until
+    /// the next tick, which tests that the planner does not rely on such a pod.
     pub fn alive(&self, id: MemberId) -> Option<&MemberRecord> {
         self.records.values().find(|r| {
             let runs = r.pod.as_ref().is_some_and(|p| p.phase == PodPhase::Running && p.waiting_reason.is_none());
@@ -276,7 +280,8 @@ impl World {
         self.live_caught_up(&self.raft.members) >= Self::quorum_of(&self.raft.members)
     }
 
-    // ---- time ------------------------------------------------------------------------------------------------------------
+    // ----
+    // time ------------------------------------------------------------------------------------------------------------
 
     /// Advances the whole model by one second, without running the operator.
     pub fn tick(&mut self) {
@@ -292,7 +297,8 @@ impl World {
         self.check_liveness();
     }
 
-    /// Simulates the StatefulSet controller and the kubelet. A volume that is being deleted disappears when no pod uses it.
+    /// Simulates the StatefulSet controller and the kubelet. A volume that is being deleted disappears when no pod uses
+    /// it.
     #[allow(clippy::too_many_lines, reason = "each controller of Kubernetes in a few lines")]
     fn controllers(&mut self) {
         let names: Vec<String> = self.records.keys().cloned().collect();
@@ -384,7 +390,8 @@ impl World {
         Some(self.placed.entry(name.to_owned()).or_insert(freest).clone())
     }
 
-    /// Simulates the member processes. A process on an empty disk bootstraps a cluster, joins as a learner, or refuses to start.
+    /// Simulates the member processes. A process on an empty disk bootstraps a cluster, joins as a learner, or refuses
+    /// to start.
     fn processes(&mut self) {
         let starting: Vec<(String, Option<StartAs>, Option<MemberId>)> = self
             .records
@@ -526,7 +533,8 @@ impl World {
         }
     }
 
-    // ---- observing -------------------------------------------------------------------------------------------------------
+    // ----
+    // observing -------------------------------------------------------------------------------------------------------
 
     pub fn observe(&self) -> Observation {
         let mut records: Vec<MemberRecord> = self.records.values().cloned().collect();
@@ -648,7 +656,8 @@ impl World {
         })
     }
 
-    // ---- acting ----------------------------------------------------------------------------------------------------------
+    // ----
+    // acting ----------------------------------------------------------------------------------------------------------
 
     /// Executes one step as the operator would: checks its preconditions, then makes one call.
     pub fn apply(&mut self, step: &Step) -> Result<(), Refused> {
@@ -1011,9 +1020,9 @@ impl World {
         }
     }
 
-    /// Checks that no more voters are marked for removal than the cluster can lose while keeping its quorum. A marked voter still
-    /// votes, but the disruption budget no longer protects it. If the cluster can lose several voters, a pass with a stale observation
-    /// is allowed to mark a second voter.
+    /// Checks that no more voters are marked for removal than the cluster can lose while keeping its quorum. A marked
+    /// voter still votes, but the disruption budget no longer protects it. If the cluster can lose several voters, a
+    /// pass with a stale observation is allowed to mark a second voter.
     fn check_budget_holds(&mut self) {
         let serves = |r: &&MemberRecord| {
             let votes = |id| self.voters().iter().any(|m| m.id == id) && self.is_caught_up(id);
@@ -1037,8 +1046,8 @@ impl World {
         }
     }
 
-    /// Checks that, with three or more voters, no zone gains a majority that it did not have before. No scenario covers the exception
-    /// for a growing cluster, which `domain_scale_out.txt` tests.
+    /// Checks that, with three or more voters, no zone gains a majority that it did not have before. No scenario covers
+    /// the exception for a growing cluster, which `domain_scale_out.txt` tests.
     fn check_domains(&mut self, next: &[ConfigMember]) {
         let inside = |members: &[ConfigMember], zone: &String| {
             members.iter().filter(|m| !m.is_learner && self.placed.get(&m.name) == Some(zone)).count()
@@ -1151,7 +1160,8 @@ impl World {
         Ok(())
     }
 
-    // ---- what scenarios do -------------------------------------------------------------------------------------------------
+    // ---- what scenarios
+    // do -------------------------------------------------------------------------------------------------
 
     pub fn name_of_leader(&self) -> String {
         let leader = self.raft.leader.expect("the scenario has a leader");

@@ -1,4 +1,5 @@
-//! A scheduler for required anti-affinity and node-local volumes: one member per node, and each member on the node of its volume.
+//! A scheduler for required anti-affinity and node-local volumes: one member per node, and each member on the node of
+//! its volume.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +51,8 @@ impl World {
             let bound = self.volume_nodes.get(&name).cloned();
             let reserved =
                 self.reserved_for.as_ref().filter(|owner| **owner != name).map(|owner| &self.volume_nodes[owner]);
-            // Like Kubernetes 1.34, miss the deletion of a retiring member's pod. The deletion of its volume wakes only pods that
-            // were also rejected because of their own volume.
+            // Like Kubernetes 1.34, miss the deletion of a retiring member's pod. The deletion of its volume wakes only
+            // pods that were also rejected because of their own volume.
             let is_missed = |vacated_ms: &u64| created_ms <= *vacated_ms && self.now_ms < vacated_ms + RETRY_MS;
             let template = &self.records[&name].pod.as_ref().unwrap().template_hash;
             let can_run = self.disks.contains_key(&name) && !self.oversized.contains(template);

@@ -1,7 +1,8 @@
-//! Models a second cluster and the follower pod that connects the two clusters, and defines the scenarios in which they exchange roles.
+//! Models a second cluster and the follower pod that connects the two clusters, and defines the scenarios in which they
+//! exchange roles.
 //!
-//! The modeled members execute every role change that real members would accept. The planner alone must therefore maintain these
-//! invariants:
+//! The modeled members execute every role change that real members would accept. The planner alone must therefore
+//! maintain these invariants:
 //!
 //! - Both clusters accept writes only if the scenario has requested a failover. This covers a new replica too.
 //! - A replica becomes the primary with every write of the other cluster, unless the scenario has requested a failover.
@@ -29,8 +30,8 @@ pub(super) struct Sites {
     pub incarnation: u64,
     other: OtherSite,
     pods: Vec<FollowerPod>,
-    /// Whether the scenario has requested a failover whose effects are not resolved yet. While this is true, both clusters may accept
-    /// writes.
+    /// Whether the scenario has requested a failover whose effects are not resolved yet. While this is true, both
+    /// clusters may accept writes.
     may_split: bool,
     demotions: u32,
 }

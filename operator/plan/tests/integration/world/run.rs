@@ -46,7 +46,8 @@ pub enum Fault {
     AppliedLate,
     /// The step is applied, but the next observations still show the objects as they were before it.
     StaleObjects,
-    /// The step is applied, but the next observations still show both the objects and the members as they were before it.
+    /// The step is applied, but the next observations still show both the objects and the members as they were before
+    /// it.
     StaleEverything,
 }
 
@@ -96,7 +97,8 @@ struct Runner {
 /// Runs a scenario. If `fault` is `Some((n, fault))`, the fault is injected at the n-th mutating step.
 ///
 /// # Errors
-/// Fails if an invariant is violated or a phase does not converge. The error names the first such problem and includes the trace.
+/// Fails if an invariant is violated or a phase does not converge. The error names the first such problem and includes
+/// the trace.
 pub fn run(scenario: &Scenario, fault: Option<(usize, Fault)>) -> Result<Outcome, String> {
     run_with(scenario, fault, None, None)
 }
@@ -315,17 +317,19 @@ impl Runner {
     }
 }
 
-/// Runs a scenario without faults, and then with faults injected at its steps. Returns the number of runs and the failures.
+/// Runs a scenario without faults, and then with faults injected at its steps. Returns the number of runs and the
+/// failures.
 ///
-/// With `ALL_FAULTS` set, every fault is injected at each step. Otherwise every fourth step gets one fault, chosen in rotation.
+/// With `ALL_FAULTS` set, every fault is injected at each step. Otherwise every fourth step gets one fault, chosen in
+/// rotation.
 pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
     let clean = match run(scenario, None) {
         Ok(clean) => clean,
         Err(text) => return (1, vec![text]),
     };
     let (per_step, stride) = if crate::is_long() { (Fault::ALL.len(), 1) } else { (1, 4) };
-    // Many scenarios begin with the same steps. Use the length of the scenario's name as an offset, so that they inject different
-    // faults at different steps.
+    // Many scenarios begin with the same steps. Use the length of the scenario's name as an offset, so that they inject
+    // different faults at different steps.
     let offset = scenario.name.len();
     let (mut runs, mut failures) = (1, Vec::new());
     for at in (offset % stride..clean.steps).step_by(stride) {

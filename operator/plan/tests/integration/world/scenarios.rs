@@ -95,7 +95,8 @@ fn expect_all_but_one(w: &mut World) {
         w.violate(format!("{up} members are up"));
     }
 }
-/// Makes a healthy voter unreachable while the canary of a rolling update is down, which leaves the cluster without a leader.
+/// Makes a healthy voter unreachable while the canary of a rolling update is down, which leaves the cluster without a
+/// leader.
 fn cut_off_another(w: &mut World) {
     let canary = w.records.values().find(|r| r.refused.is_some() || r.pod.as_ref().is_some_and(|p| !p.has_started));
     let canary = canary.unwrap().name.clone();

@@ -13,8 +13,8 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Builds the handshake response. If the subprotocol list or the cookie contains a token, copies the token to the request's
-/// `Authorization` header.
+/// Builds the handshake response. If the subprotocol list or the cookie contains a token, copies the token to the
+/// request's `Authorization` header.
 pub(super) fn accept(request: &mut Request<Body>, trust: OriginTrust) -> Result<Response<Body>, Status> {
     let mut response = create_response_with_body(request, Body::empty)
         .map_err(|error| Status::invalid_argument(format!("invalid WebSocket handshake: {error}")))?;

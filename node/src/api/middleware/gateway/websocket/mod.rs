@@ -79,8 +79,8 @@ async fn serve(connection: &mut TokioIo<Upgraded>, call: GatewayCall, buffers: R
     let _ = timeout(CLOSE_TIMEOUT, closing).await;
 }
 
-/// Flushes the close frame, and then discards the remaining input. Dropping a connection with unread input would reset the connection,
-/// and the client could lose the last message.
+/// Flushes the close frame, and then discards the remaining input. Dropping a connection with unread input would reset
+/// the connection, and the client could lose the last message.
 async fn disconnect(mut connection: TokioIo<Upgraded>) -> std::io::Result<u64> {
     connection.shutdown().await?;
     tokio::io::copy(&mut connection, &mut tokio::io::sink()).await
@@ -133,8 +133,8 @@ async fn respond(
     if is_stream { Ok(()) } else { writer.send(Bytes::new(), true).await }
 }
 
-/// Sends periodic pings, which make even a client that only listens send pongs. This is needed because the member closes a connection
-/// on which it receives nothing.
+/// Sends periodic pings, which make even a client that only listens send pongs. This is needed because the member
+/// closes a connection on which it receives nothing.
 async fn with_pings<T>(
     writer: &mut SocketWriter<'_>,
     pings: &mut Interval,

@@ -60,8 +60,8 @@ impl FrameLengths {
     }
 }
 
-/// Opens the socket. The WebSocket library's buffer grows to the size of the largest message received, so the reservation `memory`
-/// grows with it.
+/// Opens the socket. The WebSocket library's buffer grows to the size of the largest message received, so the
+/// reservation `memory` grows with it.
 pub(super) async fn open(
     connection: &mut TokioIo<Upgraded>,
     message_bytes_max: usize,
@@ -133,7 +133,8 @@ impl SocketWriter<'_> {
         self.sink.send(Message::Ping(Bytes::new())).await.map_err(status_of)
     }
 
-    /// Sends a close frame. If there is an error, its text is sent as a message first, unless another message is only partly sent.
+    /// Sends a close frame. If there is an error, its text is sent as a message first, unless another message is only
+    /// partly sent.
     pub(super) async fn close(&mut self, error: Option<(Code, String)>) -> Result<(), Status> {
         let code = match error {
             None => CloseCode::Normal,

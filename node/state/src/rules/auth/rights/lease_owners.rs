@@ -32,7 +32,8 @@ impl<'a> Rights<'a> {
     }
 
     /// Whether the caller's list of leases contains this lease. The ID of another user's lease is listed only if the
-    /// caller could read it from the attached keys. As in etcd, an unreadable key on the caller's own lease is an error.
+    /// caller could read it from the attached keys. As in etcd, an unreadable key on the caller's own lease is an
+    /// error.
     pub fn lists_lease(self, id: i64) -> Result<bool, AuthError> {
         let readable = self.lease(KeyAccess::Read, id);
         if self.owner_of(id) == LeaseOwner::Caller {

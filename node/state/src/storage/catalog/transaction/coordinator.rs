@@ -53,8 +53,8 @@ impl Catalog {
         [OPEN, OVER].into_iter().any(|kind| self.get(Table::Transactions, &table_key(kind, [number])).is_some())
     }
 
-    /// Returns the finished transactions if `is_over` is true, and otherwise the open transactions. They are in ascending order,
-    /// starting at `number`.
+    /// Returns the finished transactions if `is_over` is true, and otherwise the open transactions. They are in
+    /// ascending order, starting at `number`.
     pub fn transactions(&self, is_over: bool, number: u64) -> impl Iterator<Item = (u64, TransactionRecord)> {
         let kind = if is_over { OVER } else { OPEN };
         let entries = self.scan(Table::Transactions, &table_key(kind, [number]));
@@ -91,9 +91,9 @@ impl Catalog {
         }
     }
 
-    /// The highest number among the transactions that were committed although one of their participants was abandoned. The abandoned
-    /// participant may return and ask for the outcome. For a transaction up to this number, a missing record therefore does not prove
-    /// that it was aborted.
+    /// The highest number among the transactions that were committed although one of their participants was abandoned.
+    /// The abandoned participant may return and ask for the outcome. For a transaction up to this number, a missing
+    /// record therefore does not prove that it was aborted.
     pub(crate) fn highest_abandoned(&self) -> u64 {
         let value = self.get(Table::Transactions, &[ABANDONED]);
         value.map_or(0, |value| read(value, |input| get_u64(input, "transaction")))

@@ -1,8 +1,9 @@
 //! Transactions in a backup.
 //!
-//! A backup contains the records of the transactions that this cluster coordinates. It also contains the transactions that this cluster
-//! has prepared as a participant, and the tombstones of finished transactions. Locks, counters and the index of client IDs are rebuilt
-//! from this data. Transactions that are waiting for locks are omitted, because this cluster has not voted on them.
+//! A backup contains the records of the transactions that this cluster coordinates. It also contains the transactions
+//! that this cluster has prepared as a participant, and the tombstones of finished transactions. Locks, counters and
+//! the index of client IDs are rebuilt from this data. Transactions that are waiting for locks are omitted, because
+//! this cluster has not voted on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +32,8 @@ pub(crate) struct ExportedTransactions {
     /// The coordinator's records by transaction number, each with the hash of its request.
     pub records: BTreeMap<u64, (TransactionRecord, u64)>,
     pub shares: BTreeMap<TransactionId, Participation>,
-    /// For each coordinator, the transaction number up to which this participant has evicted the tombstones of finished transactions.
+    /// For each coordinator, the transaction number up to which this participant has evicted the tombstones of finished
+    /// transactions.
     pub coordinators: BTreeMap<ClusterHistory, u64>,
 }
 
@@ -146,7 +148,8 @@ impl ExportedTransactions {
 }
 
 impl Catalog {
-    /// Encodes the transaction state for a backup. The result is empty if this cluster has never taken part in a transaction.
+    /// Encodes the transaction state for a backup. The result is empty if this cluster has never taken part in a
+    /// transaction.
     pub fn export_transactions(&self, own: ClusterHistory) -> Bytes {
         let numbers = self.open_transactions(0).chain(self.transactions(true, 0).map(|(number, _)| number));
         let mut exported = ExportedTransactions {
@@ -159,11 +162,12 @@ impl Catalog {
         if exported.records.is_empty() && exported.shares.is_empty() && exported.coordinators.is_empty() {
             return Bytes::new();
         }
-        // Omit the causes of aborts. Members of release 0.3 cannot decode them, and must also be able to restore the backup.
+        // Omit the causes of aborts. Members of release 0.3 cannot decode them, and must also be able to restore the
+        // backup.
         exported.records.values_mut().for_each(|(record, _)| record.cause = None);
         let last_number = exported.records.keys().copied().fold(self.last_restored_number(), u64::max);
-        // On a replica cluster, export the transactions under the ID of the source cluster. The source created the records, so
-        // participants know the transactions under that ID.
+        // On a replica cluster, export the transactions under the ID of the source cluster. The source created the
+        // records, so participants know the transactions under that ID.
         let source = self.site().followed().and_then(|followed| followed.position.and(followed.source));
         let cluster = source.map_or(own.cluster, |source| source.cluster_id);
         exported.lineage.push(PastHistory { history: ClusterHistory { cluster, ..own }, last_number });
@@ -190,7 +194,8 @@ pub fn describe_transactions(exported: &Bytes) -> Result<Vec<String>, DecodeErro
     Ok(open.into_iter().map(|(id, roles)| format!("{id} {}", roles.join("; "))).collect())
 }
 
-/// The transactions that are prepared in the result of [`Catalog::export_transactions`]. Empty if the bytes are invalid.
+/// The transactions that are prepared in the result of [`Catalog::export_transactions`]. Empty if the bytes are
+/// invalid.
 pub fn prepared_transactions(exported: &Bytes) -> Vec<TransactionId> {
     let exported = get_whole(exported.clone(), ExportedTransactions::get).unwrap_or_default();
     exported.prepared().map(|(id, _)| *id).collect()

@@ -1,8 +1,8 @@
 //! Keeps transaction IDs stable across restores, and reports what this cluster has recorded about a given transaction.
 //!
-//! Restored transaction records keep their numbers, and new numbers continue above them regardless of the log index. Each range of
-//! numbers was therefore issued under one cluster identity, which consists of a cluster ID and an incarnation. The list of these ranges
-//! is called the lineage.
+//! Restored transaction records keep their numbers, and new numbers continue above them regardless of the log index.
+//! Each range of numbers was therefore issued under one cluster identity, which consists of a cluster ID and an
+//! incarnation. The list of these ranges is called the lineage.
 
 use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
 use quorate_patterns::{ClusterHistory, ParticipantState, TransactionId, TransactionRecord};
@@ -13,8 +13,8 @@ use crate::model::layout::{bounded, layout};
 use crate::model::transaction::codec::read;
 use crate::storage::catalog::{Catalog, Table};
 
-/// The identity of a cluster that this cluster was restored from. That cluster issued the transaction numbers up to `last_number`,
-/// starting after the `last_number` of the previous entry in the lineage.
+/// The identity of a cluster that this cluster was restored from. That cluster issued the transaction numbers up to
+/// `last_number`, starting after the `last_number` of the previous entry in the lineage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastHistory {
     pub history: ClusterHistory,
@@ -23,8 +23,8 @@ pub(crate) struct PastHistory {
 
 layout!(struct PastHistory { history, last_number });
 
-/// Returns the earlier cluster identity under which the transaction with this number began, or `None` if it began under the current
-/// identity.
+/// Returns the earlier cluster identity under which the transaction with this number began, or `None` if it began under
+/// the current identity.
 pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHistory> {
     lineage.get(lineage.partition_point(|past| past.last_number < number)).map(|past| past.history)
 }
@@ -45,7 +45,8 @@ impl Catalog {
         self.last_restored_number() + index
     }
 
-    /// Returns the current identity of this cluster, which consists of the cluster ID `cluster` and the current incarnation.
+    /// Returns the current identity of this cluster, which consists of the cluster ID `cluster` and the current
+    /// incarnation.
     pub fn own_history(&self, cluster: u64) -> ClusterHistory {
         ClusterHistory { cluster, incarnation: self.incarnation() }
     }
@@ -56,14 +57,15 @@ impl Catalog {
         TransactionId { coordinator, number }
     }
 
-    /// Returns the transaction record whose ID matches `id` in all parts, including the coordinator's cluster ID and incarnation.
+    /// Returns the transaction record whose ID matches `id` in all parts, including the coordinator's cluster ID and
+    /// incarnation.
     pub fn transaction_by_id(&self, cluster: u64, id: TransactionId) -> Option<TransactionRecord> {
         let (record, _) = self.transaction(id.number)?;
         (self.transaction_id(cluster, id.number) == id).then_some(record)
     }
 
-    /// Whether the transaction record comes from a backup that was taken before the votes were counted. The outcome of such a
-    /// transaction is unknown, because it may have been committed or aborted after the backup.
+    /// Whether the transaction record comes from a backup that was taken before the votes were counted. The outcome of
+    /// such a transaction is unknown, because it may have been committed or aborted after the backup.
     pub fn is_orphaned(&self, number: u64, record: &TransactionRecord) -> bool {
         record.is_voting() && number <= self.last_restored_number()
     }

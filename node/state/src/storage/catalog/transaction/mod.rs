@@ -1,4 +1,5 @@
-//! The catalog tables for transactions across clusters: their key formats, their usage counters and the functions that read them.
+//! The catalog tables for transactions across clusters: their key formats, their usage counters and the functions that
+//! read them.
 
 pub(crate) mod coordinator;
 pub(crate) mod export;
@@ -18,8 +19,8 @@ pub(crate) fn table_key<const N: usize>(kind: u8, numbers: [u64; N]) -> Vec<u8> 
     key
 }
 
-/// The number and total size of the entries in a table. Both values are stored in the table itself, so that they are available without
-/// a scan.
+/// The number and total size of the entries in a table. Both values are stored in the table itself, so that they are
+/// available without a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Usage {
     pub count: u64,

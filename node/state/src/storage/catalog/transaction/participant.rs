@@ -40,8 +40,8 @@ pub(crate) fn id_of(key: &[u8]) -> TransactionId {
     TransactionId { coordinator: coordinator_of(key), number: number_at(key, 17) }
 }
 
-/// Builds the key under which this participant stores its state about a coordinator. `kind` is [`COORDINATOR`], or [`SILENT`] for a
-/// coordinator whose tombstones have been evicted.
+/// Builds the key under which this participant stores its state about a coordinator. `kind` is [`COORDINATOR`], or
+/// [`SILENT`] for a coordinator whose tombstones have been evicted.
 pub(crate) fn coordinator_key(kind: u8, coordinator: ClusterHistory) -> Vec<u8> {
     table_key(kind, [coordinator.cluster, coordinator.incarnation])
 }
@@ -66,8 +66,8 @@ impl Catalog {
         entries.map(|(key, value)| (id_of(key), read(value, Participation::get)))
     }
 
-    /// Returns what this cluster has recorded about a transaction as its participant. Returns `None` if no record was written or the
-    /// record was evicted.
+    /// Returns what this cluster has recorded about a transaction as its participant. Returns `None` if no record was
+    /// written or the record was evicted.
     pub fn participation(&self, id: TransactionId) -> Option<Participation> {
         let get = |kind| self.get(Table::Prepared, &id_key(kind, id));
         get(IN_DOUBT).or_else(|| get(TOMBSTONE)).or_else(|| get(WAITING)).map(|value| read(value, Participation::get))

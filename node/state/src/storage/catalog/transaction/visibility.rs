@@ -1,9 +1,9 @@
-//! Finds the prepared cross-cluster transactions that write to the keys of a read. The read would miss these writes if they are already
-//! committed.
+//! Finds the prepared cross-cluster transactions that write to the keys of a read. The read would miss these writes if
+//! they are already committed.
 //!
-//! A coordinator can report a commit to its client before this cluster has applied the commit. Until this cluster applies it, the
-//! stored value of a key that the transaction writes may be out of date. Keys that a transaction only reads or compares are not
-//! affected.
+//! A coordinator can report a commit to its client before this cluster has applied the commit. Until this cluster
+//! applies it, the stored value of a key that the transaction writes may be out of date. Keys that a transaction only
+//! reads or compares are not affected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
