@@ -14,7 +14,7 @@ const CRATES: [&str; 10] = [
     "ctl",
     "ctl/archiver",
     "ctl/follower",
-    "ctl/handover",
+    "ctl/cutover",
     "ctl/migration",
     "ctl/repository",
     "ctl/restore",

@@ -16,10 +16,10 @@ const PURE: [(&str, &str); 12] = [
     ("quorate-log", "node/log"),
     ("quorate-state", "node/state"),
     ("quorate-member", "node/member"),
-    ("quorate-patterns", "node/patterns"),
+    ("quorate-commit", "node/commit"),
     ("quorate-register", "node/register"),
     ("quorate-checker", "ctl/checker"),
-    ("quorate-handover", "ctl/handover"),
+    ("quorate-cutover", "ctl/cutover"),
     ("quorate-sim", "e2e/sim"),
     ("quorate-spec", "e2e/spec"),
 ];

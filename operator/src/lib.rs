@@ -6,6 +6,7 @@
 
 pub mod args;
 mod auth;
+pub mod backoff;
 pub mod clock;
 mod flags;
 #[cfg(feature = "kubernetes")]
@@ -16,4 +17,3 @@ pub mod metrics;
 pub mod platform;
 pub mod reconcile;
 pub mod serve;
-pub mod tries;

@@ -1,6 +1,6 @@
 //! The adapter's error type, and the classification of PostgreSQL errors.
 
-use quorate_patterns::{AbortKind, AbortReason};
+use quorate_commit::{AbortKind, AbortReason};
 use tokio_postgres::error::SqlState;
 
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use prost::Message;
-use quorate_patterns::{AbortKind, TransactionId};
+use quorate_commit::{AbortKind, TransactionId};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::inspect_response::ShareState;
 use tokio::time::{Instant, sleep};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::join_all;
 use quorate_client::{Connection, Reason};
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::fate_response::Fate;
 use quorate_proto::quorate::v1::participant_client::ParticipantClient;

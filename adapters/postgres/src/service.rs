@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use quorate_patterns::{AbortCause, AbortKind, AbortReason, TransactionId};
+use quorate_commit::{AbortCause, AbortKind, AbortReason, TransactionId};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_server::Participant;
 use tonic::{Request, Response, Status};

@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use quorate_patterns::AbortKind;
+use quorate_commit::AbortKind;
 use quorate_proto::etcdserverpb::RequestOp;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::KeyValue;

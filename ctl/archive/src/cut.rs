@@ -15,7 +15,7 @@ mod settle;
 
 use std::collections::BTreeMap;
 
-use quorate_patterns::{ParticipantState, TransactionId, TransactionState};
+use quorate_commit::{ParticipantState, TransactionId, TransactionState};
 use quorate_state::{Command, Machine, TransactionCommand, View};
 
 use crate::error::ArchiveError;

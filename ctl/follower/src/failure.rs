@@ -1,8 +1,8 @@
 //! The reasons why a follower cannot continue.
 
 use quorate_client::Reason;
-pub use quorate_handover::FollowReason;
-use quorate_handover::Obstacle;
+pub use quorate_cutover::FollowReason;
+use quorate_cutover::Obstacle;
 use quorate_proto::quorate::v1::replica_status::Halt;
 use quorate_repository::{FailureReason, RepositoryError};
 use serde::Serialize;

@@ -1,6 +1,6 @@
-//! Converts the status of a cluster into the state from which `quorate_handover` decides.
+//! Converts the status of a cluster into the state from which `quorate_cutover` decides.
 
-use quorate_handover::{FollowReason, SiteRole, SiteState, SourceId, SourceState};
+use quorate_cutover::{FollowReason, SiteRole, SiteState, SourceId, SourceState};
 use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::Role;
 use quorate_proto::quorate::v1::{ReplicaSource, ReplicaStatus};

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use quorate_archiver::unix_us;
 use quorate_client::Client;
-use quorate_handover::halt_obstacle;
+use quorate_cutover::halt_obstacle;
 use quorate_process::locked;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use quorate_client::{Client, ClientConfig, Outcome};
-use quorate_handover::{SwitchoverStep, switchover_step};
+use quorate_cutover::{SwitchoverStep, switchover_step};
 use quorate_proto::quorate::v1::replica_status::Role;
 use quorate_proto::quorate::v1::{ReplicaDeclineRequest, ReplicaFollowRequest, ReplicaResumeRequest, ReplicaStatus};
 use tokio::time::sleep;

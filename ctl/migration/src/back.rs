@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_cutover::{EtcdSite, MarkKind, etcd_full};
 use quorate_follower::{FollowReason, ReplicaCall};
-use quorate_handover::{EtcdSite, MarkKind, etcd_full};
 use quorate_process::note;
 use quorate_proto::quorate::v1::replica_demote_request::Successor;
 use quorate_proto::quorate::v1::replica_status::Role;

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use quorate_client::Outcome;
+use quorate_cutover::{ClusterKind, MoveAttempt, MoveEnd, unrecovered};
 use quorate_follower::{FollowError, FollowReason};
-use quorate_handover::{ClusterKind, MoveAttempt, MoveEnd, unrecovered};
 
 use crate::switch::SwitchFailed;
 
@@ -59,7 +59,7 @@ pub(crate) fn describe_error(error: &anyhow::Error, is_replay: bool) -> String {
 #[cfg(test)]
 mod tests {
     use anyhow::anyhow;
-    use quorate_handover::{EtcdMark, MarkKind};
+    use quorate_cutover::{EtcdMark, MarkKind};
 
     use super::*;
 

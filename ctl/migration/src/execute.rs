@@ -1,14 +1,14 @@
-//! The loop of every migration command: observe both clusters, ask `quorate_handover` for the next step, and execute
+//! The loop of every migration command: observe both clusters, ask `quorate_cutover` for the next step, and execute
 //! it.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use quorate_follower::{FollowError, FollowReason, site_state};
-use quorate_handover::{
+use quorate_cutover::{
     ClusterKind, MarkKind, MoveAction, MoveAttempt, MoveCommand, MoveEnd, MoveObservation, MoveStep, move_step,
     resumption,
 };
+use quorate_follower::{FollowError, FollowReason, site_state};
 use quorate_process::note;
 use tokio::time::{sleep, timeout};
 

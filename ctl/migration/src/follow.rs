@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 use quorate_client::{Client, ClientConfig};
-use quorate_follower::{ExternalSource, FollowError, FollowReason, FollowReasonExt, FollowerProgress};
-use quorate_handover::{
+use quorate_cutover::{
     Advice, EtcdMark, FollowPolicy, MoveAction, MoveAttempt, MoveCommand, MoveObservation, MoveStep, move_step,
 };
+use quorate_follower::{ExternalSource, FollowError, FollowReason, FollowReasonExt, FollowerProgress};
 use quorate_proto::quorate::v1::replica_status::Role;
 
 use crate::check::{check_etcd, ensure_can_replace};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_handover::{MoveAttempt, unrecovered};
+use quorate_cutover::{MoveAttempt, unrecovered};
 use quorate_process::note;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::signal::unix::{SignalKind, signal};

@@ -5,7 +5,7 @@
 //! | `store`, `feed`, `snapshot`, `compare`, `marks`, `login`, `limits` | reading and comparing the clusters, and changing their roles |
 //! | `follower`, `follow` | Quorate follows etcd |
 //! | `sync`, `replay`, `users`, `lapsed`, `renewals` | etcd follows Quorate |
-//! | `execute`, `check`, `forward`, `back`, `switch` | executing the steps that `quorate_handover` decides |
+//! | `execute`, `check`, `forward`, `back`, `switch` | executing the steps that `quorate_cutover` decides |
 //! | `guard`, `guarding` | the process that recovers if the command is killed or frozen |
 //! | `options`, `migration`, `run`, `ending` | the flags, state, entry point and last message of a command |
 

@@ -1,8 +1,8 @@
 //! Observes both clusters, and executes the actions that change a role or a mark with one call.
 
 use anyhow::bail;
+use quorate_cutover::{EtcdMark, EtcdSite, MarkKind, MoveAction, MoveObservation};
 use quorate_follower::{ReplicaCall, site_state};
-use quorate_handover::{EtcdMark, EtcdSite, MarkKind, MoveAction, MoveObservation};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;

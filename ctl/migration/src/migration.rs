@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_client::ClientConfig;
+use quorate_cutover::{ClusterKind, MoveAttempt};
 use quorate_follower::FollowerProgress;
-use quorate_handover::{ClusterKind, MoveAttempt};
 use quorate_process::note;
 use serde_json::{Value, json};
 

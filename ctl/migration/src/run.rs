@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use quorate_client::{ClientConfig, Outcome};
-use quorate_follower::{FollowError, FollowReason, FollowerProgress, site_state};
-use quorate_handover::{
+use quorate_cutover::{
     ClusterKind, MarkKind, MoveAction, MoveAttempt, MoveCommand, MoveEnd, MoveObservation, MoveStep, Obstacle,
     move_step, standstill,
 };
+use quorate_follower::{FollowError, FollowReason, FollowerProgress, site_state};
 use quorate_process::{note, size};
 use quorate_proto::etcdserverpb::StatusResponse;
 use serde_json::json;

@@ -183,9 +183,9 @@ pub fn data_bytes(file: &BackupFile) -> Result<usize> {
 fn backup_summary(path: &Path) -> Result<Value> {
     let (path, file) = open(path, false)?;
     let data_bytes = data_bytes(&file).with_context(|| path.display().to_string())?;
-    let living = file.living().with_context(|| path.display().to_string())?;
+    let live_keys = file.live_keys().with_context(|| path.display().to_string())?;
     ensure!(
-        !living.is_empty() || !file.auth().is_empty(),
+        !live_keys.is_empty() || !file.auth().is_empty(),
         "{}: there is no key in the file: choose another backup",
         path.display()
     );
@@ -195,9 +195,9 @@ fn backup_summary(path: &Path) -> Result<Value> {
     Ok(json!({
         "path": path.display().to_string(),
         "cluster_version": cluster_version(&file),
-        "incarnation": living.source().incarnation,
-        "revision": living.revision(),
-        "keys": living.key_count(),
+        "incarnation": live_keys.source().incarnation,
+        "revision": live_keys.revision(),
+        "keys": live_keys.key_count(),
         "data_bytes": data_bytes,
         "registers": file.extension().registers.len(),
         "dataset_id": origin.map(|origin| format!("{:016x}", origin.dataset_id)),

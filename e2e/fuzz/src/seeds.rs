@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use quorate_log::format::{MetaSlot, SegmentHeader, encode_record};
-use quorate_log::{Boot, Lineage};
-use quorate_patterns::{
+use quorate_commit::{
     AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId,
 };
+use quorate_log::format::{MetaSlot, SegmentHeader, encode_record};
+use quorate_log::{Boot, Lineage};
 use quorate_raft::types::{
     ConfigId, Entry, HardState, LogPosition, MemberId, MemberInfo, Membership, Payload, Record, SnapshotMeta,
 };

@@ -11,7 +11,9 @@ use quorate_raft::types::{
     Entry, HardState, MemberId, MemberInfo, Membership, Payload, Record, Recovered, SnapshotMeta, WriteSeq,
 };
 use quorate_raft::wire;
-use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, RegisterQuestion, RegisterRecord, Stamped, Tag};
+use quorate_register::{
+    DurableCopy, Epoch, EpochRequest, RegisterOwner, RegisterRecord, RegisterRequest, Stamped, Tag,
+};
 use quorate_state::{Command, Machine};
 
 use crate::mem::MemDisk;
@@ -166,7 +168,7 @@ fn registers() -> (MemDisk, usize) {
     for key in ["a", "b"] {
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: Bytes::from_static(b"value") };
         let epoch = std::sync::Arc::new(Epoch { number: 1, ..Epoch::default() });
-        let asked = Asked { epoch, question: RegisterQuestion::Store { key: key.into(), stamped } };
+        let asked = EpochRequest { epoch, question: RegisterRequest::Store { key: key.into(), stamped } };
         durable_copy.answer(&[asked]).expect("the in-memory disk does not fail");
     }
     let count = durable_copy.state().len();

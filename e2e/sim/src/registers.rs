@@ -17,8 +17,8 @@ use quorate_member::{MemberInput, Proposal, decode_proposal, encode_proposal};
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, Payload, Time};
 use quorate_register::{
-    Ask, Asked, Done, DurableCopy, Epoch, Handover, Operation, RegisterOwner, RegisterQuestion, Reply, Tag, Task,
-    Unreached, epoch,
+    Ask, Done, DurableCopy, Epoch, EpochRequest, Operation, RegisterOwner, RegisterRequest, RegisterTransfer, Reply,
+    Tag, Task, Unreached, epoch,
 };
 use quorate_state::{Command, Feature, View};
 
@@ -48,7 +48,7 @@ const BYTES_MAX: u64 = 1 << 20;
 pub(crate) enum RegisterEvent {
     Client { client: usize },
     PeriodicCheck { member: MemberId, life: u64 },
-    Asked(AskUnderway),
+    EpochRequest(AskUnderway),
     Flushed { member: MemberId, life: u64 },
     Replied { call: u64, from: MemberId, to: MemberId, boot: Boot, round: u64, reply: Reply },
     Wake { call: u64, member: MemberId },
@@ -77,13 +77,13 @@ struct SimRegisterWorker {
     durable_epoch: u64,
     waiting: Vec<AskUnderway>,
     flushing: Vec<AskUnderway>,
-    handover: Option<(Arc<Epoch>, Handover)>,
+    transfer: Option<(Arc<Epoch>, RegisterTransfer)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum CallPurpose {
     Client,
-    Handover,
+    RegisterTransfer,
 }
 
 #[derive(Debug)]
@@ -125,7 +125,7 @@ impl RegisterEvent {
             RegisterEvent::PeriodicCheck { member, .. }
             | RegisterEvent::Flushed { member, .. }
             | RegisterEvent::Wake { member, .. } => Some(*member),
-            RegisterEvent::Asked(question) => Some(question.ask.to),
+            RegisterEvent::EpochRequest(question) => Some(question.ask.to),
             RegisterEvent::Replied { to, .. } => Some(*to),
         }
     }
@@ -168,7 +168,7 @@ impl SimRegisters {
             durable_epoch: 0,
             waiting: Vec::new(),
             flushing: Vec::new(),
-            handover: None,
+            transfer: None,
         });
         let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
         let durable_copy = DurableCopy::open(worker.disk.clone(), owner, BYTES_MAX, !worker.has_file);
@@ -182,13 +182,13 @@ impl SimRegisters {
     /// Crashes a copy. A write in flight stops at a random disk operation and is not acknowledged.
     fn close(&mut self, id: MemberId, power: bool) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
-        let under_way: Vec<Asked> = worker.flushing.drain(..).map(|question| question.ask.asked).collect();
+        let under_way: Vec<EpochRequest> = worker.flushing.drain(..).map(|question| question.ask.asked).collect();
         if let Some(mut durable_copy) = worker.durable_copy.take().filter(|_| !under_way.is_empty()) {
             worker.disk.crash_at(worker.disk.op_count() + 1 + self.rng.below(3));
             let _ = durable_copy.answer(&under_way);
         }
         worker.waiting.clear();
-        worker.handover = None;
+        worker.transfer = None;
         let survivals = [Survival::Nothing, Survival::Subset, Survival::Everything];
         match self.rng.pick(&survivals).filter(|_| power) {
             Some(survival) => worker.disk.power_loss(*survival),
@@ -258,7 +258,7 @@ impl World {
         match event {
             RegisterEvent::Client { client } => self.register_client(client),
             RegisterEvent::PeriodicCheck { member, life } => self.follow_epochs(member, life),
-            RegisterEvent::Asked(question) => {
+            RegisterEvent::EpochRequest(question) => {
                 let (from, to) = (question.from, question.ask.to);
                 if from == to || self.admits(to, from, question.boot)? {
                     self.register_asked(question);
@@ -315,7 +315,7 @@ impl World {
             return Ok(());
         };
         let questions = std::mem::take(&mut worker.flushing);
-        let asked: Vec<Asked> = questions.iter().map(|question| question.ask.asked.clone()).collect();
+        let asked: Vec<EpochRequest> = questions.iter().map(|question| question.ask.asked.clone()).collect();
         let replies = durable_copy.answer(&asked);
         worker.learn(durable_copy.state().epoch());
         worker.durable_copy = Some(durable_copy);
@@ -382,11 +382,11 @@ impl World {
         let wait = registers.rng.between(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1);
         let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
         let has_changes = newest.number > worker.durable_epoch;
-        let is_handing_over = worker.handover.is_some();
+        let is_handing_over = worker.transfer.is_some();
         if has_changes {
             worker.durable_epoch = newest.number;
             worker.learn(&newest);
-            let asked = Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch };
+            let asked = EpochRequest { epoch: newest.clone(), question: RegisterRequest::Epoch };
             self.register_asked(AskUnderway { call: 0, from: id, boot, ask: Ask { to: id, round: 0, asked } });
         }
         self.register_later(wait, RegisterEvent::PeriodicCheck { member: id, life });
@@ -398,10 +398,10 @@ impl World {
             Some(next) => self.begin_epoch(id, newest.number, &next),
             None if newest.is_moving() => {
                 let worker = self.registers.as_mut().and_then(|registers| registers.workers.get_mut(&id));
-                worker
-                    .into_iter()
-                    .for_each(|worker| worker.handover = Some((newest.clone(), Handover::begin(BTreeSet::new()))));
-                self.begin_handover_tasks(id)
+                worker.into_iter().for_each(|worker| {
+                    worker.transfer = Some((newest.clone(), RegisterTransfer::begin(BTreeSet::new())))
+                });
+                self.begin_transfer_tasks(id)
             }
             None => Ok(()),
         }
@@ -416,33 +416,33 @@ impl World {
         self.request(id, MemberInput::Write { token, payload: encode_proposal(id, token, &command) })
     }
 
-    fn begin_handover_tasks(&mut self, id: MemberId) -> Result<(), SimViolation> {
+    fn begin_transfer_tasks(&mut self, id: MemberId) -> Result<(), SimViolation> {
         loop {
             let Some(registers) = self.registers.as_mut() else { return Ok(()) };
-            let handover = registers.workers.get_mut(&id).and_then(|worker| worker.handover.as_mut());
-            let task = handover.and_then(|(epoch, handover)| Some((epoch.clone(), handover.next_task()?)));
+            let transfer = registers.workers.get_mut(&id).and_then(|worker| worker.transfer.as_mut());
+            let task = transfer.and_then(|(epoch, transfer)| Some((epoch.clone(), transfer.next_task()?)));
             let Some((epoch, task)) = task else { return Ok(()) };
             let number = registers.number();
-            self.begin_register_call(number, (id, epoch), task, CallPurpose::Handover)?;
+            self.begin_register_call(number, (id, epoch), task, CallPurpose::RegisterTransfer)?;
         }
     }
 
-    fn advance_handover(&mut self, id: MemberId, outcome: Result<Done, Unreached>) -> Result<(), SimViolation> {
+    fn advance_transfer(&mut self, id: MemberId, outcome: Result<Done, Unreached>) -> Result<(), SimViolation> {
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
         let Some(worker) = registers.workers.get_mut(&id) else { return Ok(()) };
-        let Some((epoch, handover)) = worker.handover.as_mut() else { return Ok(()) };
+        let Some((epoch, transfer)) = worker.transfer.as_mut() else { return Ok(()) };
         let Ok(done) = outcome else {
             // The transfer of the registers to the new members has failed. The next epoch check restarts it.
-            worker.handover = None;
-            registers.calls.retain(|_, call| call.at != id || call.purpose != CallPurpose::Handover);
+            worker.transfer = None;
+            registers.calls.retain(|_, call| call.at != id || call.purpose != CallPurpose::RegisterTransfer);
             return Ok(());
         };
-        handover.ended(done);
-        if !handover.is_over() {
-            return self.begin_handover_tasks(id);
+        transfer.ended(done);
+        if !transfer.is_over() {
+            return self.begin_transfer_tasks(id);
         }
         let epoch = epoch.clone();
-        worker.handover = None;
+        worker.transfer = None;
         self.count("registers moved");
         self.begin_epoch(id, epoch.number, &epoch.arrived())
     }
@@ -513,7 +513,7 @@ impl World {
         }
         let Some(boot) = self.process(at).map(|process| process.boot) else { return Ok(()) };
         for ask in asks {
-            self.post(at, ask.to, &RegisterEvent::Asked(AskUnderway { call: number, from: at, boot, ask }));
+            self.post(at, ask.to, &RegisterEvent::EpochRequest(AskUnderway { call: number, from: at, boot, ask }));
         }
         let Some(outcome) = outcome else { return Ok(()) };
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
@@ -524,7 +524,7 @@ impl World {
                 registers.ended(number, outcome);
                 Ok(())
             }
-            CallPurpose::Handover => self.advance_handover(at, outcome),
+            CallPurpose::RegisterTransfer => self.advance_transfer(at, outcome),
         }
     }
 

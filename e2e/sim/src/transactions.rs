@@ -2,7 +2,7 @@
 //! members crash and the links between clusters are slow or cut.
 //!
 //! Each cluster is a [`World`] with its own faults. Its leaders coordinate transactions and resolve in-doubt
-//! transactions with the production code of `quorate_patterns`, in the same order as the member's `transactions`
+//! transactions with the production code of `quorate_commit`, in the same order as the member's `transactions`
 //! module. Messages between clusters may be delayed, lost or duplicated. At the end, the total balance must be
 //! unchanged and no transaction may be open. Each transaction must have committed in all of its clusters or in none,
 //! and the history of calls must be strictly serializable.
@@ -18,14 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_member::{MemberInput, ReadLevel, encode_proposal};
-use quorate_patterns::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
-use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantResponse};
-use quorate_patterns::visibility::WriterReport;
-use quorate_patterns::{
+use quorate_commit::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
+use quorate_commit::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantResponse};
+use quorate_commit::visibility::WriterReport;
+use quorate_commit::{
     AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, Enlisted, Fate, NoVote, ParticipantState, Protocol,
     Question, Takeover, TakeoverMove, TransactionId, TransactionRecord, Vote, WaitGraph,
 };
+use quorate_member::{MemberInput, ReadLevel, encode_proposal};
 use quorate_raft::types::{MemberId, Term, Token};
 use quorate_state::request::holds::HoldUpdate;
 use quorate_state::request::validation::WriterTicket;

@@ -47,7 +47,7 @@ const ORIGINS: &[(&str, Printers, Reader)] = &[
     ("ctl/checker/src/main.rs", &[], Reader::Workstation),
     ("ctl/console/web/", &[&["quoratectl"]], Reader::AnyImage),
     ("ctl/migration/", &[&["quoratectl migrate", "quorate-node"]], Reader::AnyImage),
-    ("ctl/handover/", &[&["quoratectl migrate", "quoratectl replica", "quorate-node"]], Reader::AnyImage),
+    ("ctl/cutover/", &[&["quoratectl migrate", "quoratectl replica", "quorate-node"]], Reader::AnyImage),
     ("ctl/repository/src/verify.rs", &[&["quoratectl backup", "quorate-node"]], Reader::AnyImage),
     ("ctl/src/members/join.rs", &[&["quorate-node"]], Reader::AnyImage),
     ("ctl/src/settings.rs", &[&["quoratectl settings", "quorate-node"]], Reader::AnyImage),

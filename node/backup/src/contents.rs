@@ -33,9 +33,9 @@ impl Contents {
     /// # Errors
     /// Fails if the file is damaged or cannot be read.
     pub fn of(file: &BackupFile) -> Result<Contents, BackupError> {
-        let living = file.living()?;
+        let live_keys = file.live_keys()?;
         let (mut checksum, mut key_hash) = (0, KeyHash::default());
-        for version in living.keys() {
+        for version in live_keys.keys() {
             let version = version?;
             key_hash = key_hash.with(&version);
             let mut pair = digest::Context::new(&SHA256);
@@ -46,8 +46,8 @@ impl Contents {
             // XOR makes the checksum independent of the key order.
             checksum ^= u64::from_le_bytes(begin);
         }
-        let (keys, revision, versions) = (living.key_count(), living.revision(), living.version_count());
-        let is_empty = revision == 1 && living.is_empty() && file.auth().is_empty();
+        let (keys, revision, versions) = (live_keys.key_count(), live_keys.revision(), live_keys.version_count());
+        let is_empty = revision == 1 && live_keys.is_empty() && file.auth().is_empty();
         let origin = file.extension().origin.clone();
         Ok(Contents {
             keys,

@@ -43,7 +43,7 @@ fn origin_of(path: &Path) -> Result<BackupOrigin> {
     let file = BackupFile::open(path, true)?;
     match &file.extension().origin {
         Some(origin) => Ok(origin.clone()),
-        None => Ok(BackupOrigin { revision: file.living()?.revision(), ..BackupOrigin::default() }),
+        None => Ok(BackupOrigin { revision: file.live_keys()?.revision(), ..BackupOrigin::default() }),
     }
 }
 

@@ -86,7 +86,7 @@ pub struct BackupFile {
 
 /// The keys that exist at the latest revision of a backup. These are the keys that a restore produces.
 #[derive(Debug)]
-pub struct Living<'a> {
+pub struct LiveKeys<'a> {
     file: &'a BackupFile,
     /// For each key, the (revision, sub-revision) of its latest version, and its lease ID.
     newest: HashMap<Bytes, ((i64, i64), i64)>,
@@ -94,7 +94,7 @@ pub struct Living<'a> {
     version_count: u64,
 }
 
-impl Living<'_> {
+impl LiveKeys<'_> {
     pub fn key_count(&self) -> usize {
         self.newest.len()
     }
@@ -374,7 +374,7 @@ impl BackupFile {
     ///
     /// # Errors
     /// Fails if the file is damaged or cannot be read.
-    pub fn living(&self) -> Result<Living<'_>, BackupError> {
+    pub fn live_keys(&self) -> Result<LiveKeys<'_>, BackupError> {
         let (mut newest, mut version_count) = (HashMap::new(), 0);
         let mut revision = self.lowest_revision();
         for record in self.records() {
@@ -392,7 +392,7 @@ impl BackupFile {
                 newest.insert(Bytes::copy_from_slice(&key), (made_at, lease));
             }
         }
-        Ok(Living { file: self, newest, revision, version_count })
+        Ok(LiveKeys { file: self, newest, revision, version_count })
     }
 }
 
@@ -453,8 +453,11 @@ mod tests {
         let file = file_of(&[(2, Some("a")), (1_002, None), (1_003, Some("b")), (2_003, None)]);
         let keys: Vec<Bytes> = file.versions().map(|version| version.unwrap().key).collect();
         assert_eq!(keys, ["a", "b"]);
-        let living = file.living().unwrap();
-        assert_eq!((living.key_count(), living.version_count(), living.image().unwrap().keys.len()), (2, 2, 2));
-        assert_eq!((living.revision(), file.revision().unwrap()), (2_003, 2_003));
+        let live_keys = file.live_keys().unwrap();
+        assert_eq!(
+            (live_keys.key_count(), live_keys.version_count(), live_keys.image().unwrap().keys.len()),
+            (2, 2, 2)
+        );
+        assert_eq!((live_keys.revision(), file.revision().unwrap()), (2_003, 2_003));
     }
 }

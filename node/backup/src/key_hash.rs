@@ -6,7 +6,7 @@ use std::fmt;
 use quorate_state::{KeyValue, View};
 use ring::digest::{Context, SHA256};
 
-use crate::file::{BackupError, Living};
+use crate::file::{BackupError, LiveKeys};
 
 /// An order-independent hash of all keys with their values, leases, revisions and versions. Backup manifests store it,
 /// so the algorithm must not change.
@@ -46,7 +46,7 @@ impl fmt::Display for KeyHash {
     }
 }
 
-impl Living<'_> {
+impl LiveKeys<'_> {
     /// # Errors
     /// Fails if the file is damaged or cannot be read.
     pub fn key_hash(&self) -> Result<KeyHash, BackupError> {

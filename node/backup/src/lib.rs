@@ -19,7 +19,7 @@ mod users;
 
 pub use contents::Contents;
 pub use extension::{BackupExtension, BackupOrigin};
-pub use file::{BackupError, BackupFile, Living, SavedVersion, lease_warning, users_warning};
+pub use file::{BackupError, BackupFile, LiveKeys, SavedVersion, lease_warning, users_warning};
 pub use key_hash::KeyHash;
 pub use partial::write;
 pub use records::{Backup, STORAGE_VERSION, stored};
@@ -34,7 +34,10 @@ pub use users::{permission_from_wire, permission_to_wire};
 pub fn fuzz(bytes: &[u8]) {
     use quorate_state::{Machine, RestorePlan};
     let Ok(file) = BackupFile::read(Box::new(bytes.to_vec()), bytes.len() as u64, true) else { return };
-    let Ok((image, source)) = file.living().and_then(|living| Ok((living.image()?, living.source()))) else { return };
+    let Ok((image, source)) = file.live_keys().and_then(|live_keys| Ok((live_keys.image()?, live_keys.source())))
+    else {
+        return;
+    };
     if let Ok(machine) = Machine::restored(image, &RestorePlan { source, ..RestorePlan::default() }, 1) {
         Machine::restore(machine.view().snapshot_chunks(b"")).expect("an installed state can be loaded again");
     }

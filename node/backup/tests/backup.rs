@@ -104,14 +104,14 @@ proptest! {
         prop_assert_eq!(versions(file.path(), false).unwrap(), expected.collect::<Vec<_>>());
 
         let backup = BackupFile::open(file.path(), false).unwrap();
-        let living = backup.living().unwrap();
-        let mut restored: Vec<_> = living.versions().map(|version| version.unwrap().key).collect();
+        let live_keys = backup.live_keys().unwrap();
+        let mut restored: Vec<_> = live_keys.versions().map(|version| version.unwrap().key).collect();
         restored.sort_unstable();
         let mut there: Vec<_> = (0..=u8::MAX).map(key).filter(|key| view.get(key).is_some()).collect();
         there.sort_unstable();
-        prop_assert_eq!(living.key_count(), there.len());
+        prop_assert_eq!(live_keys.key_count(), there.len());
         prop_assert_eq!(restored, there);
-        for (id, ttl) in living.leases() {
+        for (id, ttl) in live_keys.leases() {
             prop_assert_eq!(ttl, 60 * id);
         }
     }
@@ -188,7 +188,7 @@ fn padding_takes_less_than_a_tenth_of_a_backup_and_the_checksum_is_verified_whil
     let mut bytes = written(&machine.view());
     assert!(bytes.len() < 1_100 * 4_096, "{}", bytes.len());
     let count = |bytes: &[u8]| {
-        BackupFile::read_verified(file(bytes).path(), |file| file.living().map(|living| living.key_count()))
+        BackupFile::read_verified(file(bytes).path(), |file| file.live_keys().map(|live_keys| live_keys.key_count()))
     };
     assert_eq!(count(&bytes).unwrap(), 1_000);
     let value = bytes.windows(64).position(|window| window == [7; 64]).unwrap();

@@ -221,7 +221,7 @@ pub enum PeerMessage {
     },
     /// Asks the leader to send a replication report as soon as this entry meets its replication requirement, or after
     /// `within_us` at the latest. The request is repeated until it is answered.
-    ReplicationAsked {
+    ReplicationRequest {
         number: u64,
         index: Index,
         demand: Arc<ReplicationDemand>,
@@ -232,7 +232,7 @@ pub enum PeerMessage {
         report: ReplicationReport,
     },
     /// Asks a member to keep reporting its applied index until that index reaches `upto`.
-    AppliedAsked {
+    AppliedRequest {
         upto: Index,
     },
     ApplyReported {

@@ -74,7 +74,6 @@
 //! which it was issued. If the logic needs to send a request to the leader, add a [`PeerMessage`] variant.
 
 mod batches;
-mod carried;
 mod changes;
 pub mod checkpointing;
 pub mod cluster_version;
@@ -101,6 +100,7 @@ mod sealed;
 pub mod sizing;
 pub mod slowness;
 mod stopping;
+mod tokens;
 #[cfg(feature = "test-support")]
 pub mod trace;
 
@@ -109,7 +109,6 @@ pub mod trace;
 pub const DNS_FAILURE: &str = "DNS does not resolve";
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};
-pub use carried::{CarriedError, SeenState, SessionToken, check_founding, fence_text, parse_fence, parse_request_id};
 pub use cluster_version::PeerVersions;
 pub use consistency::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency};
 pub use disk_space::{DiskSpaceReports, GrowthLimits, OwnSpace};
@@ -123,3 +122,4 @@ pub use quota::StorageQuota;
 pub use read_batches::ReadBatches;
 pub use replication::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
 pub use requests::{Request, Write, WriteState};
+pub use tokens::{SeenState, SessionToken, TokenError, check_founding, fence_text, parse_fence, parse_request_id};

@@ -296,11 +296,11 @@ impl Member {
                 self.on_forwarded_change(now, (from, number), expect, change, out);
             }
             PeerMessage::ChangeAnswer { number, answer } => self.on_change_answer(Token(number), answer, out),
-            PeerMessage::ReplicationAsked { number, index, demand, within_us } => {
+            PeerMessage::ReplicationRequest { number, index, demand, within_us } => {
                 self.on_replication_asked(now, (from, number), (index, demand), within_us);
             }
             PeerMessage::ReplicationAnswer { number, report } => self.on_replication_answer(Token(number), report, out),
-            PeerMessage::AppliedAsked { upto } => self.on_applied_asked(from, upto, out),
+            PeerMessage::AppliedRequest { upto } => self.on_applied_asked(from, upto, out),
             PeerMessage::ApplyReported { index } => self.watching.note_applied(now, from, index),
             PeerMessage::SealedIndexes(indexes) => self.step_core(now, core::Input::SealedIndexes { indexes }, out),
             PeerMessage::Probe { sent, is_busy } => self.on_probe(now, from, (sent, is_busy), out),

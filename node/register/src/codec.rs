@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::copy::{Asked, RegisterQuestion, RegisterRecord, Reply, Stamped, Tag};
+use crate::copy::{EpochRequest, RegisterRecord, RegisterRequest, Reply, Stamped, Tag};
 use crate::epoch::Epoch;
 
 pub const KEY_BYTES_MAX: usize = 4 << 10;
@@ -83,25 +83,25 @@ fn whole<T>(mut input: Bytes, get: impl FnOnce(&mut Bytes) -> Result<T>) -> Resu
     if input.has_remaining() { Err(CodecError::Trailing) } else { Ok(got) }
 }
 
-impl Asked {
+impl EpochRequest {
     pub fn encode(&self, out: &mut BytesMut) {
         put_epoch(out, &self.epoch);
         match &self.question {
-            RegisterQuestion::Epoch => out.put_u8(0),
-            RegisterQuestion::Tag { key } => {
+            RegisterRequest::Epoch => out.put_u8(0),
+            RegisterRequest::Tag { key } => {
                 out.put_u8(1);
                 put_bytes(out, key);
             }
-            RegisterQuestion::Value { key } => {
+            RegisterRequest::Value { key } => {
                 out.put_u8(2);
                 put_bytes(out, key);
             }
-            RegisterQuestion::Store { key, stamped } => {
+            RegisterRequest::Store { key, stamped } => {
                 out.put_u8(3);
                 put_bytes(out, key);
                 put_stamped(out, stamped);
             }
-            RegisterQuestion::Keys { after } => {
+            RegisterRequest::Keys { after } => {
                 out.put_u8(4);
                 put_bytes(out, after);
             }
@@ -109,19 +109,19 @@ impl Asked {
     }
 
     /// # Errors
-    /// Fails if the input is not a valid result of [`Asked::encode`].
-    pub fn decode(input: Bytes) -> Result<Asked> {
+    /// Fails if the input is not a valid result of [`EpochRequest::encode`].
+    pub fn decode(input: Bytes) -> Result<EpochRequest> {
         whole(input, |input| {
             let epoch = get_epoch(input)?;
             let question = match get_u8(input)? {
-                0 => RegisterQuestion::Epoch,
-                1 => RegisterQuestion::Tag { key: get_key(input)? },
-                2 => RegisterQuestion::Value { key: get_key(input)? },
-                3 => RegisterQuestion::Store { key: get_key(input)?, stamped: get_stamped(input)? },
-                4 => RegisterQuestion::Keys { after: get_key(input)? },
+                0 => RegisterRequest::Epoch,
+                1 => RegisterRequest::Tag { key: get_key(input)? },
+                2 => RegisterRequest::Value { key: get_key(input)? },
+                3 => RegisterRequest::Store { key: get_key(input)?, stamped: get_stamped(input)? },
+                4 => RegisterRequest::Keys { after: get_key(input)? },
                 other => return Err(CodecError::Kind(other)),
             };
-            Ok(Asked { epoch, question })
+            Ok(EpochRequest { epoch, question })
         })
     }
 }
@@ -200,19 +200,19 @@ impl RegisterRecord {
 
 /// Returns one request, reply and record of each type, for tests and as fuzzing seeds.
 #[cfg(any(test, feature = "test-support"))]
-pub fn samples() -> (Vec<Asked>, Vec<Reply>, Vec<RegisterRecord>) {
+pub fn samples() -> (Vec<EpochRequest>, Vec<Reply>, Vec<RegisterRecord>) {
     let key = Bytes::from_static(b"key");
     let members = [quorate_raft::types::MemberId(7)];
     let epoch = Arc::new(Epoch { number: 3, old: members.into(), new: members.into(), ..Epoch::default() });
     let stamped = Stamped { tag: Tag { counter: 1, nonce: 9 }, value: Bytes::from_static(b"value") };
     let questions = [
-        RegisterQuestion::Epoch,
-        RegisterQuestion::Tag { key: key.clone() },
-        RegisterQuestion::Value { key: key.clone() },
-        RegisterQuestion::Store { key: key.clone(), stamped: stamped.clone() },
-        RegisterQuestion::Keys { after: Bytes::new() },
+        RegisterRequest::Epoch,
+        RegisterRequest::Tag { key: key.clone() },
+        RegisterRequest::Value { key: key.clone() },
+        RegisterRequest::Store { key: key.clone(), stamped: stamped.clone() },
+        RegisterRequest::Keys { after: Bytes::new() },
     ];
-    let asked = questions.into_iter().map(|question| Asked { epoch: epoch.clone(), question }).collect();
+    let asked = questions.into_iter().map(|question| EpochRequest { epoch: epoch.clone(), question }).collect();
     let replies = vec![
         Reply::Refused { epoch: epoch.clone() },
         Reply::Holds(stamped.clone()),
@@ -239,8 +239,8 @@ mod tests {
         let (asked, replies, records) = samples();
         for asked in asked {
             let whole = bytes(|out| asked.encode(out));
-            assert_eq!(Asked::decode(whole.clone()), Ok(asked));
-            (0..whole.len()).for_each(|end| assert!(Asked::decode(whole.slice(..end)).is_err()));
+            assert_eq!(EpochRequest::decode(whole.clone()), Ok(asked));
+            (0..whole.len()).for_each(|end| assert!(EpochRequest::decode(whole.slice(..end)).is_err()));
         }
         for reply in replies {
             let whole = bytes(|out| reply.encode(out));

@@ -31,7 +31,7 @@ pub struct Stamped {
 
 /// A request from a coordinator to a copy, which may be on the same member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RegisterQuestion {
+pub enum RegisterRequest {
     /// Only announces the request's epoch to the copy. No register is accessed.
     Epoch,
     /// Reads the register's tag without its value.
@@ -53,20 +53,20 @@ pub enum RegisterQuestion {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Asked {
+pub struct EpochRequest {
     pub epoch: Arc<Epoch>,
-    pub question: RegisterQuestion,
+    pub question: RegisterRequest,
 }
 
-impl Asked {
+impl EpochRequest {
     /// The approximate size in memory.
     pub fn size_bytes(&self) -> usize {
         match &self.question {
-            RegisterQuestion::Epoch => 0,
-            RegisterQuestion::Tag { key } | RegisterQuestion::Value { key } | RegisterQuestion::Keys { after: key } => {
+            RegisterRequest::Epoch => 0,
+            RegisterRequest::Tag { key } | RegisterRequest::Value { key } | RegisterRequest::Keys { after: key } => {
                 key.len()
             }
-            RegisterQuestion::Store { key, stamped } => key.len() + stamped.value.len(),
+            RegisterRequest::Store { key, stamped } => key.len() + stamped.value.len(),
         }
     }
 }
@@ -166,7 +166,7 @@ impl RegisterCopy {
     /// Handles a request, and adds the records to persist to `records`. The reply may be sent once these and all
     /// earlier records are durable. `bytes_max` is the quota. A write that does not grow its register is accepted even
     /// if the quota is exceeded.
-    pub fn take(&mut self, asked: &Asked, bytes_max: u64, records: &mut Vec<RegisterRecord>) -> Reply {
+    pub fn take(&mut self, asked: &EpochRequest, bytes_max: u64, records: &mut Vec<RegisterRecord>) -> Reply {
         let epoch = &asked.epoch;
         if epoch.number < self.epoch.number {
             return Reply::Refused { epoch: self.epoch.clone() };
@@ -176,11 +176,11 @@ impl RegisterCopy {
             records.push(RegisterRecord::Epoch(epoch.clone()));
         }
         match &asked.question {
-            RegisterQuestion::Epoch => Reply::Done,
-            RegisterQuestion::Tag { key } => Reply::Holds(Stamped { tag: self.tag(key), value: Bytes::new() }),
-            RegisterQuestion::Value { key } => Reply::Holds(self.registers.get(key).cloned().unwrap_or_default()),
-            RegisterQuestion::Store { key, stamped } => self.store(key, stamped, bytes_max, records),
-            RegisterQuestion::Keys { after } => self.keys(after),
+            RegisterRequest::Epoch => Reply::Done,
+            RegisterRequest::Tag { key } => Reply::Holds(Stamped { tag: self.tag(key), value: Bytes::new() }),
+            RegisterRequest::Value { key } => Reply::Holds(self.registers.get(key).cloned().unwrap_or_default()),
+            RegisterRequest::Store { key, stamped } => self.store(key, stamped, bytes_max, records),
+            RegisterRequest::Keys { after } => self.keys(after),
         }
     }
 
@@ -259,16 +259,16 @@ pub fn check_key(key: &[u8]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn asked(number: u64, question: RegisterQuestion) -> Asked {
-        Asked { epoch: Arc::new(Epoch { number, ..Epoch::default() }), question }
+    fn asked(number: u64, question: RegisterRequest) -> EpochRequest {
+        EpochRequest { epoch: Arc::new(Epoch { number, ..Epoch::default() }), question }
     }
 
-    fn store(key: &'static str, counter: u64, value: &'static str) -> RegisterQuestion {
+    fn store(key: &'static str, counter: u64, value: &'static str) -> RegisterRequest {
         let stamped = Stamped { tag: Tag { counter, nonce: 1 }, value: value.into() };
-        RegisterQuestion::Store { key: key.into(), stamped }
+        RegisterRequest::Store { key: key.into(), stamped }
     }
 
-    fn take(copy: &mut RegisterCopy, asked: &Asked, bytes_max: u64) -> (Reply, usize) {
+    fn take(copy: &mut RegisterCopy, asked: &EpochRequest, bytes_max: u64) -> (Reply, usize) {
         let mut records = Vec::new();
         (copy.take(asked, bytes_max, &mut records), records.len())
     }
@@ -278,9 +278,9 @@ mod tests {
         let mut copy = RegisterCopy::default();
         assert_eq!(take(&mut copy, &asked(2, store("k", 5, "new")), 1 << 20), (Reply::Done, 2));
         assert_eq!(take(&mut copy, &asked(2, store("k", 4, "old")), 1 << 20), (Reply::Done, 0));
-        let (held, _) = take(&mut copy, &asked(2, RegisterQuestion::Value { key: "k".into() }), 0);
+        let (held, _) = take(&mut copy, &asked(2, RegisterRequest::Value { key: "k".into() }), 0);
         assert_eq!(held, Reply::Holds(Stamped { tag: Tag { counter: 5, nonce: 1 }, value: "new".into() }));
-        let (refused, _) = take(&mut copy, &asked(1, RegisterQuestion::Value { key: "k".into() }), 0);
+        let (refused, _) = take(&mut copy, &asked(1, RegisterRequest::Value { key: "k".into() }), 0);
         assert!(matches!(refused, Reply::Refused { epoch } if epoch.number == 2), "the copy has accepted epoch 2");
     }
 

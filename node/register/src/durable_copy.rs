@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_log::Disk;
 
-use crate::copy::{Asked, RegisterCopy, Reply};
+use crate::copy::{EpochRequest, RegisterCopy, Reply};
 use crate::file::{RegisterError, RegisterFile, RegisterOwner};
 
 /// The file is rewritten once its size exceeds twice the size of the live data plus this many bytes.
@@ -52,7 +52,7 @@ impl<D: Disk> DurableCopy<D> {
     /// # Errors
     /// Fails if a disk operation has failed, in this call or an earlier call. The member must then not reply to these
     /// or any later requests.
-    pub fn answer(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
+    pub fn answer(&mut self, asked: &[EpochRequest]) -> Result<Vec<Reply>, RegisterError> {
         if self.has_failed {
             return Err(RegisterError::Failed);
         }
@@ -61,7 +61,7 @@ impl<D: Disk> DurableCopy<D> {
         answered
     }
 
-    fn answer_durably(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
+    fn answer_durably(&mut self, asked: &[EpochRequest]) -> Result<Vec<Reply>, RegisterError> {
         // On a full volume, reject writes that add data. Epoch records are still written, because they are small and
         // fit in the reserved space.
         let has_capacity = self.file.has_capacity()?;

@@ -26,23 +26,23 @@
 //! changes need a leader. Without a leader, calls continue in the latest known epoch.
 //!
 //! ```text
-//!  old = new = {1 2 3}  ──  voters change  ──►  old {1 2 3}, new {1 2 4}  ──  the handover has completed  ──►  old = new = {1 2 4}
+//!  old = new = {1 2 3}  ──  voters change  ──►  old {1 2 3}, new {1 2 4}  ──  the transfer has completed  ──►  old = new = {1 2 4}
 //! ```
 //!
 //! 1. Every request carries its epoch. A member persists the highest epoch that it has seen before replying, and
 //!    rejects requests from earlier epochs. The rejection includes the later epoch, and the coordinator retries in it.
 //! 2. While `old` and `new` differ, a call needs a majority of each.
-//! 3. A [`Handover`] copies the registers in that epoch. It lists the keys on a blocking set of `old`
+//! 3. A [`RegisterTransfer`] copies the registers in that epoch. It lists the keys on a blocking set of `old`
 //!    ([`epoch::blocking`]), which leaves no majority of `old` that accepts an earlier epoch. For each key, it reads
 //!    the latest value from a blocking set and stores it on a majority of `new`. Then the next epoch is proposed, with
 //!    `old` = `new`.
 //!
 //! These rules keep the registers linearizable. Calls in epochs with the same `old` see each other's writes, because
-//! majorities of `old` intersect. Consider a write that completes in one such epoch, and a handover in a later epoch. A
-//! majority of `old` stored the write, so some member both stored the write and replied to the handover. That member
-//! must have stored the write first, because it rejects the write's epoch once it has replied to the handover. The
-//! handover therefore copies the write. After the handover, a call that starts in an earlier epoch cannot reach a
-//! majority of `old`, so it cannot return stale data. A write in the handover's own epoch is stored on a majority of
+//! majorities of `old` intersect. Consider a write that completes in one such epoch, and a transfer in a later epoch. A
+//! majority of `old` stored the write, so some member both stored the write and replied to the transfer. That member
+//! must have stored the write first, because it rejects the write's epoch once it has replied to the transfer. The
+//! transfer therefore copies the write. After the transfer, a call that starts in an earlier epoch cannot reach a
+//! majority of `old`, so it cannot return stale data. A write in the transfer's own epoch is stored on a majority of
 //! `new` by rule 2.
 //!
 //! The rules prevent these failures:
@@ -52,7 +52,7 @@
 //! - *Member 3 is partitioned, is replaced, and returns.* Together with member 2, which missed the change, it is a
 //!   majority of {1 2 3}. It would serve stale reads and accept writes that are never seen. By rules 1 and 3, member 1
 //!   or 2 rejects it.
-//! - *A write races with the handover.* Member 1 stores it, members 1 and 2 reply to the handover, and then member 3
+//! - *A write races with the transfer.* Member 1 stores it, members 1 and 2 reply to the transfer, and then member 3
 //!   stores it, which completes a majority. The write is copied because member 1 is in both sets. If one reply were
 //!   enough, it could be member 2's (rule 3).
 //! - *A member skips configurations.* After being down for three changes, it sends requests in its old epoch, and at
@@ -61,11 +61,11 @@
 //! - *A write that is retried in a later epoch picks a second tag.* It would take effect twice, before and after any
 //!   value written in between. A write therefore keeps its tag.
 //!
-//! If a majority of `old` is permanently lost, an administrator declares the loss, and the handover waits only for the
-//! surviving members. The handover needs a reply from *every* survivor, because an acknowledged write may remain on
+//! If a majority of `old` is permanently lost, an administrator declares the loss, and the transfer waits only for the
+//! surviving members. The transfer needs a reply from *every* survivor, because an acknowledged write may remain on
 //! only one of them.
 //!
-//! A member in `old` that is no longer a voter must keep running until the handover ends. [`Epoch::outlives`] checks
+//! A member in `old` that is no longer a voter must keep running until the transfer ends. [`Epoch::outlives`] checks
 //! whether enough members that store the registers remain after a membership change.
 //!
 //! # Quorums
@@ -87,17 +87,19 @@ mod copy;
 mod durable_copy;
 pub mod epoch;
 mod file;
-mod handover;
 mod operation;
 pub mod quorum;
+mod transfer;
 
 #[cfg(feature = "test-support")]
 pub use codec::samples;
 pub use codec::{CodecError, KEY_BYTES_MAX, VALUE_BYTES_MAX};
-pub use copy::{Asked, RegisterCopy, RegisterQuestion, RegisterRecord, Reply, Stamped, Tag, check_key, register_bytes};
+pub use copy::{
+    EpochRequest, RegisterCopy, RegisterRecord, RegisterRequest, Reply, Stamped, Tag, check_key, register_bytes,
+};
 pub use durable_copy::{DurableCopy, RegisterFileState, read_registers};
 pub use epoch::Epoch;
 pub use file::{RegisterError, RegisterOwner};
-pub use handover::Handover;
 pub use operation::{Ask, Count, Done, Operation, Task, Unreached};
 pub use quorum::FixedQuorum;
+pub use transfer::RegisterTransfer;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_raft::quorum::majority;
 use quorate_raft::types::{MemberId, Time};
 
-use crate::copy::{Asked, RegisterQuestion, Reply, Stamped, Tag};
+use crate::copy::{EpochRequest, RegisterRequest, Reply, Stamped, Tag};
 use crate::epoch::{Epoch, blocking};
 use crate::quorum::quorums_of;
 
@@ -111,7 +111,7 @@ enum Phase {
 pub struct Ask {
     pub to: MemberId,
     pub round: u64,
-    pub asked: Asked,
+    pub asked: EpochRequest,
 }
 
 #[derive(Clone, Debug)]
@@ -184,22 +184,22 @@ impl Operation {
         }
         self.ask_at = now.after(self.pause_us);
         self.pause_us *= 2;
-        let asked = Asked { epoch: self.epoch.clone(), question: self.question() };
+        let asked = EpochRequest { epoch: self.epoch.clone(), question: self.question() };
         let needed: BTreeSet<MemberId> = self.quorums().into_iter().flat_map(|(members, _)| members).copied().collect();
         let left = needed.into_iter().filter(|id| !self.heard.contains_key(id) && !self.full.contains(id));
         left.map(|to| Ask { to, round: self.round, asked: asked.clone() }).collect()
     }
 
-    fn question(&self) -> RegisterQuestion {
+    fn question(&self) -> RegisterRequest {
         match (&self.phase, &self.task) {
             (Phase::Storing(stamped), Task::Read { key } | Task::Write { key, .. } | Task::Carry { key, .. }) => {
-                RegisterQuestion::Store { key: key.clone(), stamped: stamped.clone() }
+                RegisterRequest::Store { key: key.clone(), stamped: stamped.clone() }
             }
-            (Phase::Asking, Task::Write { key, .. }) => RegisterQuestion::Tag { key: key.clone() },
+            (Phase::Asking, Task::Write { key, .. }) => RegisterRequest::Tag { key: key.clone() },
             (Phase::Asking, Task::Read { key } | Task::Carry { key, .. }) => {
-                RegisterQuestion::Value { key: key.clone() }
+                RegisterRequest::Value { key: key.clone() }
             }
-            (_, Task::Survey { after, .. }) => RegisterQuestion::Keys { after: after.clone() },
+            (_, Task::Survey { after, .. }) => RegisterRequest::Keys { after: after.clone() },
         }
     }
 

@@ -286,7 +286,7 @@ impl Applier {
                     pending_replies.transactions.push(TransactionNotice::Jumped);
                 }
                 if let Command::ConsistencyCheck { .. } = command {
-                    self.shared.findings.note_hash(index, turn.machine().state_hash());
+                    self.shared.check_results.note_hash(index, turn.machine().state_hash());
                 }
                 if !applied.events.is_empty() {
                     self.shared.journal.record_author(applied.revision, &author);

@@ -18,7 +18,7 @@ use quorate_raft::types::{ConfigId, Index, MemberId, Term, Token};
 use quorate_state::{Applied, Command, Overview, PendingWrite, View};
 use tokio::sync::{broadcast, oneshot};
 
-use super::findings::CheckFindings;
+use super::check_results::CheckResults;
 use super::status::KeyChanges;
 use super::waiters::{Answered, GiveUp};
 use crate::engine::disk::{DiskHealth, Fullness};
@@ -101,8 +101,8 @@ impl Handle {
     }
 
     /// The results of the consistency checks that this member ran while it was the leader.
-    pub(crate) fn check_findings(&self) -> &CheckFindings {
-        &self.shared.findings
+    pub(crate) fn check_results(&self) -> &CheckResults {
+        &self.shared.check_results
     }
 
     pub(crate) fn key_changes(&self) -> &KeyChanges {

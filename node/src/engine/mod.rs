@@ -2,12 +2,12 @@
 
 pub(crate) mod apply;
 mod apply_time;
+pub(crate) mod check_results;
 mod checkpoint_policy;
 pub(crate) mod checkpoint_progress;
 pub(crate) mod checkpoint_thread;
 pub(crate) mod disk;
 pub(crate) mod driver;
-pub(crate) mod findings;
 pub mod handle;
 pub(crate) mod journal;
 pub(crate) mod leader_watch;

@@ -11,8 +11,8 @@ use quorate_member::{CallError, ReplicationReport, RequestTimeouts};
 use quorate_state::{Applied, StateReader};
 use tokio::sync::broadcast;
 
+use super::check_results::CheckResults;
 use super::checkpoint_progress::CheckpointProgress;
-use super::findings::CheckFindings;
 use super::journal::SharedJournal;
 use super::leader_watch::LeaderWatch;
 use super::stages::StageTimes;
@@ -76,7 +76,7 @@ pub(crate) struct SharedParts {
     /// The time until which former peers can object to this member's data directory.
     pub objections_until_us: u64,
     pub snapshots: Arc<Snapshots>,
-    pub findings: CheckFindings,
+    pub check_results: CheckResults,
     pub key_changes: KeyChanges,
     pub journal: SharedJournal,
     pub apply_time: SharedApplyTime,
@@ -152,7 +152,7 @@ impl Shared {
             current_at_us: AtomicU64::new(0),
             objections_until_us: 0,
             snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,
-            findings: CheckFindings::default(),
+            check_results: CheckResults::default(),
             key_changes: KeyChanges::default(),
             journal: SharedJournal::default(),
             apply_time: SharedApplyTime::default(),

@@ -1,6 +1,6 @@
 //! Notifications from the apply thread to the transaction coordinator and its watchers.
 
-use quorate_patterns::TransactionState;
+use quorate_commit::TransactionState;
 use quorate_raft::types::Index;
 
 /// A change to the transactions that this cluster coordinates.

@@ -22,10 +22,10 @@ use quorate_raft::types::{Index, MemberId};
 use quorate_state::{CheckMark, Command, Feature};
 use tokio::time::{sleep, timeout};
 
-use crate::engine::findings::{CheckViolation, ViolationKind};
+use crate::engine::check_results::{CheckViolation, ViolationKind};
 use crate::engine::handle::Handle;
 use crate::system::clock;
-use crate::transport::frame::{CheckAnswer, CheckQuestion};
+use crate::transport::frame::{CheckAnswer, CheckRequest};
 use crate::transport::{Local, ask_check};
 
 /// A member that does not respond within this time is left out of the round. A missing response is not reported as a
@@ -33,7 +33,7 @@ use crate::transport::{Local, ask_check};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One member's request and response in a round of the check.
-pub(crate) type RoundAnswer = (MemberId, CheckQuestion, CheckAnswer);
+pub(crate) type RoundAnswer = (MemberId, CheckRequest, CheckAnswer);
 
 /// Checks the reads that the members performed after the probe write `mark` was acknowledged, and returns the
 /// consistency violations.
@@ -43,9 +43,9 @@ pub(crate) fn judge(mark: CheckMark, readings: &[RoundAnswer]) -> Vec<CheckViola
     for (member, question, answer) in readings {
         let CheckAnswer::Seen { mark: seen, state_hash } = answer else { continue };
         let kind = match question {
-            CheckQuestion::Read { .. } => ViolationKind::Linearizability,
-            CheckQuestion::ReadAfter { .. } => ViolationKind::ReadYourWrites,
-            CheckQuestion::Write { .. } => continue,
+            CheckRequest::Read { .. } => ViolationKind::Linearizability,
+            CheckRequest::ReadAfter { .. } => ViolationKind::ReadYourWrites,
+            CheckRequest::Write { .. } => continue,
         };
         // A read may return a later probe write than `mark`, because another leader may have written one.
         if seen.is_none_or(|seen| seen.index < mark.index || (seen.index == mark.index && seen.round != mark.round)) {
@@ -78,9 +78,9 @@ fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<Che
 }
 
 /// Answers a request of the consistency check on this member.
-pub(crate) async fn answer(handle: Handle, question: CheckQuestion) -> CheckAnswer {
+pub(crate) async fn answer(handle: Handle, question: CheckRequest) -> CheckAnswer {
     let (overview, index) = match question {
-        CheckQuestion::Write { round } => {
+        CheckRequest::Write { round } => {
             let written = handle.propose(&Command::ConsistencyCheck { round }).await;
             let mark = handle.overview().catalog().check_mark();
             return match (written, mark) {
@@ -90,14 +90,14 @@ pub(crate) async fn answer(handle: Handle, question: CheckQuestion) -> CheckAnsw
                 _ => CheckAnswer::Unavailable,
             };
         }
-        CheckQuestion::Read { index } => (handle.linearizable_overview().await.ok(), index),
-        CheckQuestion::ReadAfter { index } => (handle.overview_at(ReadLevel::From { from: index }).await.ok(), index),
+        CheckRequest::Read { index } => (handle.linearizable_overview().await.ok(), index),
+        CheckRequest::ReadAfter { index } => (handle.overview_at(ReadLevel::From { from: index }).await.ok(), index),
     };
     match overview {
         None => CheckAnswer::Unavailable,
         Some(overview) => CheckAnswer::Seen {
             mark: overview.catalog().check_mark(),
-            state_hash: handle.check_findings().hash_at(index),
+            state_hash: handle.check_results().hash_at(index),
         },
     }
 }
@@ -122,7 +122,7 @@ pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
 }
 
 async fn run_round(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round: u64) {
-    let ask = async |member: MemberId, question: CheckQuestion| {
+    let ask = async |member: MemberId, question: CheckRequest| {
         let answer = async {
             if member == handle.identity().member_id {
                 return answer(handle.clone(), question).await;
@@ -136,17 +136,17 @@ async fn run_round(handle: &Handle, local: &Arc<Local>, members: &[MemberId], ro
     };
     // Send the probe write through a different member in each round.
     let writer = members[usize::try_from(round).unwrap_or_default() % members.len()];
-    let CheckAnswer::Written { mark } = ask(writer, CheckQuestion::Write { round }).await else { return };
+    let CheckAnswer::Written { mark } = ask(writer, CheckRequest::Write { round }).await else { return };
     let index = mark.index;
     let readings = members.iter().map(async |member| {
         let is_linearizable = (round + member.0).is_multiple_of(2);
-        let question = if is_linearizable { CheckQuestion::Read { index } } else { CheckQuestion::ReadAfter { index } };
+        let question = if is_linearizable { CheckRequest::Read { index } } else { CheckRequest::ReadAfter { index } };
         (*member, question, ask(*member, question).await)
     });
     let readings = join_all(readings).await;
-    let findings = handle.check_findings();
-    findings.note_check(clock::now());
-    judge(mark, &readings).iter().for_each(|violation| findings.note(violation));
+    let check_results = handle.check_results();
+    check_results.note_check(clock::now());
+    judge(mark, &readings).iter().for_each(|violation| check_results.note(violation));
     quarantine::update(handle, &readings).await;
 }
 
@@ -157,7 +157,7 @@ mod tests {
     const MARK: CheckMark = CheckMark { index: 50, round: 7 };
 
     fn seen(member: u64, mark: Option<CheckMark>, hash: Option<u64>) -> RoundAnswer {
-        let question = CheckQuestion::Read { index: MARK.index };
+        let question = CheckRequest::Read { index: MARK.index };
         (MemberId(member), question, CheckAnswer::Seen { mark, state_hash: hash })
     }
 
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn a_check_accepts_reads_of_the_latest_probe_write_and_ignores_unavailable_members() {
         let later = CheckMark { index: 60, round: 1 };
-        let silent = (MemberId(3), CheckQuestion::Read { index: 50 }, CheckAnswer::Unavailable);
+        let silent = (MemberId(3), CheckRequest::Read { index: 50 }, CheckAnswer::Unavailable);
         assert!(kinds(&[seen(1, Some(MARK), Some(9)), seen(2, Some(later), None), silent]).is_empty());
     }
 
@@ -176,7 +176,7 @@ mod tests {
     fn stale_reads_are_classified_by_the_guarantee_they_violate() {
         let old = Some(CheckMark { index: 40, round: 6 });
         let after =
-            (MemberId(2), CheckQuestion::ReadAfter { index: 50 }, CheckAnswer::Seen { mark: old, state_hash: None });
+            (MemberId(2), CheckRequest::ReadAfter { index: 50 }, CheckAnswer::Seen { mark: old, state_hash: None });
         let found = kinds(&[seen(1, old, None), after, seen(3, None, None)]);
         let kinds: Vec<_> = found.iter().map(|(kind, _)| *kind).collect();
         use ViolationKind::{Linearizability, ReadYourWrites};

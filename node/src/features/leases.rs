@@ -22,7 +22,7 @@ use crate::engine::handle::{CallError, Handle};
 use crate::engine::leader_watch::KnownLeader;
 use crate::system::clock;
 use crate::transport::frame::LeaseAnswer;
-pub(crate) use crate::transport::frame::LeaseQuestion;
+pub(crate) use crate::transport::frame::LeaseRequest;
 use crate::transport::{LeaderLink, Local};
 
 /// The maximum number of leases that expire per check, so that a mass expiry does not delay other requests.
@@ -65,10 +65,10 @@ impl LeaseManager {
         lessor.advance_clock(clock::now(), term, &overview).then(|| act(&mut lessor))
     }
 
-    pub(crate) async fn answer(&self, question: LeaseQuestion) -> LeaseAnswer {
+    pub(crate) async fn answer(&self, question: LeaseRequest) -> LeaseAnswer {
         match question {
-            LeaseQuestion::KeepAlive(id) => self.renew(id).await.unwrap_or(LeaseAnswer::NotLeading),
-            LeaseQuestion::TimeToLive(id) => match self.as_leader(|lessor| lessor.time_to_live(id)).await {
+            LeaseRequest::KeepAlive(id) => self.renew(id).await.unwrap_or(LeaseAnswer::NotLeading),
+            LeaseRequest::TimeToLive(id) => match self.as_leader(|lessor| lessor.time_to_live(id)).await {
                 None => LeaseAnswer::NotLeading,
                 Some(None) => LeaseAnswer::NotFound,
                 Some(Some(time)) => LeaseAnswer::Lives(time),
@@ -195,7 +195,7 @@ impl LeaseService {
     }
 
     /// Asks the current leader. Returns `None` if the lease does not exist or is expiring.
-    pub(crate) async fn ask(&self, question: LeaseQuestion) -> Result<Option<LeaseTime>, CallError> {
+    pub(crate) async fn ask(&self, question: LeaseRequest) -> Result<Option<LeaseTime>, CallError> {
         let handle = &self.0.manager.handle;
         // If the local cluster version does not support leases, check again on a current state. A member that has just
         // restarted may not have applied the latest cluster version yet.

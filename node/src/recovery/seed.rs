@@ -16,7 +16,7 @@ use quorate_datadir::survivor::Survivor;
 use quorate_datadir::versions;
 use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
 use quorate_raft::types::{ConfigId, MemberId, Membership, Recovered, SnapshotMeta, Term};
-use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
+use quorate_register::{DurableCopy, Epoch, EpochRequest, RegisterOwner, RegisterRequest, Reply, Stamped, Tag};
 use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
 use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan, RestoreStamp};
 
@@ -91,18 +91,18 @@ impl SeedState {
         is_from_directory: bool,
         options: SeedOptions,
     ) -> Result<SeedState> {
-        let living = file.living()?;
+        let live_keys = file.live_keys()?;
         // Accept a backup without keys only if it has past revisions and its file was named explicitly. A cluster that
         // is used only for locks may have no keys, but its revision numbers must still continue after a restore.
-        let has_history = living.revision() > 1 && !is_from_directory;
+        let has_history = live_keys.revision() > 1 && !is_from_directory;
         ensure!(
-            has_history || !living.is_empty() || !file.auth().is_empty(),
+            has_history || !live_keys.is_empty() || !file.auth().is_empty(),
             "there is no key in the file: choose another backup"
         );
-        let image = RestoreImage { label: Some(file.label(name)), ..living.image()? };
+        let image = RestoreImage { label: Some(file.label(name)), ..live_keys.image()? };
         let mut warnings = file.warnings();
         warnings.extend(users_warning(file.auth().users.keys()));
-        SeedState::new(image, living.source(), file.term(), file.extension(), warnings, options)
+        SeedState::new(image, live_keys.source(), file.term(), file.extension(), warnings, options)
     }
 
     /// Builds the initial state from the data of a surviving member. `dir` is the data directory that `survivor` was
@@ -186,8 +186,8 @@ fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, 
     let mut durable_copy = DurableCopy::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
     let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });
     let questions =
-        registers.into_iter().map(|(key, value)| RegisterQuestion::Store { key, stamped: Stamped { tag, value } });
-    let stores: Vec<_> = questions.map(|question| Asked { epoch: epoch.clone(), question }).collect();
+        registers.into_iter().map(|(key, value)| RegisterRequest::Store { key, stamped: Stamped { tag, value } });
+    let stores: Vec<_> = questions.map(|question| EpochRequest { epoch: epoch.clone(), question }).collect();
     for batch in stores.chunks(REGISTERS_PER_FLUSH) {
         ensure!(durable_copy.answer(batch)?.iter().all(|reply| *reply == Reply::Done), "the volume is full");
     }

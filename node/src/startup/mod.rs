@@ -38,9 +38,9 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle as Runtime;
 
 use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
+use crate::engine::check_results::CheckResults;
 use crate::engine::checkpoint_progress::CheckpointProgress;
 use crate::engine::disk;
-use crate::engine::findings::CheckFindings;
 use crate::engine::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared, SharedParts};
 use crate::engine::leader_watch::LeaderWatch;
 use crate::engine::stages::StageTimes;
@@ -299,7 +299,7 @@ impl Origin<'_> {
             current_at_us: AtomicU64::new(0),
             objections_until_us: clock::now().after(self.objection_wait_us()?).0,
             snapshots: snapshots.clone(),
-            findings: CheckFindings::default(),
+            check_results: CheckResults::default(),
             key_changes: KeyChanges::default(),
             journal: Default::default(),
             apply_time: Default::default(),

@@ -7,20 +7,20 @@ use anyhow::{Result, bail};
 use quorate_raft::types::MemberId;
 
 use super::Local;
-use super::frame::{CheckAnswer, CheckQuestion, ConnectionPurpose, Frame, Hello};
+use super::frame::{CheckAnswer, CheckRequest, ConnectionPurpose, Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
 use crate::tls::Stream;
 
-pub(crate) async fn ask_check(local: &Arc<Local>, to: MemberId, question: CheckQuestion) -> Result<CheckAnswer> {
+pub(crate) async fn ask_check(local: &Arc<Local>, to: MemberId, request: CheckRequest) -> Result<CheckAnswer> {
     let hello = Hello { purpose: ConnectionPurpose::ConsistencyCheck, to, ..local.hello.clone() };
     let mut stream = connect(&local.urls_of(to), &local.peer_tls, &hello).await?;
-    write_frame(&mut stream, &Frame::CheckAsked(question)).await?;
+    write_frame(&mut stream, &Frame::CheckRequest(request)).await?;
     let Frame::CheckAnswer(answer) = read_frame(&mut stream).await? else { bail!("unexpected response frame") };
     Ok(answer)
 }
 
 pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
     let handler = local.handlers.checks.get()?;
-    let Frame::CheckAsked(question) = read_frame(stream).await? else { bail!("unexpected request frame") };
-    write_frame(stream, &Frame::CheckAnswer(handler(question).await)).await
+    let Frame::CheckRequest(request) = read_frame(stream).await? else { bail!("unexpected request frame") };
+    write_frame(stream, &Frame::CheckAnswer(handler(request).await)).await
 }

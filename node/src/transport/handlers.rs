@@ -7,18 +7,18 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_member::restore_agreement::RestoreReply;
-use quorate_register::{Asked, Reply};
+use quorate_register::{EpochRequest, Reply};
 use quorate_state::request::holds::HoldUpdate;
 
 use super::RestoreCall;
-use super::frame::{CheckAnswer, CheckQuestion, LeaseAnswer, LeaseQuestion};
+use super::frame::{CheckAnswer, CheckRequest, LeaseAnswer, LeaseRequest};
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerHandlers {
-    pub leases: PeerHandler<LeaseQuestion, LeaseAnswer>,
+    pub leases: PeerHandler<LeaseRequest, LeaseAnswer>,
     /// Answers a register request. The handler returns `None` if this member has lost its registers.
-    pub registers: PeerHandler<Asked, Option<Reply>>,
-    pub checks: PeerHandler<CheckQuestion, CheckAnswer>,
+    pub registers: PeerHandler<EpochRequest, Option<Reply>>,
+    pub checks: PeerHandler<CheckRequest, CheckAnswer>,
     pub holds: PeerHandler<HoldUpdate, ()>,
     /// Takes a window in seconds, and returns an encoded load summary.
     pub load: PeerHandler<u32, Bytes>,
@@ -39,7 +39,7 @@ impl<Q, A> PeerHandler<Q, A> {
         S: Clone + Send + Sync + 'static,
         F: Future<Output = A> + Send + 'static,
     {
-        let callback: Callback<Q, A> = Box::new(move |question| Box::pin(answer(state.clone(), question)));
+        let callback: Callback<Q, A> = Box::new(move |request| Box::pin(answer(state.clone(), request)));
         assert!(self.0.set(callback).is_ok(), "a handler must not be registered twice");
     }
 

@@ -10,14 +10,14 @@ use quorate_state::request::holds::HoldUpdate;
 
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame};
-use super::questions::{self, Inquiry, MemberLinks};
+use super::requests::{self, Inquiry, MemberLinks};
 use crate::tls::Stream;
 
 #[derive(Debug)]
 struct AboutHolds;
 
 impl Inquiry for AboutHolds {
-    type Question = HoldUpdate;
+    type Request = HoldUpdate;
     type Answer = ();
     const PURPOSE: ConnectionPurpose = ConnectionPurpose::VoteHolds;
     const NEEDS_IDENTITY: bool = false;
@@ -25,13 +25,13 @@ impl Inquiry for AboutHolds {
     const REDIAL_PAUSE: Duration = Duration::from_millis(100);
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-    fn asked(number: u64, update: HoldUpdate) -> Frame {
+    fn request_frame(number: u64, update: HoldUpdate) -> Frame {
         Frame::HoldSent { number, update }
     }
-    fn answered(number: u64, (): ()) -> Frame {
+    fn answer_frame(number: u64, (): ()) -> Frame {
         Frame::HoldReceived { number }
     }
-    fn question(frame: Frame) -> Option<(u64, HoldUpdate)> {
+    fn request(frame: Frame) -> Option<(u64, HoldUpdate)> {
         if let Frame::HoldSent { number, update } = frame { Some((number, update)) } else { None }
     }
     fn answer(frame: Frame) -> Option<(u64, ())> {
@@ -56,5 +56,5 @@ impl HoldLinks {
 
 pub(super) async fn answer(stream: Stream, local: &Local) -> Result<()> {
     let handler = local.handlers.holds.get()?;
-    questions::answer::<AboutHolds, _>(stream, |update| futures::FutureExt::map(handler(update), Ok)).await
+    requests::answer::<AboutHolds, _>(stream, |update| futures::FutureExt::map(handler(update), Ok)).await
 }

@@ -7,15 +7,15 @@ use anyhow::Result;
 use quorate_raft::types::MemberId;
 
 use super::Local;
-use super::frame::{ConnectionPurpose, Frame, LeaseAnswer, LeaseQuestion};
-use super::questions::{self, Inquiry, QuestionLink};
+use super::frame::{ConnectionPurpose, Frame, LeaseAnswer, LeaseRequest};
+use super::requests::{self, Inquiry, RequestLink};
 use crate::tls::Stream;
 
 #[derive(Debug)]
 struct AboutLeases;
 
 impl Inquiry for AboutLeases {
-    type Question = LeaseQuestion;
+    type Request = LeaseRequest;
     type Answer = LeaseAnswer;
     const PURPOSE: ConnectionPurpose = ConnectionPurpose::Leases;
     const NEEDS_IDENTITY: bool = false;
@@ -23,14 +23,14 @@ impl Inquiry for AboutLeases {
     const REDIAL_PAUSE: Duration = Duration::ZERO;
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-    fn asked(number: u64, question: LeaseQuestion) -> Frame {
-        Frame::LeaseAsked { number, question }
+    fn request_frame(number: u64, request: LeaseRequest) -> Frame {
+        Frame::LeaseRequest { number, request }
     }
-    fn answered(number: u64, answer: LeaseAnswer) -> Frame {
+    fn answer_frame(number: u64, answer: LeaseAnswer) -> Frame {
         Frame::LeaseAnswer { number, answer }
     }
-    fn question(frame: Frame) -> Option<(u64, LeaseQuestion)> {
-        if let Frame::LeaseAsked { number, question } = frame { Some((number, question)) } else { None }
+    fn request(frame: Frame) -> Option<(u64, LeaseRequest)> {
+        if let Frame::LeaseRequest { number, request } = frame { Some((number, request)) } else { None }
     }
     fn answer(frame: Frame) -> Option<(u64, LeaseAnswer)> {
         if let Frame::LeaseAnswer { number, answer } = frame { Some((number, answer)) } else { None }
@@ -41,7 +41,7 @@ impl Inquiry for AboutLeases {
 #[derive(Debug)]
 pub(crate) struct LeaderLink {
     local: Arc<Local>,
-    current: Mutex<Option<(MemberId, QuestionLink<AboutLeases>)>>,
+    current: Mutex<Option<(MemberId, RequestLink<AboutLeases>)>>,
 }
 
 impl LeaderLink {
@@ -49,13 +49,13 @@ impl LeaderLink {
         LeaderLink { local, current: Mutex::default() }
     }
 
-    pub(crate) async fn ask(&self, leader: MemberId, question: LeaseQuestion) -> Option<LeaseAnswer> {
+    pub(crate) async fn ask(&self, leader: MemberId, request: LeaseRequest) -> Option<LeaseAnswer> {
         let link = self.link_to(leader);
-        link.ask(question).await
+        link.ask(request).await
     }
 
     /// Reconnects if the leader has changed or the connection has closed.
-    fn link_to(&self, leader: MemberId) -> QuestionLink<AboutLeases> {
+    fn link_to(&self, leader: MemberId) -> RequestLink<AboutLeases> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((to, link)) = &*current
             && *to == leader
@@ -63,7 +63,7 @@ impl LeaderLink {
         {
             return link.clone();
         }
-        let link = QuestionLink::begin(self.local.clone(), leader);
+        let link = RequestLink::begin(self.local.clone(), leader);
         *current = Some((leader, link.clone()));
         link
     }
@@ -72,5 +72,5 @@ impl LeaderLink {
 /// Serves lease requests until the peer closes the connection.
 pub(super) async fn answer(stream: Stream, local: &Local) -> Result<()> {
     let handler = local.handlers.leases.get()?;
-    questions::answer::<AboutLeases, _>(stream, |question| async move { Ok(handler(question).await) }).await
+    requests::answer::<AboutLeases, _>(stream, |request| async move { Ok(handler(request).await) }).await
 }

@@ -10,12 +10,12 @@ use quorate_raft::types::MemberId;
 
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame};
-use super::questions::{self, Inquiry, MemberLinks};
+use super::requests::{self, Inquiry, MemberLinks};
 use crate::system::clock;
 use crate::tls::Stream;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum LoadQuestion {
+pub(crate) enum PeerLoadRequest {
     Summary { window_seconds: u32 },
     State { parts: u32 },
 }
@@ -24,7 +24,7 @@ pub(crate) enum LoadQuestion {
 struct AboutLoad;
 
 impl Inquiry for AboutLoad {
-    type Question = LoadQuestion;
+    type Request = PeerLoadRequest;
     type Answer = Bytes;
     const PURPOSE: ConnectionPurpose = ConnectionPurpose::Load;
     const NEEDS_IDENTITY: bool = false;
@@ -32,19 +32,21 @@ impl Inquiry for AboutLoad {
     const REDIAL_PAUSE: Duration = Duration::ZERO;
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-    fn asked(number: u64, question: LoadQuestion) -> Frame {
-        match question {
-            LoadQuestion::Summary { window_seconds } => Frame::LoadRequest { number, window_seconds },
-            LoadQuestion::State { parts } => Frame::StateRequest { number, parts },
+    fn request_frame(number: u64, request: PeerLoadRequest) -> Frame {
+        match request {
+            PeerLoadRequest::Summary { window_seconds } => Frame::LoadRequest { number, window_seconds },
+            PeerLoadRequest::State { parts } => Frame::StateRequest { number, parts },
         }
     }
-    fn answered(number: u64, summary: Bytes) -> Frame {
+    fn answer_frame(number: u64, summary: Bytes) -> Frame {
         Frame::LoadResponse { number, summary }
     }
-    fn question(frame: Frame) -> Option<(u64, LoadQuestion)> {
+    fn request(frame: Frame) -> Option<(u64, PeerLoadRequest)> {
         match frame {
-            Frame::LoadRequest { number, window_seconds } => Some((number, LoadQuestion::Summary { window_seconds })),
-            Frame::StateRequest { number, parts } => Some((number, LoadQuestion::State { parts })),
+            Frame::LoadRequest { number, window_seconds } => {
+                Some((number, PeerLoadRequest::Summary { window_seconds }))
+            }
+            Frame::StateRequest { number, parts } => Some((number, PeerLoadRequest::State { parts })),
             _ => None,
         }
     }
@@ -62,8 +64,8 @@ impl LoadLinks {
     }
 
     /// Returns the member's encoded answer, or `None` if it did not arrive in time.
-    pub(crate) async fn ask(&self, member: MemberId, question: LoadQuestion) -> Option<Bytes> {
-        self.0.to(member).ask(question).await
+    pub(crate) async fn ask(&self, member: MemberId, request: PeerLoadRequest) -> Option<Bytes> {
+        self.0.to(member).ask(request).await
     }
 
     pub(crate) fn close_all(&self) {
@@ -72,12 +74,12 @@ impl LoadLinks {
 }
 
 pub(super) async fn answer(stream: Stream, local: &Local, caller: MemberId) -> Result<()> {
-    let answer = |question| async move {
+    let answer = |request| async move {
         local.traffic.of(caller).contact().note_heard(clock::now());
-        Ok(match question {
-            LoadQuestion::Summary { window_seconds } => local.handlers.load.get()?(window_seconds).await,
-            LoadQuestion::State { parts } => local.handlers.state.get()?(parts).await,
+        Ok(match request {
+            PeerLoadRequest::Summary { window_seconds } => local.handlers.load.get()?(window_seconds).await,
+            PeerLoadRequest::State { parts } => local.handlers.state.get()?(parts).await,
         })
     };
-    questions::answer::<AboutLoad, _>(stream, answer).await
+    requests::answer::<AboutLoad, _>(stream, answer).await
 }

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_raft::types::MemberId;
-use quorate_register::{Asked, Reply};
+use quorate_register::{EpochRequest, Reply};
 
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame};
-use super::questions::{self, Inquiry, MemberLinks};
+use super::requests::{self, Inquiry, MemberLinks};
 use crate::tls::Stream;
 
 #[derive(Debug)]
 struct AboutRegisters;
 
 impl Inquiry for AboutRegisters {
-    type Question = Asked;
+    type Request = EpochRequest;
     type Answer = Reply;
     const PURPOSE: ConnectionPurpose = ConnectionPurpose::Registers;
     const NEEDS_IDENTITY: bool = true;
@@ -25,14 +25,14 @@ impl Inquiry for AboutRegisters {
     const REDIAL_PAUSE: Duration = Duration::from_millis(100);
     const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-    fn asked(number: u64, asked: Asked) -> Frame {
-        Frame::RegisterAsked { number, asked }
+    fn request_frame(number: u64, asked: EpochRequest) -> Frame {
+        Frame::RegisterRequest { number, asked }
     }
-    fn answered(number: u64, reply: Reply) -> Frame {
+    fn answer_frame(number: u64, reply: Reply) -> Frame {
         Frame::RegisterReply { number, reply }
     }
-    fn question(frame: Frame) -> Option<(u64, Asked)> {
-        if let Frame::RegisterAsked { number, asked } = frame { Some((number, asked)) } else { None }
+    fn request(frame: Frame) -> Option<(u64, EpochRequest)> {
+        if let Frame::RegisterRequest { number, asked } = frame { Some((number, asked)) } else { None }
     }
     fn answer(frame: Frame) -> Option<(u64, Reply)> {
         if let Frame::RegisterReply { number, reply } = frame { Some((number, reply)) } else { None }
@@ -47,7 +47,7 @@ impl RegisterLinks {
         RegisterLinks(MemberLinks::new(local))
     }
 
-    pub(crate) async fn ask(&self, to: MemberId, asked: Asked) -> Option<Reply> {
+    pub(crate) async fn ask(&self, to: MemberId, asked: EpochRequest) -> Option<Reply> {
         self.0.to(to).ask(asked).await
     }
 }
@@ -56,7 +56,7 @@ impl RegisterLinks {
 /// connection instead of responding.
 pub(super) async fn answer(mut stream: Stream, local: &Local, from: MemberId) -> Result<()> {
     let handler = local.handlers.registers.get()?;
-    questions::introduce(local, ConnectionPurpose::Registers, from, &mut stream).await?;
+    requests::introduce(local, ConnectionPurpose::Registers, from, &mut stream).await?;
     let reply = |asked| async move { handler(asked).await.context("this member does not serve registers") };
-    questions::answer::<AboutRegisters, _>(stream, reply).await
+    requests::answer::<AboutRegisters, _>(stream, reply).await
 }

@@ -28,7 +28,7 @@ pub(crate) async fn ask_entries(
     let mut entries: Vec<Entry> = Vec::new();
     let mut first = range.first;
     while first <= range.last {
-        write_frame(&mut stream, &Frame::EntriesAsked { first, last: range.last }).await?;
+        write_frame(&mut stream, &Frame::EntriesRequest { first, last: range.last }).await?;
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, read_frame(&mut stream)).await.context("no answer")??;
         let Frame::Entries(given) = answer else { bail!("unexpected response frame") };
         let Some(last) = given.last() else { break };
@@ -44,7 +44,9 @@ pub(crate) async fn ask_entries(
 /// Serves requests for entries until the peer closes the connection.
 pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
     loop {
-        let Frame::EntriesAsked { first, last } = read_frame(stream).await? else { bail!("unexpected request frame") };
+        let Frame::EntriesRequest { first, last } = read_frame(stream).await? else {
+            bail!("unexpected request frame")
+        };
         let (sender, entries) = oneshot::channel();
         local.inbox.send(DriverInput::Entries { range: MissingEntries { first, last }, sender })?;
         let entries = tokio::time::timeout(ANSWER_TIMEOUT, entries)

@@ -39,7 +39,7 @@ pub(crate) async fn ask_restore(
     request: RestoreRequest,
 ) -> Result<RestoreReply> {
     let mut stream = connect(urls, peer_tls, hello).await?;
-    write_frame(&mut stream, &Frame::RestoreAsked(subject, request)).await?;
+    write_frame(&mut stream, &Frame::RestoreRequest(subject, request)).await?;
     let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, read_frame(&mut stream)).await.context("no answer")??;
     let Frame::RestoreAnswer(reply) = answer else { bail!("unexpected response frame") };
     Ok(reply)
@@ -51,7 +51,7 @@ pub(super) async fn answer<F: Future<Output = RestoreReply>>(
     handler: impl FnOnce(RestoreCall) -> F,
 ) -> Result<()> {
     let asked = tokio::time::timeout(EXCHANGE_TIMEOUT, read_small_frame(stream)).await.context("no request")??;
-    let Frame::RestoreAsked(subject, request) = asked else { bail!("unexpected request frame") };
+    let Frame::RestoreRequest(subject, request) = asked else { bail!("unexpected request frame") };
     let call = RestoreCall { caller: hello.member, caller_urls: hello.peer_urls, subject, request };
     write_frame(stream, &Frame::RestoreAnswer(handler(call).await)).await
 }

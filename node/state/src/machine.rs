@@ -4,7 +4,7 @@
 mod tests;
 
 use bytes::Bytes;
-use quorate_patterns::TransactionState;
+use quorate_commit::TransactionState;
 
 use crate::model::cluster_version::ClusterVersion;
 use crate::model::command::Command;

@@ -38,11 +38,11 @@ use quorate_plan::{ClusterIdentity, DeferredStep, Intent, ObjectStep, RefusedSpe
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::RunArgs;
+use crate::backoff::StepBackoff;
 use crate::members::AdminCredentials;
 use crate::metrics::Metrics;
 use crate::platform::{ActError, AdminTls, Executor, MemberUrls, ObservedCluster, Observer};
 use crate::serve;
-use crate::tries::Tries;
 use certificates::{CertificateController, Lifetimes};
 use client::{config, request, throttle};
 use controller::lease::Lease;
@@ -68,7 +68,7 @@ pub(crate) struct KubernetesPlatform {
     refused: Mutex<HashMap<String, u32>>,
     certificates: CertificateController,
     neighbours: NeighbourDirectory,
-    tries: Mutex<Tries>,
+    backoff: Mutex<StepBackoff>,
     users: Arc<users::UserTargets>,
 }
 
@@ -143,7 +143,7 @@ impl KubernetesPlatform {
     }
 
     fn deferred(&self, uid: &str) -> Vec<DeferredStep> {
-        self.tries.lock().expect("the lock is not poisoned").deferred(uid, Instant::now())
+        self.backoff.lock().expect("the lock is not poisoned").deferred(uid, Instant::now())
     }
 
     /// Adds the last known state of the certificates, and the credentials, to the observation.
@@ -173,8 +173,8 @@ impl Executor for KubernetesPlatform {
     }
 
     fn note(&self, intent: &Intent, step: &Step, outcome: &Result<(), ActError>) {
-        let mut tries = self.tries.lock().expect("the lock is not poisoned");
-        tries.note(&intent.identity().uid, step, outcome, Instant::now());
+        let mut backoff = self.backoff.lock().expect("the lock is not poisoned");
+        backoff.note(&intent.identity().uid, step, outcome, Instant::now());
     }
 
     fn urls(&self, intent: &Intent, record: &str) -> Result<MemberUrls, ActError> {
@@ -229,7 +229,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
             nodes: observe::NodeCache::default(),
             cache,
             refused: Mutex::default(),
-            tries: Mutex::default(),
+            backoff: Mutex::default(),
             neighbours: NeighbourDirectory::default(),
             certificates: CertificateController::new(lifetimes),
             users: targets.clone(),

@@ -26,7 +26,7 @@ const PURE_PACKAGES: [&str; 12] = [
     "quorate-log",
     "quorate-raft",
     "quorate-state",
-    "quorate-patterns",
+    "quorate-commit",
     "quorate-member",
     "quorate-register",
     "quorate-checker",

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_patterns::resolution::{ShareStatus, TransactionEvidence, recorded_decision};
-use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Fate, TransactionId, TransactionRecord};
+use quorate_commit::resolution::{ShareStatus, TransactionEvidence, recorded_decision};
+use quorate_commit::{Addressed, ClusterHistory, CoordinatorStep, Fate, TransactionId, TransactionRecord};
 use quorate_state::{Command, TransactionCommand};
 
 use super::{CutSource, SettledCluster};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_archive::{CutSource, SettledCluster, consistent_cut};
-use quorate_patterns::{AbortReason, Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
+use quorate_commit::{AbortReason, Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
 use quorate_state::{BeginTransaction, Caller, Command, TransactionCommand, Txn, TxnOp, View};
 
 use crate::recorder::{LogRecorder, put};

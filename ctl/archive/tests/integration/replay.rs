@@ -3,7 +3,7 @@ use quorate_archive::RestoreTarget::{Latest, Revision, Time};
 use quorate_archive::{
     ArchiveError, ArchiveName, LogReplay, LogSegment, ReplayedState, RestoreTarget, decode_object, encode_object,
 };
-use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
+use quorate_commit::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
 use quorate_state::{BeginTransaction, Command, Put, TransactionCommand, Txn, TxnOp};
 
 use crate::recorder::{LogRecorder, SECOND, put};

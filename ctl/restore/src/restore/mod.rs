@@ -18,7 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use prost::Message;
-use quorate_backup::{BackupError, BackupFile, Living, lease_warning};
+use quorate_backup::{BackupError, BackupFile, LiveKeys, lease_warning};
 use quorate_client::Connection;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -123,12 +123,12 @@ pub async fn restore(
     mut progress: impl FnMut(usize, usize),
 ) -> Result<Restored> {
     let channel = channel.into();
-    let living = file.living()?;
-    ensure!(!living.is_empty() || !file.auth().is_empty(), "the backup file contains no keys: nothing was restored");
+    let live_keys = file.live_keys()?;
+    ensure!(!live_keys.is_empty() || !file.auth().is_empty(), "the backup file contains no keys: nothing was restored");
     if !options.overwrite {
         refuse_keys(&channel).await?;
     }
-    let (keys, mut sent, mut reported) = (living.key_count(), 0, Instant::now());
+    let (keys, mut sent, mut reported) = (live_keys.key_count(), 0, Instant::now());
     let mut count_sent = |count: usize| {
         sent += count;
         if reported.elapsed() >= PROGRESS_EVERY {
@@ -138,7 +138,7 @@ pub async fn restore(
     };
     let lease = grant_upload(&channel).await?;
     let upload = Upload { channel: channel.clone(), lease, file, label, options };
-    let installed = upload.run(&living, &mut count_sent).await;
+    let installed = upload.run(&live_keys, &mut count_sent).await;
     // If the revocation fails, the lease expires by itself.
     let mut leases = LeaseClient::new(channel.clone());
     let _ = tokio::time::timeout(PROGRESS_EVERY, leases.lease_revoke(LeaseRevokeRequest { id: lease })).await;
@@ -155,7 +155,7 @@ pub async fn restore(
             );
             warnings.extend(leave_users_behind(file.auth())?);
             warnings.push(replay::WARNING.to_owned());
-            (replay::replay(&channel, &living, options, count_sent).await?, Vec::new())
+            (replay::replay(&channel, &live_keys, options, count_sent).await?, Vec::new())
         }
     };
     Ok(Restored { keys, revision, is_dry_run: options.dry_run, changes, warnings })
@@ -222,7 +222,11 @@ struct Upload<'a> {
 impl Upload<'_> {
     /// Uploads and installs the backup. Returns the new revision and the effects of the restore, or `None` if the
     /// cluster does not support installing a backup.
-    async fn run(&self, living: &Living<'_>, sent: &mut impl FnMut(usize)) -> Result<Option<(i64, RestoreReview)>> {
+    async fn run(
+        &self,
+        live_keys: &LiveKeys<'_>,
+        sent: &mut impl FnMut(usize),
+    ) -> Result<Option<(i64, RestoreReview)>> {
         let Some(opened) = self.open().await? else { return Ok(None) };
         let is_older_target = opened.target.is_none();
         let target = match opened.target {
@@ -237,10 +241,10 @@ impl Upload<'_> {
         if !opened.accepts_auth {
             review.warnings.extend(leave_users_behind(auth)?);
         }
-        let (parts, compared) = self.stage_parts(living, &mut review, sent).await?;
+        let (parts, compared) = self.stage_parts(live_keys, &mut review, sent).await?;
         // Read the target's state again, because clients may have written keys and granted leases during the upload.
         let target = self.open().await?.and_then(|opened| opened.target).unwrap_or(target);
-        let (source, keys) = (living.source(), living.key_count() as u64);
+        let (source, keys) = (live_keys.source(), live_keys.key_count() as u64);
         review.add_data(&target, keys, compared, extension.registers.len());
         review.add_endings(&target);
         let request = InstallRequest {
@@ -280,12 +284,12 @@ impl Upload<'_> {
     /// from the cluster's keys, if every member reported the differences.
     async fn stage_parts(
         &self,
-        living: &Living<'_>,
+        live_keys: &LiveKeys<'_>,
         review: &mut RestoreReview,
         sent: &mut impl FnMut(usize),
     ) -> Result<(u64, Option<KeyChanges>)> {
         let client = &RestoreClient::new(self.channel.clone());
-        let requests = self.metadata_parts(review).into_iter().map(Ok).chain(key_parts(living));
+        let requests = self.metadata_parts(review).into_iter().map(Ok).chain(key_parts(live_keys));
         let mut staged = stream::iter((1..).zip(requests))
             .map(|(number, part)| async move {
                 let request = StageRequest { upload: self.lease, number, ..part? };
@@ -366,8 +370,8 @@ impl Upload<'_> {
     }
 }
 
-fn key_parts(living: &Living<'_>) -> impl Iterator<Item = Result<StageRequest, BackupError>> {
-    let keys = living.keys().map(|kv| kv.map(|kv| quorate_backup::stored(&kv)));
+fn key_parts(live_keys: &LiveKeys<'_>) -> impl Iterator<Item = Result<StageRequest, BackupError>> {
+    let keys = live_keys.keys().map(|kv| kv.map(|kv| quorate_backup::stored(&kv)));
     let batches = batches(keys, usize::MAX, mvccpb::KeyValue::encoded_len);
     batches.map(|keys| Ok(StageRequest { keys: keys?, ..StageRequest::default() }))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use quorate_backup::Living;
+use quorate_backup::LiveKeys;
 use quorate_client::Connection;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -36,7 +36,7 @@ const LEASE_ENDED: &str = "requested lease not found";
 /// Writes the backup's keys to the cluster with ordinary requests, and returns the revision after the last write.
 pub async fn replay(
     channel: &Connection,
-    living: &Living<'_>,
+    living: &LiveKeys<'_>,
     options: RestoreOptions,
     mut sent: impl FnMut(usize),
 ) -> Result<i64> {

@@ -70,7 +70,7 @@ impl ArchiveRig {
     }
 
     fn fetch_keys(&self, selector: &str) -> Vec<KeyValue> {
-        let keys = self.fetch(selector).living().unwrap().image().unwrap().keys;
+        let keys = self.fetch(selector).live_keys().unwrap().image().unwrap().keys;
         let mut keys = Vec::from_iter(keys.iter().map(|kv| KeyValue {
             key: kv.copy_key(),
             value: kv.shared_value(),

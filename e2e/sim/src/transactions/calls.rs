@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_commit::Addressed;
 use quorate_member::ReadLevel;
-use quorate_patterns::Addressed;
 use quorate_raft::types::Index;
 use quorate_state::request::access::{
     self, AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal, WriteAdmission,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 use quorate_state::{
     BeginTransaction, Command, Compare, CompareResult, CompareTarget, Feature, Fence, Guard, KeyRange, Put, Range,
     TransactionCommand, Txn, TxnOp, View,

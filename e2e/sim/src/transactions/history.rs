@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_commit::TransactionId;
 use quorate_member::{Proposal, decode_proposal};
-use quorate_patterns::TransactionId;
 use quorate_raft::types::{Entry, Index, MemberId, Payload, Token};
 use quorate_state::{Applied, Command, KeyRange, Machine, Response, TransactionCommand, Txn, TxnOp};
 

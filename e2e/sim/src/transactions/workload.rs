@@ -2,8 +2,8 @@
 //! changes.
 
 use bytes::Bytes;
+use quorate_commit::{Enlisted, Protocol};
 use quorate_member::ReadLevel;
-use quorate_patterns::{Enlisted, Protocol};
 use quorate_raft::io::ReadMode;
 use quorate_state::{
     BeginTransaction, Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Range,

@@ -167,7 +167,7 @@ impl Member {
         match self.node().leader() {
             Some(leader) if leader == own => self.on_replication_asked(now, (own, token.0), (index, demand), within_us),
             Some(to) => {
-                let message = PeerMessage::ReplicationAsked { number: token.0, index, demand, within_us };
+                let message = PeerMessage::ReplicationRequest { number: token.0, index, demand, within_us };
                 out.push(MemberEffect::SendPeerMessage { to, message });
             }
             // The request is resent once a leader is known.

@@ -4,7 +4,7 @@
 //! one of two ways.
 //!
 //! **Report.** The write is committed and applied as usual. The member that received it then asks the leader to respond
-//! when the entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicationAsked`]). The
+//! when the entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicationRequest`]). The
 //! leader answers from the durable match indexes that it tracks anyway (`watching`). Three rules keep the answer true:
 //!
 //! 1. A leader answers only for entries at or below its commit index. These are the same in every log, so the answer is
@@ -20,7 +20,7 @@
 //!
 //! [`after_apply`] turns the results into the client's response.
 //!
-//! [`PeerMessage::ReplicationAsked`]: crate::io::PeerMessage::ReplicationAsked
+//! [`PeerMessage::ReplicationRequest`]: crate::io::PeerMessage::ReplicationRequest
 
 mod asking;
 mod deciding;

@@ -267,7 +267,7 @@ impl Member {
         let others =
             self.committed_config.members.keys().filter(|id| **id != own && self.committed_config.is_voter(**id));
         out.extend(
-            others.map(|id| MemberEffect::SendPeerMessage { to: *id, message: PeerMessage::AppliedAsked { upto } }),
+            others.map(|id| MemberEffect::SendPeerMessage { to: *id, message: PeerMessage::AppliedRequest { upto } }),
         );
     }
 

@@ -95,7 +95,7 @@ fn the_report_names_skipped_members() -> Result<(), String> {
 /// Returns the recipient and the request number of each request for a replication report.
 fn asked_of(output: &StepOutput) -> Vec<(u64, u64)> {
     let asked = output.messages.iter().filter_map(|(to, message)| match message {
-        PeerMessage::ReplicationAsked { number, .. } => Some((to.0, *number)),
+        PeerMessage::ReplicationRequest { number, .. } => Some((to.0, *number)),
         _ => None,
     });
     asked.collect()
@@ -141,7 +141,7 @@ fn a_leader_polls_a_member_until_it_has_applied_a_write_that_requires_remote_app
     let serving = ReplicationDemand { needs_applied: true, ..demand("ANY 2 (1, 3)") };
     let output = ask(&mut bench, index, serving, SECOND_US);
     assert!(output.replicated.is_empty(), "it holds the entry, and nobody knows whether it serves it: {output:?}");
-    let question = PeerMessage::AppliedAsked { upto: index };
+    let question = PeerMessage::AppliedRequest { upto: index };
     assert!(output.messages.contains(&(OTHER, question.clone())), "{output:?}");
     assert!(bench.hear(OTHER, PeerMessage::ApplyReported { index: index - 1 }).replicated.is_empty(), "not yet");
     let output = bench.hear(OTHER, PeerMessage::ApplyReported { index });
@@ -151,7 +151,10 @@ fn a_leader_polls_a_member_until_it_has_applied_a_write_that_requires_remote_app
     follower.follow(LEADER, 1);
     follower.commit_from(LEADER, 1, 2);
     let apply_report = |index| (LEADER, PeerMessage::ApplyReported { index });
-    assert!(follower.hear(LEADER, PeerMessage::AppliedAsked { upto: 3 }).messages == [apply_report(2)], "what it has");
+    assert!(
+        follower.hear(LEADER, PeerMessage::AppliedRequest { upto: 3 }).messages == [apply_report(2)],
+        "what it has"
+    );
     assert!(follower.commit_from(LEADER, 1, 1).messages.contains(&apply_report(3)), "and when there is more");
     assert!(!follower.commit_from(LEADER, 1, 1).messages.contains(&apply_report(4)), "nobody wants to know more");
 }
@@ -163,7 +166,7 @@ fn a_leader_sends_replication_reports_only_for_committed_entries() {
     bench.write(WRITE, "key", 1);
     let index = bench.member.node().status().last_index;
     let demand = Arc::new(demand("ANY 1 (1)"));
-    let output = bench.hear(OTHER, PeerMessage::ReplicationAsked { number: 5, index, demand, within_us: SECOND_US });
+    let output = bench.hear(OTHER, PeerMessage::ReplicationRequest { number: 5, index, demand, within_us: SECOND_US });
     assert!(output.messages.is_empty(), "it holds an entry there, but perhaps not the one that is meant: {output:?}");
     let output = bench.acknowledge(OTHER, bench.member.node().term(), index);
     let is_answer = |message: &PeerMessage| matches!(message, PeerMessage::ReplicationAnswer { number: 5, report } if report.is_met());

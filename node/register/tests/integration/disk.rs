@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_log::FaultyDisk;
 use quorate_log::faulty::Survival;
 use quorate_register::{
-    Asked, DurableCopy, Epoch, RegisterError, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag,
+    DurableCopy, Epoch, EpochRequest, RegisterError, RegisterOwner, RegisterRequest, Reply, Stamped, Tag,
 };
 
 const OWNER: RegisterOwner = RegisterOwner { cluster_id: 1, member_id: 2, salt: 3 };
@@ -19,16 +19,16 @@ fn open(disk: &FaultyDisk, is_new: bool) -> Result<DurableCopy<FaultyDisk>, Regi
     DurableCopy::open(disk.clone(), OWNER, BYTES_MAX, is_new)
 }
 
-fn store(epoch: u64, key: &str, counter: u64, bytes: usize) -> Asked {
+fn store(epoch: u64, key: &str, counter: u64, bytes: usize) -> EpochRequest {
     let epoch = Arc::new(Epoch { number: epoch, ..Epoch::default() });
     let value = Bytes::from(vec![u8::try_from(counter % 251).expect("small"); bytes]);
     let stamped = Stamped { tag: Tag { counter, nonce: 1 }, value };
-    Asked { epoch, question: RegisterQuestion::Store { key: Bytes::copy_from_slice(key.as_bytes()), stamped } }
+    EpochRequest { epoch, question: RegisterRequest::Store { key: Bytes::copy_from_slice(key.as_bytes()), stamped } }
 }
 
 /// Returns batches of small and large writes across several epochs, enough to trigger a file rewrite. `life` is the
 /// number of restarts so far. The tags and epochs increase with each restart.
-fn questions(life: u64) -> Vec<Vec<Asked>> {
+fn questions(life: u64) -> Vec<Vec<EpochRequest>> {
     let store = |epoch, key, counter, bytes| store(10 * life + epoch, key, 20 * life + counter, bytes);
     let large = (1..=11).map(|counter| vec![store(counter / 4, "large", counter, 220 << 10)]);
     let small = (1..=3).map(|counter| vec![store(9, "a", counter, 5), store(9, "b", counter, 600)]);
@@ -45,7 +45,7 @@ fn run(durable_copy: &mut DurableCopy<FaultyDisk>, life: u64) -> Acknowledged {
         let Ok(replies) = durable_copy.answer(&asked) else { break };
         for (asked, reply) in asked.iter().zip(replies) {
             assert_eq!(reply, Reply::Done);
-            let RegisterQuestion::Store { key, stamped } = &asked.question else { continue };
+            let RegisterRequest::Store { key, stamped } = &asked.question else { continue };
             acknowledged.0.insert(key.clone(), stamped.tag.counter);
             acknowledged.1 = asked.epoch.number;
         }
@@ -57,7 +57,7 @@ fn check(durable_copy: &mut DurableCopy<FaultyDisk>, (counters, epoch): &Acknowl
     assert!(durable_copy.state().epoch().number >= *epoch, "{when}: acknowledged epoch {epoch} was lost");
     let newest = durable_copy.state().epoch().clone();
     for (key, counter) in counters {
-        let asked = Asked { epoch: newest.clone(), question: RegisterQuestion::Value { key: key.clone() } };
+        let asked = EpochRequest { epoch: newest.clone(), question: RegisterRequest::Value { key: key.clone() } };
         let replies = durable_copy.answer(&[asked]).expect("the read succeeds");
         let [Reply::Holds(Stamped { tag, value })] = &replies[..] else { panic!("{when}: {replies:?}") };
         assert!(tag.counter >= *counter, "{when}: counter {counter} of {key:?} was acknowledged, but found {tag:?}");

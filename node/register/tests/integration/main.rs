@@ -1,6 +1,6 @@
 //! The integration tests of this crate, linked as one binary.
 
 mod disk;
-mod handover;
 mod histories;
+mod transfer;
 mod world;

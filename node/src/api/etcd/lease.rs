@@ -18,7 +18,7 @@ use crate::engine::handle::Handle;
 use crate::api::ForLearner;
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::request::{Call, WritePath, status};
-use crate::features::leases::{LeaseQuestion, LeaseService};
+use crate::features::leases::{LeaseRequest, LeaseService};
 use crate::system::memory::budget::BudgetKind;
 
 /// The number of keep-alives of one stream that are processed concurrently. Concurrent keep-alives share one
@@ -56,7 +56,7 @@ impl Call<LeaseApi> {
         // Read the revision before renewing the lease, so that a renewed lease is known to exist at the revision in the
         // header.
         let header = Some(self.header(self.handle().overview().revision()));
-        let renewed = self.leases.ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
+        let renewed = self.leases.ask(LeaseRequest::KeepAlive(id)).await.map_err(status::of_call)?;
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: renewed.map_or(0, |time| time.remaining) })
     }
 }
@@ -161,7 +161,7 @@ impl Lease for Call<LeaseApi> {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let time = self.leases.ask(LeaseQuestion::TimeToLive(id)).await.map_err(status::of_call)?;
+        let time = self.leases.ask(LeaseRequest::TimeToLive(id)).await.map_err(status::of_call)?;
         let overview = if keys && time.is_some() {
             self.handle().linearizable_overview().await.map_err(status::of_call)?
         } else {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_commit::TransactionId;
 use quorate_member::BATCH_SIZE_BUCKETS;
 use quorate_member::monitoring::LAG_LIMITS_US;
 use quorate_member::replication::FAILURE_DOMAIN;
 use quorate_member::slowness::SlowCause;
-use quorate_patterns::TransactionId;
 use quorate_raft::RoleName;
 use quorate_raft::types::{MemberId, MemberInfo};
 use quorate_state::Catalog;
@@ -19,8 +19,8 @@ use crate::api::monitoring::page::{Page, PageFamily};
 use crate::api::monitoring::replication::policy_status;
 use crate::api::request::Call;
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
+use crate::engine::check_results::{CheckResults, ViolationKind};
 use crate::engine::disk::DiskHealth;
-use crate::engine::findings::{CheckFindings, ViolationKind};
 use crate::engine::handle::NodeStatus;
 use crate::features::registers::Registers;
 use crate::features::transactions::unix_ms;
@@ -203,7 +203,7 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         "Watchers that read history to catch up.",
         behind,
     );
-    checks(&mut page, api.handle().check_findings());
+    checks(&mut page, api.handle().check_results());
     let sizes = &status.batch_sizes;
     let family = page.histograms("quorate_batch_size", "Writes that this member, as the leader, proposed together.", 0);
     family.add_buckets(&[], BATCH_SIZE_BUCKETS.into_iter().zip(sizes.buckets), sizes.sum, sizes.count);
@@ -406,7 +406,7 @@ fn tls(page: &mut Page, api: &Call<MonitoringApi>) {
     of_each(family, &|group| count(&group.refused));
 }
 
-fn checks(page: &mut Page, findings: &CheckFindings) {
+fn checks(page: &mut Page, findings: &CheckResults) {
     let checks = findings.checks.load(Ordering::Relaxed);
     page.counter(
         &["quorate_consistency_checks_total"],

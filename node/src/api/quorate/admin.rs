@@ -231,11 +231,11 @@ impl Call<AdminApi> {
             slow: slowness(&status),
             replica: replica_status(self.handle()),
             registers: Some(register_status(self.handle(), &self.registers)),
-            consistency_violation: self.handle().check_findings().last(clock::now()),
+            consistency_violation: self.handle().check_results().last(clock::now()),
             snapshot_chunks: self.handle().snapshot_chunks(),
             replication: policy_status(self.handle(), self.options().election_timeout),
             transactions: Some(self.transactions.counts()),
-            audit_age_ms: Some(self.handle().check_findings().age_ms(clock::now())),
+            audit_age_ms: Some(self.handle().check_results().age_ms(clock::now())),
             tls: self.tls.groups().into_iter().map(|group| tls_report(group)).collect(),
         }
     }

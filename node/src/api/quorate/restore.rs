@@ -24,7 +24,7 @@ use crate::api::quorate::register::{RegisterApi, store_register};
 use crate::api::ForLearner;
 use crate::api::request::{Call, WritePath, status};
 use crate::config::settings;
-use crate::features::leases::{LeaseQuestion, LeaseService};
+use crate::features::leases::{LeaseRequest, LeaseService};
 use crate::recovery;
 
 const SOURCE_BYTES_MAX: usize = 1_024;
@@ -211,7 +211,7 @@ impl Restore for Call<RestoreApi> {
         if grant_ttl > 0 {
             self.open_upload(&overview, upload, grant_ttl).await?;
         }
-        self.leases.ask(LeaseQuestion::KeepAlive(upload)).await.map_err(status::of_call)?;
+        self.leases.ask(LeaseRequest::KeepAlive(upload)).await.map_err(status::of_call)?;
         self.writes
             .propose(&self.requester, &Command::Restore(RestoreCommand::Stage { upload, number, part: part.encode() }))
             .await?;

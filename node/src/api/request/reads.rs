@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_member::{
-    CarriedError, Consistency, ReadDefaults, ReadLevel, RequestedConsistency, SeenState, SessionToken,
-};
+use quorate_member::{Consistency, ReadDefaults, ReadLevel, RequestedConsistency, SeenState, SessionToken, TokenError};
 use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadStart, ReadValidation};
 use quorate_state::{Caller, View};
@@ -148,7 +146,7 @@ pub(crate) async fn confirm_seen(handle: &Handle, metadata: &MetadataMap) -> Res
 /// is lost.
 fn seen_after_waiting(handle: &Handle, metadata: &MetadataMap) -> Result<Option<SeenState>, Status> {
     match seen_by(handle, metadata)? {
-        Some(SeenState::UnknownFounding) => Err(status::invalid_header(SESSION, &CarriedError::Recreated)),
+        Some(SeenState::UnknownFounding) => Err(status::invalid_header(SESSION, &TokenError::Recreated)),
         seen => Ok(seen),
     }
 }

@@ -4,7 +4,7 @@
 //! its own messages only for errors that do not exist in etcd.
 
 use quorate_member::replication::WriteEffect;
-use quorate_member::{CarriedError, ReplicationReport};
+use quorate_member::{ReplicationReport, TokenError};
 use quorate_raft::io::Refusal;
 use quorate_state::replica::ReplicaRefusal;
 use quorate_state::{AuthError, ClusterVersion, Feature, Overview, StateError};
@@ -195,15 +195,15 @@ pub(crate) fn already_executed(effect: WriteEffect) -> Status {
 }
 
 /// The error for an unusable session token, fence or request ID in a header.
-pub(crate) fn invalid_header(header: &str, error: &CarriedError) -> Status {
+pub(crate) fn invalid_header(header: &str, error: &TokenError) -> Status {
     let (code, reason) = match error {
-        CarriedError::NoSessionToken(_) | CarriedError::NoFence(_) | CarriedError::NoRequestId(_) => {
+        TokenError::NoSessionToken(_) | TokenError::NoFence(_) | TokenError::NoRequestId(_) => {
             (Code::InvalidArgument, "INVALID_ARGUMENT")
         }
-        CarriedError::OtherCluster { .. } | CarriedError::BeforeRestore { .. } | CarriedError::Recreated => {
+        TokenError::OtherCluster { .. } | TokenError::BeforeRestore { .. } | TokenError::Recreated => {
             (Code::FailedPrecondition, "RESTORED")
         }
-        CarriedError::NotRestoredYet { .. } => (Code::Unavailable, "NOT_SERVING"),
+        TokenError::NotRestoredYet { .. } => (Code::Unavailable, "NOT_SERVING"),
     };
     Status::new(code, format!("{header}: {error}")).not_applied(reason)
 }

@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 
 use crate::engine::handle::Handle;
 use crate::system::clock;
-use crate::transport::{LoadLinks, LoadQuestion, Local};
+use crate::transport::{LoadLinks, Local, PeerLoadRequest};
 
 use report::MemberLoad;
 pub(crate) use report::TopQuery;
@@ -101,7 +101,7 @@ impl LoadService {
         self.local.versions.of(member).ok_or("it is not connected")
     }
 
-    async fn ask<T: Message + Default>(&self, member: MemberId, question: LoadQuestion) -> Result<T, &'static str> {
+    async fn ask<T: Message + Default>(&self, member: MemberId, question: PeerLoadRequest) -> Result<T, &'static str> {
         let encoded = self.peers.ask(member, question).await.ok_or(NO_RESPONSE)?;
         T::decode(encoded).map_err(|_| "its response is invalid")
     }
@@ -128,7 +128,7 @@ impl LoadService {
             if self.version_of(member)? < ClusterVersion::V0_4 {
                 return Err("it runs a release before 0.4");
             }
-            self.ask(member, LoadQuestion::Summary { window_seconds }).await?
+            self.ask(member, PeerLoadRequest::Summary { window_seconds }).await?
         };
         if summary.window_ms == 0 { Err("it runs with --disable-load-accounting") } else { Ok(summary) }
     }

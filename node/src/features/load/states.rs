@@ -13,7 +13,7 @@ use quorate_state::ClusterVersion;
 use super::{LoadService, NO_RESPONSE};
 use crate::features::transactions::unix_ms;
 use crate::system::clock;
-use crate::transport::{ConnectionPurpose, LoadQuestion};
+use crate::transport::{ConnectionPurpose, PeerLoadRequest};
 
 /// Why the state of a running member can be missing.
 pub(crate) const OLDER_RELEASE: &str = "it or the cluster is limited to a version below 0.5";
@@ -72,7 +72,7 @@ impl LoadService {
 
     async fn refresh_contacts(&self, at: &mut Time, state: &mut MemberState) {
         let began = clock::now();
-        if let Ok(newer) = self.ask::<MemberState>(MemberId(state.id), LoadQuestion::State { parts: 0 }).await {
+        if let Ok(newer) = self.ask::<MemberState>(MemberId(state.id), PeerLoadRequest::State { parts: 0 }).await {
             (*at, state.peers) = (began, newer.peers);
         }
     }
@@ -111,13 +111,14 @@ impl LoadService {
             // question.
             let can_probe =
                 why == OLDER_RELEASE && self.version_of(member).is_ok_and(|known| known >= ClusterVersion::V0_4);
-            let probe = self.peers.ask(member, LoadQuestion::Summary { window_seconds: 1 });
+            let probe = self.peers.ask(member, PeerLoadRequest::Summary { window_seconds: 1 });
             let is_silent = can_probe && !matches!(tokio::time::timeout(limit, probe).await, Ok(Some(_)));
             let error = is_silent.then(|| (Failure::NoResponse, NO_RESPONSE.to_owned()));
             traffic.contact().note(began, ConnectionPurpose::Load, error.clone());
             return Err(error.map_or(why, |(_, why)| why));
         }
-        let answer = tokio::time::timeout(limit, self.ask::<MemberState>(member, LoadQuestion::State { parts })).await;
+        let answer =
+            tokio::time::timeout(limit, self.ask::<MemberState>(member, PeerLoadRequest::State { parts })).await;
         let (now, now_ms) = (clock::now(), unix_ms());
         let mut contact = traffic.contact();
         match answer.unwrap_or(Err(NO_RESPONSE)) {

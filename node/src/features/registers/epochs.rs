@@ -1,5 +1,5 @@
 //! Keeps the register epoch consistent with the current voters and the configured fixed quorums. The leader proposes
-//! epochs and runs handovers, which copy the registers to the new members. Every member persists the latest epoch, so
+//! epochs and runs transfers, which copy the registers to the new members. Every member persists the latest epoch, so
 //! that it can serve registers without a leader.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use quorate_raft::RoleName;
 use quorate_raft::io::{Change, Refusal};
 use quorate_raft::types::{ConfigId, MemberId};
 use quorate_register::quorum::FIXED_MAX;
-use quorate_register::{Asked, Epoch, FixedQuorum, Handover, RegisterQuestion, epoch};
+use quorate_register::{Epoch, EpochRequest, FixedQuorum, RegisterRequest, RegisterTransfer, epoch};
 use quorate_state::{Command, Feature, Overview};
 use tokio::time::{Instant, sleep};
 
@@ -73,7 +73,7 @@ impl Registers {
             if newest.number > persisted {
                 persisted = newest.number;
                 self.worker().learn(&newest);
-                self.worker().ask(Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch }).await;
+                self.worker().ask(EpochRequest { epoch: newest.clone(), question: RegisterRequest::Epoch }).await;
             }
             if closure.must_reopen(&newest, &overview) && status.raft.role == RoleName::Leader {
                 self.reopen(&newest).await;
@@ -94,7 +94,7 @@ impl Registers {
                     Err(error) => {
                         tracing::warn!(
                             epoch = newest.number,
-                            "the handover of registers to the new set of members is incomplete: {error}"
+                            "the transfer of registers to the new set of members is incomplete: {error}"
                         );
                         continue;
                     }
@@ -123,18 +123,18 @@ impl Registers {
 
     /// Copies every register to a majority of the new members.
     async fn hand_over(&self, epoch: &Arc<Epoch>, lost: BTreeSet<MemberId>) -> Result<(), RegisterCallError> {
-        let mut handover = Handover::begin(lost);
+        let mut transfer = RegisterTransfer::begin(lost);
         let mut under_way = FuturesUnordered::new();
-        while !handover.is_over() {
+        while !transfer.is_over() {
             while under_way.len() < CARRIED_AT_ONCE
-                && let Some(task) = handover.next_task()
+                && let Some(task) = transfer.next_task()
             {
                 under_way.push(self.carry_out(task, epoch.clone()));
             }
-            let (done, _) = under_way.next().await.expect("an unfinished handover has a running task")?;
-            handover.ended(done);
+            let (done, _) = under_way.next().await.expect("an unfinished transfer has a running task")?;
+            transfer.ended(done);
         }
-        self.counts().handovers.fetch_add(1, Ordering::Relaxed);
+        self.counts().transfers.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate_register::{Asked, Done, RegisterQuestion, Reply, Tag, Task, Unreached};
+use quorate_register::{Done, EpochRequest, RegisterRequest, Reply, Tag, Task, Unreached};
 
 use super::{RegisterCallError, Registers};
 
@@ -45,11 +45,11 @@ impl Registers {
         let mut registers = BTreeMap::<Bytes, Bytes>::new();
         loop {
             let after = registers.last_key_value().map(|(key, _)| key.clone()).unwrap_or_default();
-            let Some(Reply::Keys { keys, is_last }) = self.ask_local(RegisterQuestion::Keys { after }).await else {
+            let Some(Reply::Keys { keys, is_last }) = self.ask_local(RegisterRequest::Keys { after }).await else {
                 bail!("{}", self.worker().stop_reason().unwrap_or("the registers could not be listed"));
             };
             for key in keys {
-                match self.ask_local(RegisterQuestion::Value { key: key.clone() }).await {
+                match self.ask_local(RegisterRequest::Value { key: key.clone() }).await {
                     Some(Reply::Holds(stamped)) => registers.insert(key, stamped.value),
                     _ => bail!("the register {key:?} could not be read"),
                 };
@@ -60,9 +60,9 @@ impl Registers {
         }
     }
 
-    async fn ask_local(&self, question: RegisterQuestion) -> Option<Reply> {
+    async fn ask_local(&self, question: RegisterRequest) -> Option<Reply> {
         loop {
-            match self.worker().ask(Asked { epoch: self.worker().epoch(), question: question.clone() }).await? {
+            match self.worker().ask(EpochRequest { epoch: self.worker().epoch(), question: question.clone() }).await? {
                 Reply::Refused { epoch } => self.worker().learn(&epoch),
                 reply => return Some(reply),
             }

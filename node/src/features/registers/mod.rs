@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_raft::types::MemberId;
-use quorate_register::{Ask, Asked, Done, Epoch, Operation, Reply, Task, Unreached, register_bytes};
+use quorate_register::{Ask, Done, Epoch, EpochRequest, Operation, Reply, Task, Unreached, register_bytes};
 
 use crate::engine::handle::Handle;
 use crate::system::clock;
@@ -59,7 +59,7 @@ pub(crate) enum RegisterCallError {
 pub(crate) struct RegisterCounts {
     pub reads_failed: AtomicU64,
     pub writes_failed: AtomicU64,
-    pub handovers: AtomicU64,
+    pub transfers: AtomicU64,
 }
 
 /// The key and the size of a register write in progress.
@@ -174,7 +174,7 @@ impl Registers {
     }
 
     /// Sends a request to one member. Returns `None` if there is no reply.
-    async fn ask(&self, to: MemberId, asked: Asked) -> Option<Reply> {
+    async fn ask(&self, to: MemberId, asked: EpochRequest) -> Option<Reply> {
         if to == self.0.handle.identity().member_id {
             self.worker().ask(asked).await
         } else {

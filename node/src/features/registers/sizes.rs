@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_register::{Asked, RegisterCopy, RegisterQuestion};
+use quorate_register::{EpochRequest, RegisterCopy, RegisterRequest};
 use quorate_state::KeyRange;
 
 /// The maximum number of key ranges whose size is cached. The limit exists because every write must check every cached
@@ -35,9 +35,9 @@ impl RangeSizes {
 
     /// Returns the current size of each register that the requests may change. Pass the result to
     /// [`RangeSizes::update`] after the requests have been handled.
-    pub fn sizes_before(&self, copy: &RegisterCopy, requests: &[Asked]) -> BTreeMap<Bytes, u64> {
+    pub fn sizes_before(&self, copy: &RegisterCopy, requests: &[EpochRequest]) -> BTreeMap<Bytes, u64> {
         let sizes = requests.iter().filter_map(|asked| match &asked.question {
-            RegisterQuestion::Store { key, .. } if !self.0.is_empty() => Some((key.clone(), copy.size_of(key))),
+            RegisterRequest::Store { key, .. } if !self.0.is_empty() => Some((key.clone(), copy.size_of(key))),
             _ => None,
         });
         sizes.collect()
@@ -66,7 +66,8 @@ mod tests {
         let writes = [("a/1", "123"), ("b/1", "1"), ("a/2", "12"), ("a/1", ""), ("a0", "1")];
         for (counter, (key, value)) in (1..).zip(writes) {
             let stamped = Stamped { tag: Tag { counter, nonce: 1 }, value: value.into() };
-            let asked = Asked { epoch: Arc::default(), question: RegisterQuestion::Store { key: key.into(), stamped } };
+            let asked =
+                EpochRequest { epoch: Arc::default(), question: RegisterRequest::Store { key: key.into(), stamped } };
             let before = sizes.sizes_before(&copy, &[asked.clone(), asked.clone()]);
             copy.take(&asked, u64::MAX, &mut Vec::new());
             sizes.update(&copy, before);

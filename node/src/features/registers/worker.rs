@@ -11,7 +11,7 @@ use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{HAS_REGISTERS, REGISTERS};
 use quorate_log::RealDisk;
 use quorate_member::sizing::Sizing;
-use quorate_register::{Asked, DurableCopy, Epoch, RegisterOwner, Reply};
+use quorate_register::{DurableCopy, Epoch, EpochRequest, RegisterOwner, Reply};
 use quorate_state::KeyRange;
 use tokio::sync::oneshot;
 
@@ -55,14 +55,14 @@ type Measurement = (Vec<KeyRange>, oneshot::Sender<u64>);
 
 /// A request in the worker's queue, and the channel for its result.
 enum WorkerRequest {
-    Question(Asked, oneshot::Sender<Reply>),
+    Question(EpochRequest, oneshot::Sender<Reply>),
     Measurement(Measurement),
 }
 
 /// The requests that share a flush.
 #[derive(Default)]
 struct Batch {
-    asked: Vec<Asked>,
+    asked: Vec<EpochRequest>,
     senders: Vec<oneshot::Sender<Reply>>,
     measurements: Vec<Measurement>,
 }
@@ -109,7 +109,7 @@ impl RegisterWorker {
     }
 
     /// Sends a request to this member's register copy. Returns `None` if the copy has stopped serving.
-    pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
+    pub(crate) async fn ask(&self, asked: EpochRequest) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
         self.questions.send(WorkerRequest::Question(asked, sender)).ok()?;
         reply.await.ok()
@@ -227,7 +227,7 @@ fn batch(first: WorkerRequest, waiting: &Receiver<WorkerRequest>) -> Batch {
 
 #[cfg(test)]
 mod tests {
-    use quorate_register::{RegisterQuestion, Stamped, Tag};
+    use quorate_register::{RegisterRequest, Stamped, Tag};
 
     use super::*;
 
@@ -242,13 +242,13 @@ mod tests {
                 .expect("the worker starts");
         assert!(worker.check_capacity(3_000).is_ok());
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: vec![0_u8; 2_900].into() };
-        let question = RegisterQuestion::Store { key: "k".into(), stamped };
+        let question = RegisterRequest::Store { key: "k".into(), stamped };
         let epoch = Arc::new(Epoch { number: 1, ..Epoch::default() });
-        let stored = worker.ask(Asked { epoch: epoch.clone(), question }).await;
+        let stored = worker.ask(EpochRequest { epoch: epoch.clone(), question }).await;
         assert_eq!(stored, Some(Reply::Done));
         // The worker publishes the size of the registers only after it has replied, so wait for the reply to a second
         // request.
-        worker.ask(Asked { epoch, question: RegisterQuestion::Epoch }).await;
+        worker.ask(EpochRequest { epoch, question: RegisterRequest::Epoch }).await;
         let new_bytes = quorate_register::register_bytes(b"new", b"");
         assert!(matches!(worker.check_capacity(new_bytes), Err(RegisterCallError::Full { bytes_max: 3_000, .. })));
     }

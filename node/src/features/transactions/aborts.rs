@@ -1,6 +1,6 @@
 //! Converts the reason for an abort from and to protobuf messages.
 
-use quorate_patterns::{AbortCause, AbortKind, AbortReason};
+use quorate_commit::{AbortCause, AbortKind, AbortReason};
 use quorate_proto::quorate::v1 as pb;
 use tonic::{Code, Status};
 

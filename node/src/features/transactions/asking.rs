@@ -2,9 +2,9 @@
 //! that are aborted to break a deadlock.
 
 use prost::Message;
-use quorate_patterns::coordinator::{Question, Vote};
-use quorate_patterns::drive::{DueQuestion, ParticipantResponse};
-use quorate_patterns::{
+use quorate_commit::coordinator::{Question, Vote};
+use quorate_commit::drive::{DueQuestion, ParticipantResponse};
+use quorate_commit::{
     Ballot, ClusterHistory, Enlisted, Protocol, TransactionAge, TransactionId, TransactionRecord, Victim,
 };
 use quorate_proto::quorate::v1 as pb;

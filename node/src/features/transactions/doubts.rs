@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_patterns::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
-use quorate_patterns::resolution::fate_with_evidence;
-use quorate_patterns::{Addressed, ClusterHistory, Fate, Participation, TransactionId};
+use quorate_commit::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
+use quorate_commit::resolution::fate_with_evidence;
+use quorate_commit::{Addressed, ClusterHistory, Fate, Participation, TransactionId};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::{Command, Overview, TransactionCommand};
 use tokio::task::JoinHandle;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 use quorate_state::request::holds::{HoldUpdate, VoteHolds};
 use quorate_state::{KeyRange, Txn};
 use tokio::sync::watch;

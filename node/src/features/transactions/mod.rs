@@ -1,4 +1,4 @@
-//! Runs transactions across clusters. The protocol rules are in [`quorate_patterns`], and the transaction records are
+//! Runs transactions across clusters. The protocol rules are in [`quorate_commit`], and the transaction records are
 //! in the state machine. This module adds connections, clocks and timeouts.
 //!
 //! Each open transaction has a task on the coordinating cluster's leader. The task passes the transaction record to a
@@ -20,10 +20,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_patterns::doubt::ASK_EVERY_MS;
-use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantResponse};
-use quorate_patterns::resolution::adopt;
-use quorate_patterns::{
+use quorate_commit::doubt::ASK_EVERY_MS;
+use quorate_commit::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantResponse};
+use quorate_commit::resolution::adopt;
+use quorate_commit::{
     AbortKind, AbortReason, ClusterHistory, CoordinatorStep, TransactionId, TransactionRecord, WaitGraph,
 };
 use quorate_proto::admin::v1::TransactionCounts;

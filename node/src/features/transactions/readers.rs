@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorate_patterns::visibility::WriterReport;
+use quorate_commit::visibility::WriterReport;
 use quorate_state::request::query::ReadQuery;
 use quorate_state::request::validation::{ReadEffect, ReadProgress, ReadValidation, WriterTicket};
 use quorate_state::{Caller, StateError, View};

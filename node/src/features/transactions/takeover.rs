@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_patterns::{AcceptorAnswer, Addressed, Ballot, ClusterHistory, Takeover, TakeoverMove, TransactionId};
+use quorate_commit::{AcceptorAnswer, Addressed, Ballot, ClusterHistory, Takeover, TakeoverMove, TransactionId};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::{Command, Response, TransactionAnswer, TransactionCommand};
 use tokio::time::{sleep, timeout};

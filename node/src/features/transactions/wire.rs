@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
-use quorate_patterns::{AcceptorAnswer, Ballot, ClusterHistory, Enlisted, Fate};
+use quorate_commit::resolution::{ShareStatus, TransactionEvidence};
+use quorate_commit::{AcceptorAnswer, Ballot, ClusterHistory, Enlisted, Fate};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::agree_response::Answer;
 use quorate_proto::quorate::v1::fate_response::Fate as WireFate;

@@ -10,7 +10,7 @@ use super::fields::{u8_of, u64_of};
 /// An operation that the consistency check asks a member to perform. The member performs it in the same way as a client
 /// request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CheckQuestion {
+pub enum CheckRequest {
     Write {
         round: u64,
     },
@@ -38,21 +38,21 @@ pub enum CheckAnswer {
     },
 }
 
-pub(super) fn put_question(question: &CheckQuestion, out: &mut BytesMut) {
-    let (kind, number) = match question {
-        CheckQuestion::Write { round } => (0, round),
-        CheckQuestion::Read { index } => (1, index),
-        CheckQuestion::ReadAfter { index } => (2, index),
+pub(super) fn put_request(request: &CheckRequest, out: &mut BytesMut) {
+    let (kind, number) = match request {
+        CheckRequest::Write { round } => (0, round),
+        CheckRequest::Read { index } => (1, index),
+        CheckRequest::ReadAfter { index } => (2, index),
     };
     out.put_u8(kind);
     out.put_u64_le(*number);
 }
 
-pub(super) fn question(body: &mut Bytes) -> Result<CheckQuestion, PeerFrameError> {
+pub(super) fn request(body: &mut Bytes) -> Result<CheckRequest, PeerFrameError> {
     match (u8_of(body)?, u64_of(body)?) {
-        (0, round) => Ok(CheckQuestion::Write { round }),
-        (1, index) => Ok(CheckQuestion::Read { index }),
-        (2, index) => Ok(CheckQuestion::ReadAfter { index }),
+        (0, round) => Ok(CheckRequest::Write { round }),
+        (1, index) => Ok(CheckRequest::Read { index }),
+        (2, index) => Ok(CheckRequest::ReadAfter { index }),
         (other, _) => Err(PeerFrameError::Kind(other)),
     }
 }

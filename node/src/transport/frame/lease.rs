@@ -7,7 +7,7 @@ use super::PeerFrameError;
 use super::fields::{i64_of, u8_of};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LeaseQuestion {
+pub enum LeaseRequest {
     /// Renews the lease and returns its TTL.
     KeepAlive(i64),
     TimeToLive(i64),
@@ -22,19 +22,19 @@ pub enum LeaseAnswer {
     Lives(LeaseTime),
 }
 
-pub(super) fn put_question(question: &LeaseQuestion, out: &mut BytesMut) {
-    let (kind, id) = match question {
-        LeaseQuestion::KeepAlive(id) => (0, id),
-        LeaseQuestion::TimeToLive(id) => (1, id),
+pub(super) fn put_request(request: &LeaseRequest, out: &mut BytesMut) {
+    let (kind, id) = match request {
+        LeaseRequest::KeepAlive(id) => (0, id),
+        LeaseRequest::TimeToLive(id) => (1, id),
     };
     out.put_u8(kind);
     out.put_i64_le(*id);
 }
 
-pub(super) fn question(body: &mut Bytes) -> Result<LeaseQuestion, PeerFrameError> {
+pub(super) fn request(body: &mut Bytes) -> Result<LeaseRequest, PeerFrameError> {
     match u8_of(body)? {
-        0 => Ok(LeaseQuestion::KeepAlive(i64_of(body)?)),
-        1 => Ok(LeaseQuestion::TimeToLive(i64_of(body)?)),
+        0 => Ok(LeaseRequest::KeepAlive(i64_of(body)?)),
+        1 => Ok(LeaseRequest::TimeToLive(i64_of(body)?)),
         other => Err(PeerFrameError::Kind(other)),
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u8(16);
             out.put_u8(u8::from(*is_low) | u8::from(*is_full) << 1);
         }
-        PeerMessage::ReplicationAsked { number, index, demand, within_us } => {
+        PeerMessage::ReplicationRequest { number, index, demand, within_us } => {
             out.put_u8(19);
             [number, index, within_us].into_iter().for_each(|word| out.put_u64_le(*word));
             demand.encode(out);
@@ -62,7 +62,7 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u64_le(*number);
             report.encode(out);
         }
-        PeerMessage::AppliedAsked { upto } => {
+        PeerMessage::AppliedRequest { upto } => {
             out.put_u8(21);
             out.put_u64_le(*upto);
         }
@@ -108,7 +108,7 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
             let bits = u8_of(body)?;
             PeerMessage::DiskSpace { is_low: bits & 1 != 0, is_full: bits & 2 != 0 }
         }
-        19 => PeerMessage::ReplicationAsked {
+        19 => PeerMessage::ReplicationRequest {
             number: u64_of(body)?,
             index: u64_of(body)?,
             within_us: u64_of(body)?,
@@ -118,7 +118,7 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
             number: u64_of(body)?,
             report: ReplicationReport::decode(body).ok_or(PeerFrameError::Text)?,
         },
-        21 => PeerMessage::AppliedAsked { upto: u64_of(body)? },
+        21 => PeerMessage::AppliedRequest { upto: u64_of(body)? },
         22 => PeerMessage::ApplyReported { index: u64_of(body)? },
         44 => {
             let indexes = (0..body.len() / 16).map(|_| Ok((MemberId(u64_of(body)?), u64_of(body)?)));

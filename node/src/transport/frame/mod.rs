@@ -24,17 +24,17 @@ use quorate_raft::codec;
 use quorate_raft::frame as envelope;
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, SnapshotMeta, Term};
 use quorate_raft::wire::Msg;
-use quorate_register::{Asked, Reply};
+use quorate_register::{EpochRequest, Reply};
 use quorate_state::request::holds::HoldUpdate;
 
 use super::Refused;
 
-pub use check::{CheckAnswer, CheckQuestion};
+pub use check::{CheckAnswer, CheckRequest};
 use fields::{u8_of, u64_of};
 use handshake::PROTOCOL;
 pub use handshake::{ConnectionPurpose, Hello};
 pub use identity::IdentityMessage;
-pub use lease::{LeaseAnswer, LeaseQuestion};
+pub use lease::{LeaseAnswer, LeaseRequest};
 #[cfg(any(test, feature = "test-support"))]
 pub(crate) use samples::samples;
 
@@ -57,30 +57,30 @@ pub enum Frame {
     Identity(IdentityMessage),
     Msgs(Vec<Msg>),
     Peer(PeerMessage),
-    EntriesAsked {
+    EntriesRequest {
         first: Index,
         last: Index,
     },
     /// The consecutive log entries that the member has, starting at the first requested index. The list is empty if the
     /// member lacks the entry at that index.
     Entries(Vec<Entry>),
-    LeaseAsked {
+    LeaseRequest {
         number: u64,
-        question: LeaseQuestion,
+        request: LeaseRequest,
     },
     LeaseAnswer {
         number: u64,
         answer: LeaseAnswer,
     },
-    RegisterAsked {
+    RegisterRequest {
         number: u64,
-        asked: Asked,
+        asked: EpochRequest,
     },
     RegisterReply {
         number: u64,
         reply: Reply,
     },
-    CheckAsked(CheckQuestion),
+    CheckRequest(CheckRequest),
     CheckAnswer(CheckAnswer),
     HoldSent {
         number: u64,
@@ -104,7 +104,7 @@ pub enum Frame {
         number: u64,
         summary: Bytes,
     },
-    RestoreAsked(RestoreSubject, RestoreRequest),
+    RestoreRequest(RestoreSubject, RestoreRequest),
     RestoreAnswer(RestoreReply),
     SnapshotBegin {
         term: Term,
@@ -185,7 +185,7 @@ impl Frame {
             Frame::Entries(entries) => SMALL + entries.iter().map(Entry::size_bytes).sum::<usize>(),
             Frame::Peer(PeerMessage::Forward { payload, .. }) => SMALL + payload.len(),
             Frame::SnapshotChunk { chunk, .. } => SMALL + chunk.len(),
-            Frame::RegisterAsked { asked, .. } => SMALL + asked.size_bytes(),
+            Frame::RegisterRequest { asked, .. } => SMALL + asked.size_bytes(),
             Frame::RegisterReply { reply, .. } => SMALL + reply.size_bytes(),
             Frame::HoldSent { update, .. } => SMALL + update.size_bytes(),
             Frame::LoadResponse { summary, .. } => SMALL + summary.len(),
@@ -245,7 +245,7 @@ impl Frame {
                 codec::encode_config(config, out);
                 membership::put_ids(started, out);
             }
-            Frame::EntriesAsked { first, last } => {
+            Frame::EntriesRequest { first, last } => {
                 out.put_u8(14);
                 out.put_u64_le(*first);
                 out.put_u64_le(*last);
@@ -254,7 +254,7 @@ impl Frame {
                 out.put_u8(15);
                 entries.iter().for_each(|entry| codec::encode_entry(entry, out));
             }
-            Frame::RegisterAsked { number, asked } => {
+            Frame::RegisterRequest { number, asked } => {
                 out.put_u8(23);
                 out.put_u64_le(*number);
                 asked.encode(out);
@@ -264,9 +264,9 @@ impl Frame {
                 out.put_u64_le(*number);
                 reply.encode(out);
             }
-            Frame::CheckAsked(question) => {
+            Frame::CheckRequest(request) => {
                 out.put_u8(31);
-                check::put_question(question, out);
+                check::put_request(request, out);
             }
             Frame::CheckAnswer(answer) => {
                 out.put_u8(32);
@@ -296,7 +296,7 @@ impl Frame {
                 out.put_u64_le(*number);
                 out.put_slice(summary);
             }
-            Frame::RestoreAsked(subject, request) => {
+            Frame::RestoreRequest(subject, request) => {
                 out.put_u8(80);
                 restore::put_request(*subject, *request, out);
             }
@@ -304,10 +304,10 @@ impl Frame {
                 out.put_u8(81);
                 restore::put_reply(*reply, out);
             }
-            Frame::LeaseAsked { number, question } => {
+            Frame::LeaseRequest { number, request } => {
                 out.put_u8(17);
                 out.put_u64_le(*number);
-                lease::put_question(question, out);
+                lease::put_request(request, out);
             }
             Frame::LeaseAnswer { number, answer } => {
                 out.put_u8(18);
@@ -344,7 +344,7 @@ impl Frame {
                 config: codec::decode_config(&mut body)?,
                 started: membership::ids(&mut body)?,
             },
-            14 => Frame::EntriesAsked { first: u64_of(&mut body)?, last: u64_of(&mut body)? },
+            14 => Frame::EntriesRequest { first: u64_of(&mut body)?, last: u64_of(&mut body)? },
             15 => {
                 let mut entries = Vec::new();
                 while body.has_remaining() {
@@ -353,13 +353,13 @@ impl Frame {
                 Frame::Entries(entries)
             }
             13 => Frame::SnapshotFrom { chunk: u64_of(&mut body)? },
-            17 => Frame::LeaseAsked { number: u64_of(&mut body)?, question: lease::question(&mut body)? },
-            31 => Frame::CheckAsked(check::question(&mut body)?),
+            17 => Frame::LeaseRequest { number: u64_of(&mut body)?, request: lease::request(&mut body)? },
+            31 => Frame::CheckRequest(check::request(&mut body)?),
             32 => Frame::CheckAnswer(check::answer(&mut body)?),
             18 => Frame::LeaseAnswer { number: u64_of(&mut body)?, answer: lease::answer(&mut body)? },
             23 => {
                 let number = u64_of(&mut body)?;
-                Frame::RegisterAsked { number, asked: Asked::decode(std::mem::take(&mut body))? }
+                Frame::RegisterRequest { number, asked: EpochRequest::decode(std::mem::take(&mut body))? }
             }
             24 => {
                 let number = u64_of(&mut body)?;
@@ -377,7 +377,7 @@ impl Frame {
                 parts: body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?,
             },
             61 => Frame::LoadResponse { number: u64_of(&mut body)?, summary: std::mem::take(&mut body) },
-            80 => Frame::RestoreAsked(restore::subject(&mut body)?, restore::request(&mut body)?),
+            80 => Frame::RestoreRequest(restore::subject(&mut body)?, restore::request(&mut body)?),
             81 => Frame::RestoreAnswer(restore::reply(&mut body)?),
             kind => Frame::Peer(member::message(kind, &mut body)?),
         };

@@ -104,6 +104,6 @@ pub(super) fn samples() -> impl Iterator<Item = super::Frame> {
         RestoreReply::Added,
         RestoreReply::Busy,
     ];
-    let asked = requests.map(|request| super::Frame::RestoreAsked(RestoreSubject { snapshot: 7, setup: 8 }, request));
+    let asked = requests.map(|request| super::Frame::RestoreRequest(RestoreSubject { snapshot: 7, setup: 8 }, request));
     asked.into_iter().chain(replies.map(super::Frame::RestoreAnswer))
 }

@@ -12,7 +12,7 @@ use quorate_raft::wire::Msg;
 use quorate_state::request::holds::HoldUpdate;
 use quorate_state::{CheckMark, ClusterVersion, KeyRange, RunEnd};
 
-use super::{CheckAnswer, CheckQuestion, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseQuestion};
+use super::{CheckAnswer, CheckRequest, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseRequest};
 use crate::transport::Refused;
 
 /// Returns one frame of every kind, for tests and as the fuzzer's seed corpus.
@@ -21,7 +21,7 @@ pub(crate) fn samples() -> Vec<Frame> {
     let info = MemberInfo { name: "a".into(), peer_urls: vec!["http://a:1".into()], client_urls: vec![] };
     let at = ConfigId { incarnation: 1, term: 2, index: 3 };
     let (asked, replies, _) = quorate_register::samples();
-    let asked = asked.into_iter().map(|asked| Frame::RegisterAsked { number: 1, asked });
+    let asked = asked.into_iter().map(|asked| Frame::RegisterRequest { number: 1, asked });
     let replies = replies.into_iter().map(|reply| Frame::RegisterReply { number: 1, reply });
     let mut all = vec![
         Frame::Hello(Box::new(Hello {
@@ -42,9 +42,9 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::Welcome { refusal: Some(Refused { why: "a twin".to_owned(), halts: true }) },
         Frame::Peer(PeerMessage::DiskSpace { is_low: true, is_full: false }),
         Frame::Peer(PeerMessage::DiskSpace { is_low: false, is_full: true }),
-        Frame::EntriesAsked { first: 3, last: 9 },
-        Frame::LeaseAsked { number: 1, question: LeaseQuestion::KeepAlive(-7) },
-        Frame::LeaseAsked { number: 2, question: LeaseQuestion::TimeToLive(i64::MAX) },
+        Frame::EntriesRequest { first: 3, last: 9 },
+        Frame::LeaseRequest { number: 1, request: LeaseRequest::KeepAlive(-7) },
+        Frame::LeaseRequest { number: 2, request: LeaseRequest::TimeToLive(i64::MAX) },
         Frame::LeaseAnswer { number: 1, answer: LeaseAnswer::NotLeading },
         Frame::LeaseAnswer { number: 2, answer: LeaseAnswer::NotFound },
         Frame::LeaseAnswer { number: 3, answer: LeaseAnswer::Lives(LeaseTime { remaining: 3, granted: 9 }) },
@@ -77,7 +77,7 @@ pub(crate) fn samples() -> Vec<Frame> {
             meta: SnapshotMeta::default(),
             runs: vec![RunFile { kind: RunKind::Changes, end: RunEnd { index: 1, crc: 2 }, chunks: 3, bytes: 4 }],
         },
-        Frame::Peer(PeerMessage::ReplicationAsked {
+        Frame::Peer(PeerMessage::ReplicationRequest {
             number: 1,
             index: 2,
             demand: Arc::new(ReplicationDemand {
@@ -97,7 +97,7 @@ pub(crate) fn samples() -> Vec<Frame> {
                 left_out: vec!["c".into()],
             },
         }),
-        Frame::Peer(PeerMessage::AppliedAsked { upto: 8 }),
+        Frame::Peer(PeerMessage::AppliedRequest { upto: 8 }),
         Frame::Peer(PeerMessage::ApplyReported { index: 7 }),
         Frame::Peer(PeerMessage::SealedIndexes(vec![(MemberId(1), 7), (MemberId(2), 5)])),
         Frame::Peer(PeerMessage::Probe { sent: quorate_raft::types::Time(9), is_busy: true }),
@@ -120,7 +120,7 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::Identity(super::IdentityMessage::NonceResponse { nonce: None }),
         Frame::SnapshotFrom { chunk: 9 },
         Frame::SnapshotChunk { number: 7, chunk: Bytes::from_static(b"chunk") },
-        Frame::CheckAsked(CheckQuestion::ReadAfter { index: 5 }),
+        Frame::CheckRequest(CheckRequest::ReadAfter { index: 5 }),
         Frame::CheckAnswer(CheckAnswer::Written { mark: CheckMark { index: 5, round: 2 } }),
         Frame::CheckAnswer(CheckAnswer::Seen { mark: None, state_hash: Some(9) }),
         Frame::HoldSent {

@@ -1,7 +1,7 @@
 //! Tests how cross-cluster transactions interact with restores, lock fences, retries and the cluster version.
 
 use bytes::Bytes;
-use quorate_patterns::{
+use quorate_commit::{
     AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol,
     TransactionId, TransactionRecord,
 };

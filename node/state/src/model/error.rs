@@ -1,6 +1,6 @@
 //! Errors from commands and reads. They are deterministic: every member returns the same error.
 
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 
 use super::quota_refusal::QuotaRefusal;
 use super::replica_refusal::ReplicaRefusal;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_patterns::CoordinatorStep;
+use quorate_commit::CoordinatorStep;
 
 use super::command::Command;
 use super::transaction::TransactionCommand;

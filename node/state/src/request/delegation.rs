@@ -5,7 +5,7 @@
 //! checked again after the participant has voted.
 
 use bytes::Bytes;
-use quorate_patterns::{Addressed, ParticipantState};
+use quorate_commit::{Addressed, ParticipantState};
 
 use crate::model::auth::{Caller, ROOT};
 use crate::view::Overview;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 
 use crate::model::kv::{KeyRange, Txn};
 use crate::model::transaction::written_keys;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 
 use crate::model::auth::{Caller, KeyAccess};
 use crate::model::error::AuthError;

@@ -24,8 +24,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_patterns::visibility::{WriterInquiry, WriterReport, WriterStatus};
-use quorate_patterns::{ClusterHistory, ParticipantState, TransactionId};
+use quorate_commit::visibility::{WriterInquiry, WriterReport, WriterStatus};
+use quorate_commit::{ClusterHistory, ParticipantState, TransactionId};
 
 use super::query::ReadQuery;
 use crate::live::StateReader;

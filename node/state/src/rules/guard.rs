@@ -1,7 +1,7 @@
 //! Checks the lock fences of writes, and stores the sessions that make a request execute at most once.
 
 use bytes::{Bytes, BytesMut};
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 
 use super::holdings::TableFill;
 use crate::model::auth::Caller;

@@ -1,6 +1,6 @@
 //! Builds the contents of a backup from a view.
 
-use quorate_patterns::{ClusterHistory, TransactionId};
+use quorate_commit::{ClusterHistory, TransactionId};
 
 use super::View;
 use crate::model::kv::KeyRange;

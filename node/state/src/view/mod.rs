@@ -4,8 +4,8 @@ pub(crate) mod cost;
 mod image;
 pub mod usage;
 
-use quorate_patterns::coordinator::fate_of;
-use quorate_patterns::{ClusterHistory, Fate, TransactionId};
+use quorate_commit::coordinator::fate_of;
+use quorate_commit::{ClusterHistory, Fate, TransactionId};
 
 use crate::model::auth::Caller;
 use crate::model::cluster_version::{ClusterVersion, Feature};

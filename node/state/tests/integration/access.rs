@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_patterns::{Addressed, ClusterHistory, TransactionId};
+use quorate_commit::{Addressed, ClusterHistory, TransactionId};
 use quorate_state::auth::AuthError;
 use quorate_state::request::access::{
     AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal, WriteAdmission, admit_write,

@@ -2,7 +2,7 @@
 //! the state machine and a member's `QuotaMeter`.
 
 use bytes::{Bytes, BytesMut};
-use quorate_patterns::{
+use quorate_commit::{
     AbortKind, Addressed, ClusterHistory, CoordinatorStep, Enlisted, NoVote, Protocol, TransactionId,
 };
 use quorate_state::auth::KeyPermission;
@@ -277,7 +277,7 @@ fn a_finished_transaction_no_longer_counts_against_its_quota() {
         panic!("expected the transaction to begin")
     };
     assert_eq!(refusal(&mut machine, by("a", begin(1))).resource, Resource::Transactions);
-    let why = quorate_patterns::AbortReason::new(AbortKind::Administrative, "test");
+    let why = quorate_commit::AbortReason::new(AbortKind::Administrative, "test");
     for step in [CoordinatorStep::Abort { why }, CoordinatorStep::Finish { revisions: vec![0] }] {
         apply(&mut machine, Command::Transaction(TransactionCommand::Step { number, step })).unwrap();
     }

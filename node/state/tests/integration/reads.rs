@@ -1,8 +1,8 @@
 //! Tests reads and fenced writes while cross-cluster transactions are prepared. Each test uses one state machine and
 //! simulates the coordinator.
 
-use quorate_patterns::visibility::WriterReport;
-use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol, TransactionId};
+use quorate_commit::visibility::WriterReport;
+use quorate_commit::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol, TransactionId};
 use quorate_state::auth::AuthError;
 use quorate_state::request::holds::{HOLD_TTL_MS, HoldUpdate, VOTE_DELAY_MAX_MS, VoteHolds};
 use quorate_state::request::query::ReadQuery;

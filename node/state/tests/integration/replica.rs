@@ -2,7 +2,7 @@
 //! primary and replica roles.
 
 use bytes::{Bytes, BytesMut};
-use quorate_patterns::{ClusterHistory, Enlisted, Protocol};
+use quorate_commit::{ClusterHistory, Enlisted, Protocol};
 use quorate_state::auth::{AuthImage, PasswordHash, UserRecord};
 use quorate_state::replica::ReplicaRefusal::{self, *};
 use quorate_state::replica::{

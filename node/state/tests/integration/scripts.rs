@@ -20,7 +20,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_patterns::{
+use quorate_commit::{
     AbortKind, AbortReason, Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId,
 };
 use quorate_state::{

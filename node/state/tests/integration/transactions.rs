@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use crate::common::rng::Rng;
 use bytes::{Bytes, BytesMut};
-use quorate_patterns::coordinator::{Attempt, Question, Vote, fate_of, next};
-use quorate_patterns::participant::still_waits;
-use quorate_patterns::{
+use quorate_commit::coordinator::{Attempt, Question, Vote, fate_of, next};
+use quorate_commit::participant::still_waits;
+use quorate_commit::{
     AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NamedParticipant,
     NoVote, Protocol, TransactionId, TransactionState,
 };

@@ -1,7 +1,7 @@
 //! Tests of the permissions that each command and read requires.
 
 use bytes::Bytes;
-use quorate_patterns::{Addressed, ClusterHistory, Protocol, TransactionId};
+use quorate_commit::{Addressed, ClusterHistory, Protocol, TransactionId};
 use quorate_state::AuthError::{InvalidToken, PermissionDenied, UserEmpty};
 use quorate_state::KeyAccess::{Read, ReadWrite, Write};
 use quorate_state::request::access::{TokenRefusal, token_caller};

@@ -300,7 +300,7 @@ impl Context {
         self.platform.users.forget(uid);
         self.platform.certificates.forget(uid);
         self.platform.neighbours.forget(uid);
-        self.platform.tries.lock().expect("the lock is not poisoned").forget(uid);
+        self.platform.backoff.lock().expect("the lock is not poisoned").forget(uid);
     }
 
     /// Periodically drops the state of clusters whose deletion this operator did not see. That happens if the finalizer

@@ -13,8 +13,8 @@ use quorate_log::faulty::Survival;
 use quorate_raft::rng::SplitMix;
 use quorate_raft::types::{MemberId, Time};
 use quorate_register::{
-    Ask, Asked, Done, DurableCopy, Epoch, FixedQuorum, Handover, Operation, RegisterOwner, RegisterQuestion, Reply,
-    Stamped, Tag, Task, Unreached,
+    Ask, Done, DurableCopy, Epoch, EpochRequest, FixedQuorum, Operation, RegisterOwner, RegisterRequest,
+    RegisterTransfer, Reply, Stamped, Tag, Task, Unreached,
 };
 
 const KEYS: [&str; 2] = ["a", "b"];
@@ -45,8 +45,8 @@ enum Packet {
 
 enum Purpose {
     Client,
-    /// A task that copies registers to new members. The number identifies the handover to which the task belongs.
-    Handover(u64),
+    /// A task that copies registers to new members. The number identifies the transfer to which the task belongs.
+    RegisterTransfer(u64),
 }
 
 struct Call {
@@ -99,7 +99,7 @@ pub struct World {
     log: Vec<Arc<Epoch>>,
     net: Vec<Packet>,
     calls: BTreeMap<u64, Call>,
-    handovers: BTreeMap<u64, (MemberId, Arc<Epoch>, Handover)>,
+    transfers: BTreeMap<u64, (MemberId, Arc<Epoch>, RegisterTransfer)>,
     numbers: u64,
     pub seen: Seen,
     pub moves: usize,
@@ -129,7 +129,7 @@ impl World {
             log: Vec::new(),
             net: Vec::new(),
             calls: BTreeMap::new(),
-            handovers: BTreeMap::new(),
+            transfers: BTreeMap::new(),
             numbers: 0,
             seen: Seen::default(),
             moves: 0,
@@ -227,7 +227,7 @@ impl World {
             self.check_fixed(number, call.operation.epoch(), &outcome);
             match call.purpose {
                 Purpose::Client => self.seen.ended(number, outcome),
-                Purpose::Handover(handover) => self.handover_goes_on(handover, outcome),
+                Purpose::RegisterTransfer(transfer) => self.transfer_goes_on(transfer, outcome),
             }
         }
     }
@@ -333,7 +333,7 @@ impl World {
         machine.disk.power_loss(survival);
         let lost: Vec<u64> = self.calls.iter().filter(|(_, call)| call.at == id).map(|(number, _)| *number).collect();
         lost.iter().for_each(|number| drop(self.calls.remove(number)));
-        self.handovers.retain(|_, (at, _, _)| *at != id);
+        self.transfers.retain(|_, (at, _, _)| *at != id);
     }
 
     fn crash(&mut self) {
@@ -422,25 +422,25 @@ impl World {
         let Some(at) = self.any(&up).filter(|_| newest.is_moving()) else { return };
         self.know(at, &newest);
         let number = self.number();
-        self.handovers.insert(number, (at, newest, Handover::begin(self.lost.clone())));
+        self.transfers.insert(number, (at, newest, RegisterTransfer::begin(self.lost.clone())));
         self.begin_tasks(number);
     }
 
     fn begin_tasks(&mut self, number: u64) {
-        while let Some((at, epoch, handover)) = self.handovers.get_mut(&number) {
-            let Some(task) = handover.next_task() else { break };
+        while let Some((at, epoch, transfer)) = self.transfers.get_mut(&number) {
+            let Some(task) = transfer.next_task() else { break };
             let (at, epoch) = (*at, epoch.clone());
-            self.begin(at, epoch, task, Purpose::Handover(number));
+            self.begin(at, epoch, task, Purpose::RegisterTransfer(number));
         }
     }
 
-    fn handover_goes_on(&mut self, number: u64, outcome: Result<Done, Unreached>) {
-        let Some((_, epoch, handover)) = self.handovers.get_mut(&number) else { return };
-        let Ok(done) = outcome else { return drop(self.handovers.remove(&number)) };
-        handover.ended(done);
-        if handover.is_over() {
+    fn transfer_goes_on(&mut self, number: u64, outcome: Result<Done, Unreached>) {
+        let Some((_, epoch, transfer)) = self.transfers.get_mut(&number) else { return };
+        let Ok(done) = outcome else { return drop(self.transfers.remove(&number)) };
+        transfer.ended(done);
+        if transfer.is_over() {
             let epoch = epoch.clone();
-            self.handovers.remove(&number);
+            self.transfers.remove(&number);
             self.moves += 1;
             return self.commit(epoch.number, epoch.arrived());
         }
@@ -521,7 +521,7 @@ impl World {
     fn held(&mut self, id: MemberId, epoch: &Arc<Epoch>, key: &'static str) -> Tag {
         let durable_copy =
             self.members.get_mut(&id).and_then(|machine| machine.durable_copy.as_mut()).expect("the member is running");
-        let asked = Asked { epoch: epoch.clone(), question: RegisterQuestion::Value { key: key.into() } };
+        let asked = EpochRequest { epoch: epoch.clone(), question: RegisterRequest::Value { key: key.into() } };
         let replies = durable_copy.answer(&[asked]).expect("fault injection has stopped");
         let [Reply::Holds(Stamped { tag, .. })] = &replies[..] else { panic!("{replies:?}") };
         *tag

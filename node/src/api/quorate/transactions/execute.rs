@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_patterns::drive::PREPARE_TIMEOUT_MS;
-use quorate_patterns::{Enlisted, TransactionId, TransactionRecord};
+use quorate_commit::drive::PREPARE_TIMEOUT_MS;
+use quorate_commit::{Enlisted, TransactionId, TransactionRecord};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::transaction::PARTICIPANTS_MAX;
 use quorate_state::{BeginTransaction, Feature, Overview, TransactionAnswer, TransactionCommand};

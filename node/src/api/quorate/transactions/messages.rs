@@ -1,8 +1,8 @@
 //! Validates request fields and builds the responses of both transaction services.
 
 use prost::Message;
-use quorate_patterns::consensus::ACCEPTORS_MIN;
-use quorate_patterns::{
+use quorate_commit::consensus::ACCEPTORS_MIN;
+use quorate_commit::{
     ClusterHistory, Enlisted, NamedParticipant, Protocol, TransactionId, TransactionRecord, TransactionState,
 };
 use quorate_proto::etcdserverpb::TxnRequest;

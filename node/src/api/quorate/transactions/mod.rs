@@ -11,7 +11,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use quorate_patterns::{Fate, TransactionId, TransactionRecord};
+use quorate_commit::{Fate, TransactionId, TransactionRecord};
 use quorate_state::{Command, Overview, TransactionAnswer, TransactionCommand};
 use tonic::Status;
 

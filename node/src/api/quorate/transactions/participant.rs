@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_commit::drive::PREPARE_TIMEOUT_MS;
+use quorate_commit::participant::still_waits;
+use quorate_commit::{AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, NoVote, Victim};
 use quorate_member::SessionToken;
-use quorate_patterns::drive::PREPARE_TIMEOUT_MS;
-use quorate_patterns::participant::still_waits;
-use quorate_patterns::{AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, NoVote, Victim};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_server::Participant;
 use quorate_state::replica::ReplicaRefusal;

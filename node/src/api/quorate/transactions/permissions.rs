@@ -1,7 +1,7 @@
 //! Permission checks of the transaction services. The rules are in [`quorate_state::request::delegation`].
 
 use prost::Message;
-use quorate_patterns::Addressed;
+use quorate_commit::Addressed;
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::request::delegation::{self, DecisionAdmission};
 use quorate_state::{AuthError, Caller, Overview};

@@ -1,11 +1,11 @@
-//! `Transactions.Resolve`: collects what each cluster knows about a transaction, lets [`quorate_patterns::resolution`]
+//! `Transactions.Resolve`: collects what each cluster knows about a transaction, lets [`quorate_commit::resolution`]
 //! check the request, and proposes the resulting commands.
 
-use quorate_patterns::resolution::{
+use quorate_commit::resolution::{
     CoordinatorCase, ParticipantCase, ResolutionRefused, ResolutionRequest, TransactionEvidence,
 };
-use quorate_patterns::unasked::{ListedCluster, UnaskedClusters};
-use quorate_patterns::{
+use quorate_commit::unasked::{ListedCluster, UnaskedClusters};
+use quorate_commit::{
     Addressed, ClusterHistory, Fate, NamedParticipant, Participation, TransactionId, TransactionRecord,
 };
 use quorate_proto::quorate::v1 as pb;

@@ -1,6 +1,6 @@
 //! `quorate.v1.Transactions`, the service for clients.
 
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::transactions_server::Transactions;
 use tonic::{Request, Response, Status};

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
-use quorate_patterns::{TransactionId, TransactionRecord, TransactionState};
+use quorate_commit::{TransactionId, TransactionRecord, TransactionState};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::Overview;
 use tokio::sync::broadcast::{self, error::RecvError};

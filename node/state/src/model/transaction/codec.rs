@@ -1,7 +1,7 @@
 //! The encoding of transaction commands and of the records in the transaction tables.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_patterns::{
+use quorate_commit::{
     AbortCause, AbortKind, AbortReason, Acceptor, Addressed, Ballot, ClusterHistory, CoordinatorNote, CoordinatorStep,
     Enlisted, NamedParticipant, ParticipantState, Participation, Protocol, TransactionId, TransactionRecord,
     TransactionState,

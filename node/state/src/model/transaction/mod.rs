@@ -1,13 +1,13 @@
 //! The commands with which a cluster coordinates transactions across clusters and takes part in them.
 //!
-//! The protocol rules are in [`quorate_patterns`]. A participant's operations in a transaction are called its *share*.
+//! The protocol rules are in [`quorate_commit`]. A participant's operations in a transaction are called its *share*.
 //! While the transaction is prepared, they are stored only in the catalog, so readers and watchers cannot see them.
 //! Committing them creates one revision.
 
 pub(crate) mod codec;
 
 use bytes::Bytes;
-use quorate_patterns::{
+use quorate_commit::{
     AcceptorAnswer, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, NamedParticipant, NoVote, Protocol,
     TransactionState, Unresolvable,
 };

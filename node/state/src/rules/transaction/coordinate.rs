@@ -6,7 +6,7 @@
 //! newer is refused.
 
 use bytes::Bytes;
-use quorate_patterns::{AbortKind, AbortReason, CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
+use quorate_commit::{AbortKind, AbortReason, CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
 
 use crate::model::auth::Caller;
 use crate::model::cluster_version::Feature;
@@ -26,9 +26,9 @@ use crate::storage::store::Store;
 
 /// How long the records of finished transactions are kept. A client that retries within this time gets the outcome,
 /// regardless of how many transactions have run since.
-const OVER_KEPT_MS: u64 = 10 * 60 * 1000;
+const FINISHED_RETAINED_MS: u64 = 10 * 60 * 1000;
 /// This many records of finished transactions are kept for inspection even after their retention time has passed.
-const OVER_KEPT: u64 = 4_096;
+const FINISHED_RETAINED: u64 = 4_096;
 /// The limit on the total size of the records of finished transactions. It is enough for about 50,000 write-only
 /// transactions.
 const OVER_BYTES_MAX: u64 = 8 << 20;
@@ -162,11 +162,11 @@ impl<S: Store> State<S> {
     fn forget_old(&mut self, now_ms: u64) {
         self.forget_client_ids(now_ms);
         for _ in 0..FORGOTTEN_AT_ONCE {
-            let is_enough = self.catalog.coordinated(OVER).count < OVER_KEPT;
+            let is_enough = self.catalog.coordinated(OVER).count < FINISHED_RETAINED;
             let Some((number, record)) = self.catalog.transactions(true, 0).next().filter(|_| !is_enough) else {
                 return;
             };
-            if now_ms < record.began_ms.saturating_add(OVER_KEPT_MS) {
+            if now_ms < record.began_ms.saturating_add(FINISHED_RETAINED_MS) {
                 return;
             }
             self.forget(number, &record, now_ms);

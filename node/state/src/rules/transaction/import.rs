@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_patterns::{ClusterHistory, CoordinatorNote, ParticipantState, ParticipantTables, TransactionId};
+use quorate_commit::{ClusterHistory, CoordinatorNote, ParticipantState, ParticipantTables, TransactionId};
 
 use crate::model::layout::StoredField;
 use crate::model::transaction::codec::{put_record, write};

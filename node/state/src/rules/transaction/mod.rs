@@ -1,11 +1,11 @@
-//! Applies the commands of transactions across clusters, with the rules of [`quorate_patterns`].
+//! Applies the commands of transactions across clusters, with the rules of [`quorate_commit`].
 
 mod coordinate;
 mod import;
 mod participate;
 
 use bytes::Bytes;
-use quorate_patterns::{WriteIntent, consensus};
+use quorate_commit::{WriteIntent, consensus};
 
 use crate::model::auth::Caller;
 use crate::model::error::StateError;

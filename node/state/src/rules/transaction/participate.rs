@@ -1,8 +1,8 @@
 //! Prepares, commits and aborts this cluster's operations (its share) in a cross-cluster transaction.
 
 use bytes::Bytes;
-use quorate_patterns::participant::{WAITING_MAX, WriteIntent};
-use quorate_patterns::{
+use quorate_commit::participant::{WAITING_MAX, WriteIntent};
+use quorate_commit::{
     AbortKind, AbortReason, AcceptorAnswer, Addressed, ClusterHistory, CoordinatorNote, LockTables, NamedParticipant,
     NoVote, ParticipantState, ParticipantTables, Participation, TransactionId, Unresolvable, participant,
 };

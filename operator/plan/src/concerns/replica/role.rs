@@ -12,7 +12,7 @@
 
 use quorate_api::names::ANNOTATION_RESEED;
 use quorate_api::replica::{ObservedRole, ReplicaRole};
-use quorate_handover::SourceId;
+use quorate_cutover::SourceId;
 
 use super::follower::{follower_error, source_report};
 use super::is_primary;

@@ -1,6 +1,6 @@
 //! The table of transactions that this cluster coordinates.
 
-use quorate_patterns::TransactionRecord;
+use quorate_commit::TransactionRecord;
 
 use super::{Usage, table_key};
 use crate::model::codec::get_u64;

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_patterns::{ClusterHistory, ParticipantState, Participation, TransactionId, TransactionRecord};
+use quorate_commit::{ClusterHistory, ParticipantState, Participation, TransactionId, TransactionRecord};
 
 use super::lineage::{PastHistory, issuer};
 use crate::model::codec::{DecodeError, get_bytes, get_u8, get_u64, put_bytes, put_u64};

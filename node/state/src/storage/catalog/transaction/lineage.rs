@@ -4,8 +4,8 @@
 //! Each range of numbers was therefore issued under one cluster identity, which consists of a cluster ID and an
 //! incarnation. The list of these ranges is called the lineage.
 
-use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
-use quorate_patterns::{ClusterHistory, ParticipantState, TransactionId, TransactionRecord};
+use quorate_commit::resolution::{ShareStatus, TransactionEvidence};
+use quorate_commit::{ClusterHistory, ParticipantState, TransactionId, TransactionRecord};
 
 use super::coordinator::{LINEAGE, REPLACED_OUTCOME};
 use super::participant::id_key;

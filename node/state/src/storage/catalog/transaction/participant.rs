@@ -1,7 +1,7 @@
 //! The tables of the transactions that this cluster has prepared and of the keys that they lock.
 
 use bytes::Bytes;
-use quorate_patterns::{ClusterHistory, CoordinatorNote, LockTables, NamedParticipant, Participation, TransactionId};
+use quorate_commit::{ClusterHistory, CoordinatorNote, LockTables, NamedParticipant, Participation, TransactionId};
 
 use super::{Usage, table_key};
 use crate::model::kv::{FROM_KEY, KeyRange};

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_patterns::TransactionId;
+use quorate_commit::TransactionId;
 
 use crate::model::kv::{KeyRange, Range, Txn, TxnOp};
 use crate::model::layout::StoredField;

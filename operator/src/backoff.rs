@@ -18,14 +18,14 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(150);
 /// it. A few repetitions are normal, because users also delete objects.
 const DONE_MAX: u32 = 8;
 /// Maximum number of steps tracked per cluster. The newest are kept.
-const TRIES_MAX: usize = 32;
+const STEPS_MAX: usize = 32;
 
 /// Recent attempts, by cluster UID.
 #[derive(Debug, Default)]
-pub struct Tries(HashMap<String, Vec<Try>>);
+pub struct StepBackoff(HashMap<String, Vec<StepAttempts>>);
 
 #[derive(Debug)]
-struct Try {
+struct StepAttempts {
     /// The step without its resource versions.
     step: Step,
     /// The number of failed attempts, plus the number of successful repetitions beyond `DONE_MAX`.
@@ -36,7 +36,7 @@ struct Try {
     at: Instant,
 }
 
-impl Try {
+impl StepAttempts {
     fn pause(&self) -> Duration {
         match self.failed_attempts {
             0 => Duration::ZERO,
@@ -49,13 +49,13 @@ impl Try {
     }
 }
 
-impl Tries {
+impl StepBackoff {
     /// Records the outcome of a step. A failed precondition does not count as a failed attempt.
     pub fn note(&mut self, uid: &str, step: &Step, outcome: &Result<(), ActError>, now: Instant) {
-        let (step, tries) = (step.without_versions(), self.0.entry(uid.to_owned()).or_default());
-        tries.retain(|tried| now.duration_since(tried.at) < FORGOTTEN_AFTER);
-        let known = tries.iter().position(|tried| tried.step == step).map(|at| tries.remove(at));
-        let mut tried = known.unwrap_or(Try {
+        let (step, attempts) = (step.without_versions(), self.0.entry(uid.to_owned()).or_default());
+        attempts.retain(|tried| now.duration_since(tried.at) < FORGOTTEN_AFTER);
+        let known = attempts.iter().position(|tried| tried.step == step).map(|at| attempts.remove(at));
+        let mut tried = known.unwrap_or(StepAttempts {
             step,
             failed_attempts: 0,
             done: 0,
@@ -64,7 +64,7 @@ impl Tries {
             at: now,
         });
         match outcome {
-            Err(ActError::Conflict(_)) => return tries.push(tried),
+            Err(ActError::Conflict(_)) => return attempts.push(tried),
             Err(error) => (tried.failed_attempts, tried.why) = (tried.failed_attempts + 1, error.to_string()),
             Ok(()) => {
                 tried.done += 1;
@@ -78,15 +78,15 @@ impl Tries {
         }
         tried.at = now;
         tried.is_not_expandable = matches!(outcome, Err(ActError::NotExpandable(_)));
-        tries.push(tried);
-        let surplus = tries.len().saturating_sub(TRIES_MAX);
-        tries.drain(..surplus);
+        attempts.push(tried);
+        let surplus = attempts.len().saturating_sub(STEPS_MAX);
+        attempts.drain(..surplus);
     }
 
     /// The steps that are currently backing off.
     pub fn deferred(&self, uid: &str, now: Instant) -> Vec<DeferredStep> {
-        let tries = self.0.get(uid).into_iter().flatten().filter(|tried| tried.is_put_off(now));
-        tries
+        let attempts = self.0.get(uid).into_iter().flatten().filter(|tried| tried.is_put_off(now));
+        attempts
             .map(|tried| DeferredStep {
                 step: tried.step.clone(),
                 why: tried.why.clone(),
@@ -111,12 +111,12 @@ mod tests {
 
     /// Counts the attempts in ten minutes if a step is retried whenever its backoff allows.
     fn tried_in_ten_minutes(outcome: &Result<(), ActError>) -> usize {
-        let (mut tries, start) = (Tries::default(), Instant::now());
+        let (mut attempts, start) = (StepBackoff::default(), Instant::now());
         let often = (0..12_000).filter(|nth| {
             let now = start + Duration::from_millis(50) * *nth;
-            let is_tried = tries.deferred("c1", now).is_empty();
+            let is_tried = attempts.deferred("c1", now).is_empty();
             if is_tried {
-                tries.note("c1", &step("a"), outcome, now);
+                attempts.note("c1", &step("a"), outcome, now);
             }
             is_tried
         });
@@ -138,17 +138,17 @@ mod tests {
 
     #[test]
     fn each_step_has_its_own_backoff_which_resets_after_a_period_without_attempts() {
-        let (mut tries, now) = (Tries::default(), Instant::now());
-        tries.note("c1", &step("a"), &Err(ActError::Failed("no".to_owned())), now);
-        let postponed = tries.deferred("c1", now);
+        let (mut attempts, now) = (StepBackoff::default(), Instant::now());
+        attempts.note("c1", &step("a"), &Err(ActError::Failed("no".to_owned())), now);
+        let postponed = attempts.deferred("c1", now);
         assert_eq!((postponed.len(), postponed[0].why.as_str()), (1, "no"));
         assert!(!postponed.iter().any(|tried| tried.step == step("b")));
-        (0..10).for_each(|_| tries.note("c1", &step("b"), &Ok(()), now));
-        assert_eq!(tries.deferred("c1", now).len(), 2);
+        (0..10).for_each(|_| attempts.note("c1", &step("b"), &Ok(()), now));
+        assert_eq!(attempts.deferred("c1", now).len(), 2);
         let later = now + FORGOTTEN_AFTER;
-        tries.note("c1", &step("b"), &Ok(()), later);
-        assert!(tries.deferred("c1", later).is_empty());
-        tries.forget("c1");
-        assert!(tries.0.is_empty());
+        attempts.note("c1", &step("b"), &Ok(()), later);
+        assert!(attempts.deferred("c1", later).is_empty());
+        attempts.forget("c1");
+        assert!(attempts.0.is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_handover::{
+use quorate_cutover::{
     ClusterKind, EtcdSite, FollowReason, MarkKind, MoveAction, MoveAttempt, SiteRole, SiteState, SourceId,
 };
 

@@ -19,7 +19,7 @@ use crate::tls::Stream;
 
 /// A request and response protocol between members.
 pub(crate) trait Inquiry: Send + 'static {
-    type Question: Send + 'static;
+    type Request: Send + 'static;
     type Answer: Send + 'static;
     const PURPOSE: ConnectionPurpose;
     /// Whether the responding member must prove the identity of its data directory. This is necessary if its responses
@@ -31,45 +31,45 @@ pub(crate) trait Inquiry: Send + 'static {
     const REDIAL_PAUSE: Duration;
     /// How long a caller waits for a response. After this time the caller retries, possibly with another member.
     const ANSWER_TIMEOUT: Duration;
-    fn asked(number: u64, question: Self::Question) -> Frame;
-    fn answered(number: u64, answer: Self::Answer) -> Frame;
-    fn question(frame: Frame) -> Option<(u64, Self::Question)>;
+    fn request_frame(number: u64, request: Self::Request) -> Frame;
+    fn answer_frame(number: u64, answer: Self::Answer) -> Frame;
+    fn request(frame: Frame) -> Option<(u64, Self::Request)>;
     fn answer(frame: Frame) -> Option<(u64, Self::Answer)>;
 }
 
-struct SentQuestion<I: Inquiry> {
-    question: I::Question,
+struct SentRequest<I: Inquiry> {
+    request: I::Request,
     answer: oneshot::Sender<I::Answer>,
 }
 
 /// A connection to one member.
 #[derive(Debug)]
-pub(crate) struct QuestionLink<I: Inquiry>(mpsc::Sender<SentQuestion<I>>);
+pub(crate) struct RequestLink<I: Inquiry>(mpsc::Sender<SentRequest<I>>);
 
-impl<I: Inquiry> Clone for QuestionLink<I> {
-    fn clone(&self) -> QuestionLink<I> {
-        QuestionLink(self.0.clone())
+impl<I: Inquiry> Clone for RequestLink<I> {
+    fn clone(&self) -> RequestLink<I> {
+        RequestLink(self.0.clone())
     }
 }
 
-impl<I: Inquiry> std::fmt::Debug for SentQuestion<I> {
+impl<I: Inquiry> std::fmt::Debug for SentRequest<I> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "a question of {:?}", I::PURPOSE)
+        write!(f, "a request of {:?}", I::PURPOSE)
     }
 }
 
-impl<I: Inquiry> QuestionLink<I> {
+impl<I: Inquiry> RequestLink<I> {
     /// Connects to the member. The link does not reconnect, so it becomes unusable when its connection ends.
-    pub(crate) fn begin(local: Arc<Local>, to: MemberId) -> QuestionLink<I> {
-        let (sender, mut questions) = mpsc::channel(I::AT_ONCE);
+    pub(crate) fn begin(local: Arc<Local>, to: MemberId) -> RequestLink<I> {
+        let (sender, mut requests) = mpsc::channel(I::AT_ONCE);
         tasks::spawn(async move {
-            let ended = carry::<I>(&local, to, &mut questions).await;
-            tracing::debug!(%to, purpose = ?I::PURPOSE, "no more questions: {ended:?}");
+            let ended = carry::<I>(&local, to, &mut requests).await;
+            tracing::debug!(%to, purpose = ?I::PURPOSE, "no more requests: {ended:?}");
             if ended.is_err() {
                 tokio::time::sleep(I::REDIAL_PAUSE).await;
             }
         });
-        QuestionLink(sender)
+        RequestLink(sender)
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -77,18 +77,18 @@ impl<I: Inquiry> QuestionLink<I> {
     }
 
     /// Sends a request and returns the response, or `None` if no response arrived in time.
-    pub(crate) async fn ask(&self, question: I::Question) -> Option<I::Answer> {
+    pub(crate) async fn ask(&self, request: I::Request) -> Option<I::Answer> {
         let (answer, answered) = oneshot::channel();
         let asked = async move {
-            self.0.send(SentQuestion { question, answer }).await.ok()?;
+            self.0.send(SentRequest { request, answer }).await.ok()?;
             answered.await.ok()
         };
         tokio::time::timeout(I::ANSWER_TIMEOUT, asked).await.ok().flatten()
     }
 
     /// Queues a request without waiting for its response. The request is dropped if the queue is full.
-    pub(crate) fn send(&self, question: I::Question) {
-        let _ = self.0.try_send(SentQuestion { question, answer: oneshot::channel().0 });
+    pub(crate) fn send(&self, request: I::Request) {
+        let _ = self.0.try_send(SentRequest { request, answer: oneshot::channel().0 });
     }
 }
 
@@ -97,7 +97,7 @@ impl<I: Inquiry> QuestionLink<I> {
 #[derive(Debug)]
 pub(crate) struct MemberLinks<I: Inquiry> {
     local: Arc<Local>,
-    links: Mutex<BTreeMap<MemberId, QuestionLink<I>>>,
+    links: Mutex<BTreeMap<MemberId, RequestLink<I>>>,
 }
 
 impl<I: Inquiry> MemberLinks<I> {
@@ -105,10 +105,10 @@ impl<I: Inquiry> MemberLinks<I> {
         MemberLinks { local, links: Mutex::default() }
     }
 
-    pub(crate) fn to(&self, member: MemberId) -> QuestionLink<I> {
+    pub(crate) fn to(&self, member: MemberId) -> RequestLink<I> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.retain(|_, link| !link.is_over());
-        links.entry(member).or_insert_with(|| QuestionLink::begin(self.local.clone(), member)).clone()
+        links.entry(member).or_insert_with(|| RequestLink::begin(self.local.clone(), member)).clone()
     }
 
     /// Closes each connection once its requests have ended.
@@ -121,7 +121,7 @@ impl<I: Inquiry> MemberLinks<I> {
 async fn carry<I: Inquiry>(
     local: &Arc<Local>,
     to: MemberId,
-    questions: &mut mpsc::Receiver<SentQuestion<I>>,
+    requests: &mut mpsc::Receiver<SentRequest<I>>,
 ) -> Result<()> {
     let hello = Hello { purpose: I::PURPOSE, to, ..local.hello.clone() };
     let note = |error: &_| local.traffic.of(to).contact().note(clock::now(), I::PURPOSE, Some(contact_error(error)));
@@ -134,7 +134,7 @@ async fn carry<I: Inquiry>(
     let lock = || waiting.lock().unwrap_or_else(PoisonError::into_inner);
     let asking = async {
         let mut number = 0;
-        while let Some(SentQuestion { question, answer }) = questions.recv().await {
+        while let Some(SentRequest { request, answer }) = requests.recv().await {
             number += 1;
             {
                 let mut waiting = lock();
@@ -143,7 +143,7 @@ async fn carry<I: Inquiry>(
                 }
                 waiting.insert(number, answer);
             }
-            write_frame(&mut writer, &I::asked(number, question)).await?;
+            write_frame(&mut writer, &I::request_frame(number, request)).await?;
         }
         Ok(())
     };
@@ -185,16 +185,16 @@ pub(super) async fn introduce(
 /// Serves requests until the peer closes the connection or a handler fails.
 pub(super) async fn answer<I: Inquiry, A: Future<Output = Result<I::Answer>>>(
     stream: Stream,
-    answer: impl Fn(I::Question) -> A,
+    answer: impl Fn(I::Request) -> A,
 ) -> Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
-    let questions = stream::try_unfold(reader, |mut reader| async move {
-        let Some(asked) = I::question(read_frame(&mut reader).await?) else { bail!("it asks otherwise") };
+    let requests = stream::try_unfold(reader, |mut reader| async move {
+        let Some(asked) = I::request(read_frame(&mut reader).await?) else { bail!("it asks otherwise") };
         Ok(Some((asked, reader)))
     });
-    let answers = questions.map_ok(|(number, question)| {
-        let answered = answer(question);
-        async move { Ok(I::answered(number, answered.await?)) }
+    let answers = requests.map_ok(|(number, request)| {
+        let answered = answer(request);
+        async move { Ok(I::answer_frame(number, answered.await?)) }
     });
     let mut answers = std::pin::pin!(answers.try_buffer_unordered(I::AT_ONCE));
     while let Some(frame) = answers.try_next().await? {

@@ -13,7 +13,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%').add(b',').add
 
 /// An invalid session token, fence or request ID from a client.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CarriedError {
+pub enum TokenError {
     #[error("{0}: invalid session token: send the token exactly as a response returned it")]
     NoSessionToken(Malformed),
     #[error("the token is of cluster {token:x}, and this is cluster {own:x}: send it there, or leave it out")]
@@ -85,11 +85,11 @@ fn unescaped((at, text): (usize, &str)) -> Result<Vec<u8>, usize> {
 }
 
 /// Fails unless `given` is the cluster's current incarnation.
-fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
+fn check_incarnation(given: u64, own: u64) -> Result<(), TokenError> {
     match given.cmp(&own) {
-        std::cmp::Ordering::Less => Err(CarriedError::BeforeRestore { given, own }),
+        std::cmp::Ordering::Less => Err(TokenError::BeforeRestore { given, own }),
         std::cmp::Ordering::Equal => Ok(()),
-        std::cmp::Ordering::Greater => Err(CarriedError::NotRestoredYet { given, own }),
+        std::cmp::Ordering::Greater => Err(TokenError::NotRestoredYet { given, own }),
     }
 }
 
@@ -107,10 +107,10 @@ fn issuer(cluster_id: u64, founding_id: Option<u64>) -> u64 {
 ///
 /// # Errors
 /// Fails if the revisions of `state` are unrelated to those that the watch has delivered.
-pub fn check_founding(seen: u64, state: &Overview) -> Result<(), CarriedError> {
+pub fn check_founding(seen: u64, state: &Overview) -> Result<(), TokenError> {
     // A replica without a founding ID may not have copied it yet.
     let is_same = state.catalog().founding_id().map_or(!state.catalog().site().is_primary(), |own| own == seen);
-    if is_same { Ok(()) } else { Err(CarriedError::Recreated) }
+    if is_same { Ok(()) } else { Err(TokenError::Recreated) }
 }
 
 /// The latest state that a client has seen, identified by a cluster, an incarnation and a log index. The token is valid
@@ -130,16 +130,16 @@ impl fmt::Display for SessionToken {
 }
 
 impl FromStr for SessionToken {
-    type Err = CarriedError;
+    type Err = TokenError;
 
-    fn from_str(text: &str) -> Result<SessionToken, CarriedError> {
+    fn from_str(text: &str) -> Result<SessionToken, TokenError> {
         let read = || {
             let mut parts = CarriedText { text, at: 0 };
             let cluster_id = number(parts.upto('.')?, 16)?;
             let incarnation = number(parts.upto('.')?, 10)?;
             Ok(SessionToken { cluster_id, incarnation, index: number(parts.rest(), 10)? })
         };
-        read().map_err(|column| CarriedError::NoSessionToken(CarriedText::malformed(text, column)))
+        read().map_err(|column| TokenError::NoSessionToken(CarriedText::malformed(text, column)))
     }
 }
 
@@ -170,7 +170,7 @@ impl SessionToken {
     /// # Errors
     /// Fails if the token is from an unrelated cluster, from before the cluster was re-created, or from another
     /// incarnation.
-    pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, CarriedError> {
+    pub fn seen_in(&self, cluster_id: u64, incarnation: u64, state: &Overview) -> Result<SeenState, TokenError> {
         let (site, founding_id) = (state.catalog().site(), state.catalog().founding_id());
         let is_from = |cluster_id| [cluster_id, issuer(cluster_id, founding_id)].contains(&self.cluster_id);
         if is_from(cluster_id) {
@@ -179,7 +179,7 @@ impl SessionToken {
         let has_own_id = (self.cluster_id ^ cluster_id) & !FOUNDING_BITS == 0;
         if has_own_id {
             check_incarnation(self.incarnation.min(incarnation), incarnation)?;
-            return founding_id.map_or(Ok(SeenState::UnknownFounding), |_| Err(CarriedError::Recreated));
+            return founding_id.map_or(Ok(SeenState::UnknownFounding), |_| Err(TokenError::Recreated));
         }
         let is_peer = is_from(site.peer_cluster_id);
         let has_same_data = founding_id.is_some_and(|own| (self.cluster_id ^ own) & FOUNDING_BITS == 0);
@@ -206,9 +206,9 @@ impl SessionToken {
     ///
     /// # Errors
     /// Fails if the token is from another cluster or incarnation.
-    pub fn index_in(&self, cluster_id: u64, incarnation: u64) -> Result<Index, CarriedError> {
+    pub fn index_in(&self, cluster_id: u64, incarnation: u64) -> Result<Index, TokenError> {
         if self.cluster_id != cluster_id {
-            return Err(CarriedError::OtherCluster { token: self.cluster_id, own: cluster_id });
+            return Err(TokenError::OtherCluster { token: self.cluster_id, own: cluster_id });
         }
         check_incarnation(self.incarnation, incarnation).map(|()| self.index)
     }
@@ -223,7 +223,7 @@ pub fn fence_text(fence: &Fence, incarnation: u64) -> String {
 
 /// # Errors
 /// Fails if the text is not a valid fence, or the fence belongs to another incarnation.
-pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedError> {
+pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, TokenError> {
     let read = || {
         // Search from the end, because the key can also contain `@`.
         let key_end = text.rfind('@').ok_or(text.len() + 1)?;
@@ -233,7 +233,7 @@ pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedErr
         let token = i64::try_from(number(parts.rest(), 10)?).map_err(|_| parts.at + 1)?;
         Ok((incarnation, Fence { lock_key, token }))
     };
-    let (incarnation, fence) = read().map_err(|column| CarriedError::NoFence(CarriedText::malformed(text, column)))?;
+    let (incarnation, fence) = read().map_err(|column| TokenError::NoFence(CarriedText::malformed(text, column)))?;
     check_incarnation(incarnation, own_incarnation).map(|()| fence)
 }
 
@@ -241,14 +241,14 @@ pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedErr
 ///
 /// # Errors
 /// Fails if the text is malformed.
-pub fn parse_request_id(text: &str) -> Result<RequestId, CarriedError> {
+pub fn parse_request_id(text: &str) -> Result<RequestId, TokenError> {
     let read = || {
         let mut parts = CarriedText { text, at: 0 };
         let session = number(parts.upto('.')?, 16)?.cast_signed();
         let number = Some(number(parts.rest(), 10)?).filter(|number| *number > 0).ok_or(parts.at + 1)?;
         Ok(RequestId { session, number })
     };
-    read().map_err(|column| CarriedError::NoRequestId(CarriedText::malformed(text, column)))
+    read().map_err(|column| TokenError::NoRequestId(CarriedText::malformed(text, column)))
 }
 
 #[cfg(test)]
@@ -276,9 +276,9 @@ mod tests {
         assert_eq!(seen(CLUSTER, Some(7), Some(7)), Ok(SeenState::Own(2)));
         assert_eq!(seen(CLUSTER, None, Some(7)), Ok(SeenState::Own(2)), "issued before the upgrade");
         assert_eq!(seen(CLUSTER, Some(7), None), Ok(SeenState::UnknownFounding), "received by a lagging member");
-        assert_eq!(seen(CLUSTER, Some(8), Some(7)), Err(CarriedError::Recreated));
+        assert_eq!(seen(CLUSTER, Some(8), Some(7)), Err(TokenError::Recreated));
         assert_eq!(seen(REPLICA, Some(7), Some(7)), Ok(SeenState::Unknown));
-        assert!(matches!(seen(REPLICA, Some(8), Some(7)), Err(CarriedError::OtherCluster { .. })));
+        assert!(matches!(seen(REPLICA, Some(8), Some(7)), Err(TokenError::OtherCluster { .. })));
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
             ("1f.+2.3", 4),
         ];
         for (text, column) in cases {
-            let malformed = CarriedError::NoSessionToken(CarriedText::malformed(text, column));
+            let malformed = TokenError::NoSessionToken(CarriedText::malformed(text, column));
             assert_eq!(text.parse::<SessionToken>(), Err(malformed), "{text}");
         }
     }
@@ -319,17 +319,13 @@ mod tests {
             let text = fence_text(&fence, 2);
             assert!(text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b','), "{text}");
             assert_eq!(parse_fence(&text, 2), Ok(fence));
-            assert!(matches!(parse_fence(&text, 3), Err(CarriedError::BeforeRestore { given: 2, own: 3 })));
+            assert!(matches!(parse_fence(&text, 3), Err(TokenError::BeforeRestore { given: 2, own: 3 })));
         }
         assert_eq!(fence_text(&Fence { lock_key: "l/1f".into(), token: 7 }, 1), "l/1f@1.7");
         for (text, column) in
             [("", 1), ("l/1f", 5), ("l/1f@7", 7), ("l/1f@.7", 6), ("l/1f@1.x", 8), ("l/%zz@1.7", 3), ("l@1.+7", 5)]
         {
-            assert_eq!(
-                parse_fence(text, 1),
-                Err(CarriedError::NoFence(CarriedText::malformed(text, column))),
-                "{text}"
-            );
+            assert_eq!(parse_fence(text, 1), Err(TokenError::NoFence(CarriedText::malformed(text, column))), "{text}");
         }
     }
 
@@ -342,7 +338,7 @@ mod tests {
         {
             assert_eq!(
                 parse_request_id(text),
-                Err(CarriedError::NoRequestId(CarriedText::malformed(text, column))),
+                Err(TokenError::NoRequestId(CarriedText::malformed(text, column))),
                 "{text}"
             );
         }

@@ -8,7 +8,7 @@ mod commands;
 mod explorer;
 mod servers;
 
-use quorate_handover::{
+use quorate_cutover::{
     EtcdMark, EtcdSite, FollowPolicy, MarkKind, MoveAttempt, MoveCommand, MoveObservation, SiteState, move_step,
 };
 
@@ -19,7 +19,7 @@ fn no_command_leaves_two_primaries_or_discards_an_acknowledged_write() {
     let chosen: Option<u64> = std::env::var("QUORATE_SEED").ok().map(|seed| seed.parse().expect("a number"));
     let mut reached = std::collections::BTreeMap::<&str, u64>::new();
     for seed in chosen.map_or(0..SEEDS, |seed| seed..seed + 1) {
-        let mut explorer = explorer::HandoverExplorer::new(seed, chosen.is_some());
+        let mut explorer = explorer::CutoverExplorer::new(seed, chosen.is_some());
         if let Err(violation) = explorer.run() {
             panic!("QUORATE_SEED={seed}: {violation}");
         }

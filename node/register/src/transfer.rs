@@ -1,4 +1,4 @@
-//! Handover: copies every register that the old members store to the new members.
+//! Copies every register that the old members store to the new members.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use quorate_raft::types::MemberId;
 use crate::operation::{Done, Task};
 
 /// Schedules the tasks that copy the registers to the new members. All tasks run in the same epoch. If a task fails,
-/// the handover must start over.
+/// the transfer must start over.
 #[derive(Clone, Debug)]
-pub struct Handover {
+pub struct RegisterTransfer {
     /// The key after which the listing of register keys continues, or `None` once all keys are listed.
     after: Option<Bytes>,
     is_surveying: bool,
@@ -20,15 +20,15 @@ pub struct Handover {
     lost: Arc<BTreeSet<MemberId>>,
 }
 
-impl Handover {
+impl RegisterTransfer {
     /// Starts copying the registers to the new members. The copy does not wait for the members in `lost`, which an
     /// administrator has declared permanently lost with their disks. Values that only those members stored are lost.
-    pub fn begin(lost: BTreeSet<MemberId>) -> Handover {
+    pub fn begin(lost: BTreeSet<MemberId>) -> RegisterTransfer {
         let (after, lost) = (Some(Bytes::new()), Arc::new(lost));
-        Handover { after, is_surveying: false, keys: VecDeque::new(), under_way: 0, lost }
+        RegisterTransfer { after, is_surveying: false, keys: VecDeque::new(), under_way: 0, lost }
     }
 
-    /// Returns the next task to start, or `None` if the handover is complete or must wait for a running task.
+    /// Returns the next task to start, or `None` if the transfer is complete or must wait for a running task.
     pub fn next_task(&mut self) -> Option<Task> {
         if let Some(key) = self.keys.pop_front() {
             self.under_way += 1;

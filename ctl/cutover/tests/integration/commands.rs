@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_handover::{
+use quorate_cutover::{
     FollowPolicy, FollowReason, FollowStep, MoveAction, MoveAttempt, MoveCommand, MoveObservation, MoveStep, Obstacle,
     SiteRole, SiteState, SourceState, SwitchoverStep, attach_obstacle, follow_step, move_step, standstill,
     switchover_step, unrecovered,

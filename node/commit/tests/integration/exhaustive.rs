@@ -6,11 +6,11 @@
 //! restores and takeovers are bounded.
 //!
 //! For a deeper search, run
-//! `QUORATE_SEARCH_STATES=10000000 cargo test -p quorate-patterns --test integration exhaustive -- --nocapture`.
+//! `QUORATE_SEARCH_STATES=10000000 cargo test -p quorate-commit --test integration exhaustive -- --nocapture`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use crate::world::{Scope, search};
-use quorate_patterns::Protocol;
+use quorate_commit::Protocol;
 
 const TWO_PHASES: Scope = Scope {
     name: "two phases, three participants",

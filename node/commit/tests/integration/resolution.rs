@@ -1,11 +1,11 @@
 //! Tests which manual decisions a transaction's coordinator and participants accept from an administrator.
 
-use quorate_patterns::TransactionState::{Aborting, Committing, PreCommitting, Preparing};
-use quorate_patterns::doubt::NamedCluster;
-use quorate_patterns::resolution::{
+use quorate_commit::TransactionState::{Aborting, Committing, PreCommitting, Preparing};
+use quorate_commit::doubt::NamedCluster;
+use quorate_commit::resolution::{
     CoordinatorCase, ParticipantCase, ResolutionRequest, ShareStatus, TransactionEvidence,
 };
-use quorate_patterns::{
+use quorate_commit::{
     Acceptor, Ballot, ClusterHistory, Enlisted, Fate, ParticipantState, Participation, Protocol, TransactionId,
     TransactionRecord, TransactionState,
 };

@@ -44,7 +44,7 @@ pub(crate) struct CheckViolation {
 
 /// The results of this member's consistency checks since it started.
 #[derive(Debug, Default)]
-pub struct CheckFindings {
+pub struct CheckResults {
     pub checks: AtomicU64,
     last_check: Mutex<Option<Time>>,
     violations: [AtomicU64; ViolationKind::ALL.len()],
@@ -53,7 +53,7 @@ pub struct CheckFindings {
     hashes: Mutex<Vec<(Index, u64)>>,
 }
 
-impl CheckFindings {
+impl CheckResults {
     pub fn violations(&self, kind: ViolationKind) -> u64 {
         self.violations[kind as usize].load(Ordering::Relaxed)
     }
@@ -105,8 +105,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_state_hashes_are_kept() {
-        let findings = CheckFindings::default();
-        (1..=20).for_each(|index| findings.note_hash(index, index * 10));
-        assert_eq!((findings.hash_at(20), findings.hash_at(1)), (Some(200), None));
+        let check_results = CheckResults::default();
+        (1..=20).for_each(|index| check_results.note_hash(index, index * 10));
+        assert_eq!((check_results.hash_at(20), check_results.hash_at(1)), (Some(200), None));
     }
 }

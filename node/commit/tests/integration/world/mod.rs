@@ -7,10 +7,10 @@ use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quorate_patterns::consensus::{accept, promise, take_over};
-use quorate_patterns::coordinator::{fate_of, next};
-use quorate_patterns::participant::{abort, commit, prepare};
-use quorate_patterns::{
+use quorate_commit::consensus::{accept, promise, take_over};
+use quorate_commit::coordinator::{fate_of, next};
+use quorate_commit::participant::{abort, commit, prepare};
+use quorate_commit::{
     AbortReason, AcceptorAnswer, Addressed, Attempt, Ballot, ClusterHistory, CoordinatorNote, CoordinatorStep,
     Enlisted, Fate, LockTables, ParticipantState, ParticipantTables, Participation, Protocol, Question, Takeover,
     TakeoverMove, TransactionId, TransactionRecord, TransactionState, Vote, WriteIntent,

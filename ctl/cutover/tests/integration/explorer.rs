@@ -1,6 +1,6 @@
 //! Chooses the commands and faults of one run, and checks the invariants after every event.
 
-use quorate_handover::{
+use quorate_cutover::{
     Advice, FailoverStep, FollowPolicy, MarkKind, MoveAttempt, MoveCommand, SiteRole, failover_step,
 };
 
@@ -15,7 +15,7 @@ const CALLS_MAX: usize = 120;
 type Verdict = Result<(), String>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum HandoverFault {
+enum CutoverFault {
     Interrupt,
     Kill,
     /// Kills a command and its guard.
@@ -28,17 +28,17 @@ enum HandoverFault {
     Failover,
 }
 
-const FAULTS: [HandoverFault; 9] = {
-    use HandoverFault::*;
+const FAULTS: [CutoverFault; 9] = {
+    use CutoverFault::*;
     [Interrupt, Kill, LoseMachine, Freeze, CutLink, DelayRequest, ChangePassword, FillEtcd, Failover]
 };
 
-pub struct HandoverExplorer {
+pub struct CutoverExplorer {
     pub servers: ModelServers,
     rng: fastrand::Rng,
     is_verbose: bool,
     /// Each run uses a subset of the faults.
-    faults: Vec<HandoverFault>,
+    faults: Vec<CutoverFault>,
     processes: Vec<ModelProcess>,
     in_flight: Vec<ModelProcess>,
     acknowledged: Vec<u32>,
@@ -46,14 +46,14 @@ pub struct HandoverExplorer {
     incarnation: u64,
 }
 
-impl HandoverExplorer {
-    pub fn new(seed: u64, is_verbose: bool) -> HandoverExplorer {
+impl CutoverExplorer {
+    pub fn new(seed: u64, is_verbose: bool) -> CutoverExplorer {
         let mut rng = fastrand::Rng::with_seed(seed);
         let faults = FAULTS.into_iter().filter(|_| rng.u8(..5) < 2).collect();
         let servers = ModelServers::new();
         let acknowledged = servers.etcd_data.clone();
         let (processes, in_flight) = (Vec::new(), Vec::new());
-        HandoverExplorer { servers, rng, is_verbose, faults, processes, in_flight, acknowledged, incarnation: 0 }
+        CutoverExplorer { servers, rng, is_verbose, faults, processes, in_flight, acknowledged, incarnation: 0 }
     }
 
     fn log(&self, line: impl FnOnce() -> String) {
@@ -117,7 +117,7 @@ impl HandoverExplorer {
         }
         // Only the loss of a machine or of a link can prevent the process that has opened etcd from fencing it again.
         let is_excused =
-            [HandoverFault::LoseMachine, HandoverFault::CutLink].iter().any(|fault| self.faults.contains(fault));
+            [CutoverFault::LoseMachine, CutoverFault::CutLink].iter().any(|fault| self.faults.contains(fault));
         let is_attended = self.processes.iter().any(|process| process.attempt.claim.is_some());
         if !self.primaries().is_empty() && !servers.etcd.has(MarkKind::Fence) && !is_attended && !is_excused {
             return Err(format!("etcd is open beside the primary, and no process watches it: {servers:?}"));
@@ -281,28 +281,28 @@ impl HandoverExplorer {
         let victim = self.rng.choice(0..self.processes.len());
         self.log(|| format!("{fault:?} {:?}", victim.map(|index| self.processes[index].attempt.next_number / 64)));
         let index = match (fault, victim) {
-            (HandoverFault::ChangePassword, _) => {
+            (CutoverFault::ChangePassword, _) => {
                 return self.primaries().into_iter().for_each(|at| self.servers.sites[at].password += 1);
             }
-            (HandoverFault::FillEtcd, _) => return self.servers.etcd.is_full ^= true,
-            (HandoverFault::Failover, _) => return self.fail_over(),
+            (CutoverFault::FillEtcd, _) => return self.servers.etcd.is_full ^= true,
+            (CutoverFault::Failover, _) => return self.fail_over(),
             (_, Some(index)) => index,
             (_, None) => return,
         };
         let process = &mut self.processes[index];
         let is_guard = process.command == ModelCommand::Move(MoveCommand::Recover);
         match fault {
-            HandoverFault::CutLink => {
+            CutoverFault::CutLink => {
                 (process.reaches_etcd, process.reaches_cluster) = (self.rng.bool(), self.rng.bool())
             }
-            HandoverFault::LoseMachine => self.in_flight.extend(self.processes.remove(index).send_late()),
+            CutoverFault::LoseMachine => self.in_flight.extend(self.processes.remove(index).send_late()),
             _ if is_guard || process.is_frozen => {}
-            HandoverFault::Interrupt => process.fail(&mut self.servers),
-            HandoverFault::DelayRequest => {
+            CutoverFault::Interrupt => process.fail(&mut self.servers),
+            CutoverFault::DelayRequest => {
                 self.in_flight.extend(process.send_late());
                 process.fail(&mut self.servers);
             }
-            HandoverFault::Freeze => {
+            CutoverFault::Freeze => {
                 process.is_frozen = true;
                 // The process announces an action before it sends it.
                 process.send_late();

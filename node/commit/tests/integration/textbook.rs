@@ -5,9 +5,9 @@
 
 use crate::world::Cluster;
 use bytes::Bytes;
-use quorate_patterns::consensus::{accept, promise, take_over};
-use quorate_patterns::participant::{abort, commit, prepare};
-use quorate_patterns::{
+use quorate_commit::consensus::{accept, promise, take_over};
+use quorate_commit::participant::{abort, commit, prepare};
+use quorate_commit::{
     Addressed, Ballot, ClusterHistory, ParticipantState, Takeover, TakeoverMove, TransactionId, WriteIntent,
 };
 
