@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quorate_backup::partial::{PIECE_WITHIN, PartialFile, publish};
+use quorate_backup::partial::{PIECE_WITHIN, PartialFile, WrittenBackup, publish};
 use quorate_backup::{Contents, KeyHash};
 use quorate_client::Connection;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -48,7 +48,7 @@ async fn fetch(
     path: &Path,
     consistency: &str,
     mut progress: impl FnMut(u64, u64),
-) -> Result<Option<String>> {
+) -> Result<WrittenBackup> {
     let mut file = PartialFile::create(path).context("cannot create the file")?;
     let mut client = MaintenanceClient::new(channel);
     let mut request = Request::new(SnapshotRequest::default());
@@ -67,8 +67,8 @@ async fn fetch(
         received += piece.blob.len() as u64;
         progress(received, received.saturating_add(piece.remaining_bytes));
     }
-    file.finish()?;
-    Ok(headers.get(KeyHash::HEADER).map(|hash| String::from_utf8_lossy(hash.as_bytes()).into_owned()))
+    let source_hash = headers.get(KeyHash::HEADER).map(|hash| String::from_utf8_lossy(hash.as_bytes()).into_owned());
+    Ok(file.finish(source_hash)?)
 }
 
 /// The member rejected or aborted a snapshot request.

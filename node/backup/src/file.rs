@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use quorate_state::restore::SourceLabel;
 use quorate_state::{ImageSource, KeyValue, KeyValueFields, RestoreImage};
 use ring::digest;
 
+use crate::checksum::PendingChecksum;
 use crate::extension::{self, BackupExtension};
 use crate::pages::{PageSource, Pages, Root, TreeEntry};
 use crate::records::{COMPACTED, COMPACTING, KEYS, LEASES, META, SavedLease, parse_revision};
@@ -189,20 +191,20 @@ impl BackupFile {
         BackupFile::read(Box::new(file), bytes, skip_checksum)
     }
 
-    /// Opens a backup and passes it to `read`, while another thread verifies the checksum. A wrong checksum discards
-    /// the result of `read`, which must therefore have no other effect.
+    /// Opens a backup and passes it to `read`, while another thread verifies the checksum. The result must have no
+    /// lasting effect until [`PendingChecksum::wait`] has succeeded.
     ///
     /// # Errors
-    /// See [`BackupFile::open`].
-    pub fn read_verified<T, E: From<BackupError>>(
+    /// See [`BackupFile::open`]. A wrong checksum takes precedence over an error of `read`.
+    pub fn read_unverified<T, E: From<BackupError>>(
         path: &Path,
         read: impl FnOnce(BackupFile) -> Result<T, E>,
-    ) -> Result<T, E> {
-        BackupFile::read_while_verifying(path, read, |error| error)
+    ) -> Result<(T, PendingChecksum), E> {
+        BackupFile::read_while_verifying(path, read, |file| BackupFile::from_file(file, false).map(drop))
     }
 
-    /// Like [`BackupFile::read_verified`], for a file that was written with a checksum. See
-    /// [`BackupError::of_transfer`].
+    /// Like [`BackupFile::read_unverified`], but waits for the verification. The file must have been written with a
+    /// checksum: see [`BackupError::of_transfer`].
     ///
     /// # Errors
     /// See [`BackupFile::open`].
@@ -210,23 +212,27 @@ impl BackupFile {
         path: &Path,
         read: impl FnOnce(BackupFile) -> Result<T, E>,
     ) -> Result<T, E> {
-        BackupFile::read_while_verifying(path, read, BackupError::of_transfer)
+        let verify = |file| BackupFile::from_file(file, false).map(drop).map_err(BackupError::of_transfer);
+        let (value, checksum) = BackupFile::read_while_verifying(path, read, verify)?;
+        checksum.wait()?;
+        Ok(value)
     }
 
-    fn read_while_verifying<T, E: From<BackupError>>(
+    pub(crate) fn read_while_verifying<T, E: From<BackupError>>(
         path: &Path,
         read: impl FnOnce(BackupFile) -> Result<T, E>,
-        convert: fn(BackupError) -> BackupError,
-    ) -> Result<T, E> {
+        verify: impl FnOnce(File) -> Result<(), BackupError> + Send + 'static,
+    ) -> Result<(T, PendingChecksum), E> {
         let file = crate::compressed::open(path)?;
+        let is_temporary = file.metadata().map_err(BackupError::Io)?.nlink() == 0;
         let copy = file.try_clone().map_err(BackupError::Io)?;
-        std::thread::scope(|scope| {
-            let verify = move || BackupFile::from_file(copy, false).map(drop).map_err(convert);
-            let verifying = std::thread::Builder::new().spawn_scoped(scope, verify).map_err(BackupError::Io)?;
-            let result = BackupFile::from_file(file, true).map_err(E::from).and_then(read);
-            verifying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            result
-        })
+        let mut checksum = PendingChecksum::start(move || verify(copy)).map_err(BackupError::Io)?;
+        let result = BackupFile::from_file(file, true).map_err(E::from).and_then(read);
+        // An unpacked copy occupies space until it is verified, and the caller may need that space.
+        if result.is_err() || is_temporary {
+            std::mem::take(&mut checksum).wait()?;
+        }
+        Ok((result?, checksum))
     }
 
     /// Returns a label for this backup that contains `name` and, if the file records it, the time at which the backup

@@ -6,6 +6,7 @@
 //! untrusted input.
 
 mod bolt;
+mod checksum;
 mod compressed;
 mod contents;
 pub mod directory;
@@ -17,6 +18,7 @@ pub mod partial;
 mod records;
 mod users;
 
+pub use checksum::PendingChecksum;
 pub use contents::Contents;
 pub use extension::{BackupExtension, BackupOrigin};
 pub use file::{BackupError, BackupFile, LiveKeys, SavedVersion, lease_warning, users_warning};

@@ -17,7 +17,7 @@ const SECTOR_BYTES: u64 = 512;
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 1024..=16 << 20;
 /// Maximum tree height. A valid tree this tall would not fit on any disk.
 const HEIGHT_MAX: usize = 24;
-const CHECKSUM_READ_BYTES: usize = 1 << 20;
+const CHECKSUM_READ_BYTES: usize = 256 << 10;
 
 /// The source from which pages are read: a file, or bytes in memory.
 pub trait PageSource: std::fmt::Debug + Send + Sync {
@@ -57,8 +57,7 @@ impl Pages {
         if meta.page_count.checked_mul(u64::from(meta.page_bytes)).is_none_or(|all| all > bytes) {
             return Err(BackupError::Changed);
         }
-        let has_checksum = bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
-        if !skip_checksum && !has_checksum {
+        if !skip_checksum && !ends_with_checksum(bytes) {
             let is_whole = bytes.is_multiple_of(SECTOR_BYTES);
             return Err(if is_whole { BackupError::NoChecksum } else { BackupError::Changed });
         }
@@ -142,15 +141,27 @@ fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
         .ok_or(BackupError::OtherFile("the file has no valid bbolt header"))
 }
 
-fn check(file: &dyn PageSource, bytes: u64) -> Result<(), BackupError> {
-    let (mut context, mut buffer) = (Context::new(&SHA256), vec![0; CHECKSUM_READ_BYTES]);
+/// Whether a file of this size consists of a database and a checksum.
+pub fn ends_with_checksum(bytes: u64) -> bool {
+    bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64
+}
+
+/// Passes the first `bytes` of the file to `consume`, in order.
+pub fn read_blocks(file: &dyn PageSource, bytes: u64, mut consume: impl FnMut(&[u8])) -> io::Result<()> {
+    let mut buffer = vec![0; CHECKSUM_READ_BYTES];
     let mut rest = bytes;
     while rest > 0 {
         let length = usize::try_from(rest).map_or(buffer.len(), |rest| rest.min(buffer.len()));
         file.fill(&mut buffer[..length], bytes - rest)?;
-        context.update(&buffer[..length]);
+        consume(&buffer[..length]);
         rest -= length as u64;
     }
+    Ok(())
+}
+
+fn check(file: &dyn PageSource, bytes: u64) -> Result<(), BackupError> {
+    let mut context = Context::new(&SHA256);
+    read_blocks(file, bytes, |block| context.update(block))?;
     let mut stored = [0; SHA256_OUTPUT_LEN];
     file.fill(&mut stored, bytes)?;
     if context.finish().as_ref() == stored { Ok(()) } else { Err(BackupError::Changed) }

@@ -4,10 +4,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::checksum::StreamChecksum;
 use crate::contents::Contents;
 use crate::file::BackupFile;
 use crate::records::Backup;
@@ -20,7 +22,7 @@ pub(crate) const UNFINISHED: &str = ".part";
 const WRITE_BYTES: usize = 1 << 20;
 /// The number of bytes written between flushes. Periodic flushes avoid one large flush at the end, which would stall
 /// the write-ahead log of a member on the same disk.
-const FLUSH_BYTES: usize = 512 << 10;
+const FLUSH_BYTES: usize = 1 << 20;
 
 /// Writes a backup that this process generated to `path`. An existing file is replaced only after the new file is
 /// complete.
@@ -30,9 +32,9 @@ const FLUSH_BYTES: usize = 512 << 10;
 pub fn write(backup: &Backup, path: &Path) -> Result<Contents> {
     let written = PartialFile::create(path).and_then(|mut file| {
         backup.pieces(WRITE_BYTES).try_for_each(|piece| file.append(&piece))?;
-        file.finish()
+        file.finish(None)
     });
-    publish(path, written.map(|()| None).context("it cannot be written"))
+    publish(path, written.context("it cannot be written"))
 }
 
 fn partial(path: &Path) -> PathBuf {
@@ -50,12 +52,14 @@ pub(crate) fn reserve(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Verifies the partial file and renames it to `path`. `written` is the result of writing the file, and holds the
-/// source member's key hash if the member sent one. If writing or verification failed, the partial file is removed.
-pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents> {
+/// Verifies the partial file and renames it to `path`. `written` is the result of writing the file. If writing or
+/// verification failed, the partial file is removed.
+pub fn publish(path: &Path, written: Result<WrittenBackup>) -> Result<Contents> {
     let unfinished = partial(path);
-    let contents = written.and_then(|source_hash| {
-        let contents = BackupFile::read_transferred(&unfinished, |file| Contents::of(&file))?;
+    let contents = written.and_then(|WrittenBackup { checksum, source_hash }| {
+        let verify = move |file: File| checksum.verify(&file);
+        let (contents, pending) = BackupFile::read_while_verifying(&unfinished, |file| Contents::of(&file), verify)?;
+        pending.wait()?;
         ensure!(
             source_hash.is_none_or(|hash| hash == contents.key_hash.to_string()),
             "the keys in the file differ from the member's keys: take the backup from another member"
@@ -81,6 +85,15 @@ pub fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents>
 pub struct PartialFile {
     file: File,
     unflushed: usize,
+    flusher: BackgroundFlusher,
+    checksum: StreamChecksum,
+}
+
+/// A partial file that is durable but not verified yet.
+#[derive(Debug)]
+pub struct WrittenBackup {
+    checksum: StreamChecksum,
+    source_hash: Option<String>,
 }
 
 impl PartialFile {
@@ -88,20 +101,73 @@ impl PartialFile {
     /// value.
     pub fn create(path: &Path) -> io::Result<PartialFile> {
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(partial(path))?;
-        Ok(PartialFile { file, unflushed: 0 })
+        let copy = file.try_clone()?;
+        let flusher = BackgroundFlusher::start(move || copy.sync_data())?;
+        Ok(PartialFile { file, unflushed: 0, flusher, checksum: StreamChecksum::new() })
     }
 
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.checksum.update(bytes);
         self.file.write_all(bytes)?;
         self.unflushed += bytes.len();
         if self.unflushed >= FLUSH_BYTES {
             self.unflushed = 0;
-            self.file.sync_data()?;
+            self.flusher.request()?;
         }
         Ok(())
     }
 
-    pub fn finish(self) -> io::Result<()> {
-        self.file.sync_all()
+    /// Makes the file durable. `source_hash` is the source member's key hash, if the member sent one.
+    pub fn finish(mut self, source_hash: Option<String>) -> io::Result<WrittenBackup> {
+        // The kernel reports a write error only once, so the last flush would not repeat that of an earlier one.
+        self.flusher.wait()?;
+        self.file.sync_all()?;
+        Ok(WrittenBackup { checksum: self.checksum, source_hash })
+    }
+}
+
+/// Runs one flush at a time on another thread, so that the next bytes are received and hashed meanwhile.
+#[derive(Debug)]
+struct BackgroundFlusher {
+    requests: SyncSender<()>,
+    results: Receiver<io::Result<()>>,
+    is_flushing: bool,
+}
+
+impl BackgroundFlusher {
+    fn start(flush: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<BackgroundFlusher> {
+        let ((requests, requested), (finished, results)) = (sync_channel::<()>(1), sync_channel(1));
+        let run = move || requested.iter().try_for_each(|()| finished.send(flush()));
+        std::thread::Builder::new().name("flush".to_owned()).spawn(run)?;
+        Ok(BackgroundFlusher { requests, results, is_flushing: false })
+    }
+
+    /// Waits for the previous flush, and starts the next.
+    fn request(&mut self) -> io::Result<()> {
+        self.wait()?;
+        self.is_flushing = true;
+        self.requests.send(()).map_err(io::Error::other)
+    }
+
+    fn wait(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.is_flushing) { self.results.recv().map_err(io::Error::other)? } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_background_flush_reaches_the_writer() {
+        let dir = tempfile::tempdir().unwrap();
+        let failing = || {
+            let mut file = PartialFile::create(&dir.path().join("backup")).unwrap();
+            file.flusher = BackgroundFlusher::start(|| Err(io::ErrorKind::StorageFull.into())).unwrap();
+            file.append(&vec![0; FLUSH_BYTES]).unwrap();
+            file
+        };
+        assert!(failing().append(&vec![0; FLUSH_BYTES]).is_err());
+        assert!(failing().finish(None).is_err());
     }
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_backup::partial::{PartialFile, publish};
 use quorate_backup::{Backup, BackupError, BackupExtension, BackupFile, SavedVersion};
 use quorate_state::command::{DeleteRange, KeyRange, Put};
 use quorate_state::{Command, Machine, View};
@@ -188,10 +189,36 @@ fn padding_takes_less_than_a_tenth_of_a_backup_and_the_checksum_is_verified_whil
     let mut bytes = written(&machine.view());
     assert!(bytes.len() < 1_100 * 4_096, "{}", bytes.len());
     let count = |bytes: &[u8]| {
-        BackupFile::read_verified(file(bytes).path(), |file| file.live_keys().map(|live_keys| live_keys.key_count()))
+        BackupFile::read_transferred(file(bytes).path(), |file| file.live_keys().map(|live_keys| live_keys.key_count()))
     };
     assert_eq!(count(&bytes).unwrap(), 1_000);
     let value = bytes.windows(64).position(|window| window == [7; 64]).unwrap();
     bytes[value] = 8;
     assert!(matches!(count(&bytes), Err(BackupError::Changed)));
+}
+
+#[test]
+fn a_download_is_published_only_if_both_the_stream_and_the_file_are_intact() {
+    let whole = written(&view_after(&[Change::Put { key: 1, value_bytes: 100, lease: 0 }]));
+    let is_published = |received: &[u8], stored: &[u8], piece_bytes: usize| {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup");
+        let mut file = PartialFile::create(&path).unwrap();
+        received.chunks(piece_bytes).for_each(|piece| file.append(piece).unwrap());
+        let finished = file.finish(None).unwrap();
+        std::fs::write(path.with_extension("part"), stored).unwrap();
+        let is_ok = publish(&path, Ok(finished)).is_ok();
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), usize::from(is_ok));
+        is_ok
+    };
+    for piece_bytes in [7, 32, 33, whole.len() - 1, whole.len()] {
+        assert!(is_published(&whole, &whole, piece_bytes), "{piece_bytes}");
+    }
+    // This byte is padding, so only a checksum can detect the change.
+    let mut changed = whole.clone();
+    changed[4_000] ^= 1;
+    for damaged in [&changed[..], &whole[..whole.len() - CHECKSUM_BYTES], &whole.repeat(2)[..]] {
+        assert!(!is_published(damaged, damaged, PIECE_BYTES));
+        assert!(!is_published(&whole, damaged, PIECE_BYTES));
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::{Bytes, BytesMut};
-use quorate_backup::{BackupExtension, BackupFile, directory, lease_warning, users_warning};
+use quorate_backup::{BackupExtension, BackupFile, PendingChecksum, directory, lease_warning, users_warning};
 use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::etcd::{self, EtcdFiles};
@@ -32,11 +32,13 @@ pub(crate) struct SeedMember {
     pub config: Membership,
 }
 
-/// The initial state of a restored cluster. It has been validated and is held in memory.
+/// The initial state of a restored cluster. It is held in memory, and has been validated except for `checksum`.
 #[derive(Debug)]
 pub(crate) struct SeedState {
     pub machine: Machine,
     pub warnings: Vec<String>,
+    /// The verification of the source file, which continues while the state is written.
+    pub checksum: PendingChecksum,
     registers: BTreeMap<Bytes, Bytes>,
 }
 
@@ -80,7 +82,8 @@ impl SeedState {
         if skips_checksum {
             read(BackupFile::open(&resolved, true)?)
         } else {
-            BackupFile::read_verified(&resolved, read)
+            let (state, checksum) = BackupFile::read_unverified(&resolved, read)?;
+            Ok(SeedState { checksum, ..state })
         }
     }
 
@@ -136,11 +139,19 @@ impl SeedState {
         // Continue above the last term, because some clients treat a lower term as a sign of a stale member.
         let machine = Machine::restored_at(version, image, &plan, last_term.min(u32::MAX.into()) + 1)?;
         warnings.extend(unconfirmed_warning(machine.catalog().settings("").map(|(name, _)| name)));
-        Ok(SeedState { machine, warnings, registers: registers.clone() })
+        Ok(SeedState { machine, warnings, checksum: PendingChecksum::default(), registers: registers.clone() })
     }
 
-    /// Writes the member's files into an empty directory. They are durable on return.
+    /// Writes the member's files into an empty directory. They are durable on return. If this fails, the caller
+    /// must discard the directory, because it may hold the contents of a damaged backup.
     pub(crate) fn write(mut self, dir: &Path, member: SeedMember, options: Options) -> Result<()> {
+        let checksum = std::mem::take(&mut self.checksum);
+        let written = self.write_files(dir, member, options);
+        checksum.wait()?;
+        written
+    }
+
+    fn write_files(mut self, dir: &Path, member: SeedMember, options: Options) -> Result<()> {
         let SeedMember { cluster_id, id, config } = member;
         let overview = self.machine.overview();
         let (term, incarnation) = (overview.applied_term(), overview.catalog().incarnation());
@@ -192,4 +203,33 @@ fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, 
         ensure!(durable_copy.answer(batch)?.iter().all(|reply| *reply == Reply::Done), "the volume is full");
     }
     Ok(write_durably(&dir.join(HAS_REGISTERS), b"yes\n")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_backup::{Backup, BackupError};
+    use quorate_datadir::swap;
+    use quorate_state::command::Put;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_with_a_wrong_checksum_leaves_the_data_directory_empty() {
+        let mut machine = Machine::new();
+        machine.apply(1, 1, Some(&Command::Put(Put { key: "key".into(), ..Put::default() })));
+        let view = machine.view();
+        let backup = Backup::of(&view, BackupExtension::new(&view, 1, [].into(), Vec::new()));
+        let mut bytes: Vec<u8> = backup.pieces(4_096).flatten().collect();
+        *bytes.last_mut().unwrap() ^= 1;
+        let (file, dir) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::write(&file, bytes).unwrap();
+        let stamp = crate::recovery::stamp().unwrap();
+        let options = SeedOptions { version_max: ClusterVersion::SUPPORTED, confirms_participants: false, stamp };
+        let state = SeedState::read(file.path(), DataLoss::from_flag(false), false, options).unwrap();
+        let config = Membership { voters: [MemberId(1)].into(), ..Membership::default() };
+        let member = SeedMember { cluster_id: 1, id: MemberId(1), config };
+        let error = swap::replace(dir.path(), |staging| state.write(staging, member, Options::new(1))).unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(BackupError::Changed)), "{error:#}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
 }

@@ -162,10 +162,11 @@ pub(super) fn install(
 ) -> Result<()> {
     let overview = state.machine.overview();
     if let Some(held) = args.max_cluster_version.filter(|held| *held < overview.cluster_version()) {
+        state.checksum.wait()?;
         let needed = overview.cluster_version();
         bail!("a restore needs cluster version {needed}: raise --max-cluster-version from {held} to {needed}");
     }
-    state.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    let warnings = state.warnings.clone();
     let size = match member.config.voters.len() {
         1 => "one member".to_owned(),
         count => format!("{count} members"),
@@ -175,6 +176,7 @@ pub(super) fn install(
         add_files(staging)?;
         state.write(staging, member, args.log_options(crate::random()?))
     })?;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let (incarnation, revision) = (overview.catalog().incarnation(), overview.revision());
     let settings: Vec<_> =
         overview.catalog().settings("").map(|(name, value)| (name, displayed(name, value))).collect();
