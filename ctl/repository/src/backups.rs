@@ -100,8 +100,8 @@ impl Repository {
 pub(crate) async fn check_file(manifest: &BackupManifest, path: &Path) -> Result<BackupFile> {
     let (path, expected) = (path.to_owned(), (manifest.revision, manifest.key_hash.clone()));
     let check = move |file: BackupFile| {
-        let contents = Contents::of(&file)?;
-        if (contents.revision, contents.key_hash.to_string()) != expected {
+        let live_keys = file.live_keys()?;
+        if (live_keys.revision(), live_keys.key_hash()?.to_string()) != expected {
             return Err(Corrupt.error("the data does not match its manifest; use another backup"));
         }
         Ok(file)

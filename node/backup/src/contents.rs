@@ -2,12 +2,11 @@
 
 use std::fmt;
 
-use quorate_state::KeyValueFields;
 use ring::digest::{self, SHA256};
 
 use crate::extension::BackupOrigin;
 use crate::file::{BackupError, BackupFile};
-use crate::key_hash::{KeyHash, VersionSummary};
+use crate::key_hash::KeyHash;
 
 /// A summary of a backup. The checksum covers only keys and values, so it can be compared between clusters whose
 /// revisions differ.
@@ -29,28 +28,20 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Reads the whole file once and summarizes it.
+    /// Reads the whole file and summarizes it.
     ///
     /// # Errors
     /// Fails if the file is damaged or cannot be read.
     pub fn of(file: &BackupFile) -> Result<Contents, BackupError> {
-        let live_keys = file.live_keys_with(|saved| {
-            VersionSummary::of(KeyValueFields {
-                key: &saved.key,
-                value: &saved.value,
-                create_revision: saved.create_revision,
-                mod_revision: saved.made_at.0,
-                sub_revision: 0,
-                version: saved.version,
-                lease: file.restored_lease(saved.lease),
-            })
-        })?;
+        let live_keys = file.live_keys()?;
         let (mut checksum, mut key_hash) = (0, KeyHash::default());
-        for (key, summary) in &live_keys.newest {
-            key_hash = key_hash.with(key, summary);
+        for version in live_keys.keys() {
+            let version = version?;
+            key_hash = key_hash.with(&version);
             let mut pair = digest::Context::new(&SHA256);
-            pair.update(summary.value_bytes().as_flattened());
-            pair.update(key);
+            pair.update(&(version.key().len() as u64).to_le_bytes());
+            pair.update(version.key());
+            pair.update(version.value());
             let begin = pair.finish().as_ref().first_chunk().copied().expect("a digest has 32 bytes");
             // XOR makes the checksum independent of the key order.
             checksum ^= u64::from_le_bytes(begin);

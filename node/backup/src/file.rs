@@ -88,15 +88,15 @@ pub struct BackupFile {
 
 /// The keys that exist at the latest revision of a backup. These are the keys that a restore produces.
 #[derive(Debug)]
-pub struct LiveKeys<'a, T = ((i64, i64), i64)> {
+pub struct LiveKeys<'a> {
     file: &'a BackupFile,
-    /// What is kept of each key's latest version: by default, its (revision, sub-revision) and its lease ID.
-    pub(crate) newest: HashMap<Box<[u8]>, T>,
+    /// For each key, the (revision, sub-revision) of its latest version, and its lease ID.
+    newest: HashMap<Bytes, ((i64, i64), i64)>,
     revision: i64,
     version_count: u64,
 }
 
-impl<T> LiveKeys<'_, T> {
+impl LiveKeys<'_> {
     pub fn key_count(&self) -> usize {
         self.newest.len()
     }
@@ -111,6 +111,12 @@ impl<T> LiveKeys<'_, T> {
         self.version_count
     }
 
+    /// The TTL in seconds of each lease that a live key is attached to.
+    pub fn leases(&self) -> BTreeMap<i64, i64> {
+        let used = self.newest.values().map(|(_, lease)| lease);
+        used.filter_map(|lease| Some((*lease, *self.file.leases.get(lease)?))).collect()
+    }
+
     /// Whether there are no keys, registers or transactions to restore.
     pub fn is_empty(&self) -> bool {
         let BackupExtension { registers, transactions, .. } = &self.file.extension;
@@ -121,14 +127,6 @@ impl<T> LiveKeys<'_, T> {
         let origin = self.file.extension.origin.as_ref();
         let (incarnation, dataset_id) = origin.map_or((0, 0), |origin| (origin.incarnation, origin.dataset_id));
         ImageSource { revision: self.revision, incarnation, dataset_id }
-    }
-}
-
-impl LiveKeys<'_> {
-    /// The TTL in seconds of each lease that a live key is attached to.
-    pub fn leases(&self) -> BTreeMap<i64, i64> {
-        let used = self.newest.values().map(|(_, lease)| lease);
-        used.filter_map(|lease| Some((*lease, *self.file.leases.get(lease)?))).collect()
     }
 
     /// Reads the state to be restored into memory, except for the registers (the values stored outside the Raft log).
@@ -151,7 +149,7 @@ impl LiveKeys<'_> {
         self.versions().map(|saved| {
             let SavedVersion { key, value, made_at, create_revision, version, lease, .. } = saved?;
             let (key, value, mod_revision) = (&key[..], &value[..], made_at.0);
-            let lease = self.file.restored_lease(lease);
+            let lease = if self.file.leases.contains_key(&lease) { lease } else { 0 };
             Ok(KeyValue::new(KeyValueFields {
                 key,
                 value,
@@ -169,7 +167,7 @@ impl LiveKeys<'_> {
         self.file.versions().filter(|version| {
             let Ok(version) = version else { return true };
             !version.is_deletion
-                && self.newest.get(&version.key[..]).is_some_and(|(made_at, _)| *made_at == version.made_at)
+                && self.newest.get(&version.key).is_some_and(|(made_at, _)| *made_at == version.made_at)
         })
     }
 }
@@ -325,11 +323,6 @@ impl BackupFile {
         &self.leases
     }
 
-    /// Returns `lease`, or 0 if that lease is missing from the file.
-    pub(crate) fn restored_lease(&self, lease: i64) -> i64 {
-        if self.leases.contains_key(&lease) { lease } else { 0 }
-    }
-
     /// The revision of the last compaction that was started, or 0. If that compaction had not finished, the file may
     /// still contain key versions older than this revision.
     pub fn compact_revision(&self) -> i64 {
@@ -388,12 +381,7 @@ impl BackupFile {
     /// # Errors
     /// Fails if the file is damaged or cannot be read.
     pub fn live_keys(&self) -> Result<LiveKeys<'_>, BackupError> {
-        self.live_keys_with(|version| (version.made_at, version.lease))
-    }
-
-    /// Like [`BackupFile::live_keys`], but keeps the result of `keep` for each key.
-    pub(crate) fn live_keys_with<T>(&self, keep: impl Fn(&SavedVersion) -> T) -> Result<LiveKeys<'_, T>, BackupError> {
-        let (mut newest, mut version_count) = (HashMap::<Box<[u8]>, T>::new(), 0);
+        let (mut newest, mut version_count) = (HashMap::new(), 0);
         let mut revision = self.lowest_revision();
         for record in self.records() {
             let record = record?;
@@ -401,13 +389,13 @@ impl BackupFile {
             if record.is_revision_bump() {
                 continue;
             }
-            let key = &record.key[..];
+            let SavedVersion { key, made_at, lease, is_deletion, .. } = record;
             version_count += 1;
-            if record.is_deletion {
-                newest.remove(key);
+            if is_deletion {
+                newest.remove(&key);
             } else {
                 // Copy the key, because a slice would keep its whole page in memory.
-                newest.insert(key.into(), keep(&record));
+                newest.insert(Bytes::copy_from_slice(&key), (made_at, lease));
             }
         }
         Ok(LiveKeys { file: self, newest, revision, version_count })

@@ -3,8 +3,10 @@
 
 use std::fmt;
 
-use quorate_state::{KeyValueFields, View};
+use quorate_state::{KeyValue, View};
 use ring::digest::{Context, SHA256};
+
+use crate::file::{BackupError, LiveKeys};
 
 /// An order-independent hash of all keys with their values, leases, revisions and versions. Backup manifests store it,
 /// so the algorithm must not change.
@@ -22,15 +24,17 @@ impl KeyHash {
         let keys = view.image(0).keys;
         keys.iter().fold(KeyHash::default(), |hash, kv| {
             hashed(kv.key().len() + kv.value().len());
-            hash.with(kv.key(), &VersionSummary::of(kv.fields()))
+            hash.with(kv)
         })
     }
 
-    pub(crate) fn with(self, key: &[u8], summary: &VersionSummary) -> KeyHash {
+    pub(crate) fn with(self, kv: &KeyValue) -> KeyHash {
         let mut digest = Context::new(&SHA256);
-        digest.update(summary.metadata.map(i64::to_le_bytes).as_flattened());
-        digest.update(summary.value_bytes().as_flattened());
-        digest.update(key);
+        // Hash the value with a CRC, which costs a running member far less CPU than SHA-256.
+        let (length, crc) = (kv.value().len() as i64, i64::from(crc32c::crc32c(kv.value())));
+        let numbers = [kv.create_revision(), kv.mod_revision(), kv.version(), kv.lease(), length, crc];
+        digest.update(numbers.map(i64::to_le_bytes).as_flattened());
+        digest.update(kv.key());
         let first = digest.finish().as_ref().first_chunk().copied().expect("a digest has 32 bytes");
         KeyHash(self.0.wrapping_add(u128::from_le_bytes(first)))
     }
@@ -42,27 +46,10 @@ impl fmt::Display for KeyHash {
     }
 }
 
-/// What the hashes of a backup need from a key version.
-#[derive(Debug)]
-pub(crate) struct VersionSummary {
-    /// The create revision, the mod revision, the version and the lease.
-    metadata: [i64; 4],
-    length: u32,
-    /// A CRC of the value costs far less CPU than its SHA-256.
-    crc: u32,
-}
-
-impl VersionSummary {
-    pub(crate) fn of(fields: KeyValueFields<'_>) -> VersionSummary {
-        VersionSummary {
-            metadata: [fields.create_revision, fields.mod_revision, fields.version, fields.lease],
-            length: u32::try_from(fields.value.len()).expect("a value is smaller than 4 GiB"),
-            crc: crc32c::crc32c(fields.value),
-        }
-    }
-
-    /// The bytes that are hashed in place of the value.
-    pub(crate) fn value_bytes(&self) -> [[u8; 8]; 2] {
-        [self.length, self.crc].map(|number| u64::from(number).to_le_bytes())
+impl LiveKeys<'_> {
+    /// # Errors
+    /// Fails if the file is damaged or cannot be read.
+    pub fn key_hash(&self) -> Result<KeyHash, BackupError> {
+        self.keys().try_fold(KeyHash::default(), |hash, kv| Ok(hash.with(&kv?)))
     }
 }

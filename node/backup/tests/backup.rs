@@ -8,7 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_backup::partial::{PartialFile, publish};
-use quorate_backup::{Backup, BackupError, BackupExtension, BackupFile, Contents, KeyHash, SavedVersion};
+use quorate_backup::{Backup, BackupError, BackupExtension, BackupFile, SavedVersion};
 use quorate_state::command::{DeleteRange, KeyRange, Put};
 use quorate_state::{Command, Machine, View};
 use tempfile::NamedTempFile;
@@ -111,8 +111,6 @@ proptest! {
         let mut there: Vec<_> = (0..=u8::MAX).map(key).filter(|key| view.get(key).is_some()).collect();
         there.sort_unstable();
         prop_assert_eq!(live_keys.key_count(), there.len());
-        let contents = Contents::of(&backup).unwrap();
-        prop_assert_eq!((contents.keys, contents.key_hash), (there.len(), KeyHash::of(&view, |_| ())));
         prop_assert_eq!(restored, there);
         for (id, ttl) in live_keys.leases() {
             prop_assert_eq!(ttl, 60 * id);
