@@ -1,11 +1,13 @@
 //! Measures the cost of each replication policy and consistency level, on the same members and in the same run.
 //!
-//! The members share one machine, and a relay adds latency between them. The results are written to docs/costs.md.
+//! The members share one machine, and a relay adds latency between them. The results are written to docs/costs.md,
+//! and those for cluster sizes to docs/choosing.md.
 
 mod levels;
 mod page;
 pub mod picture;
 mod policies;
+mod sizes;
 
 use std::path::PathBuf;
 
@@ -32,6 +34,9 @@ pub struct CostArgs {
     /// Measure reads by consistency level, through the leader and a follower; updates docs/costs.md
     #[arg(long)]
     levels: bool,
+    /// Measure 3, 5 and 7 members, in one zone and with round trips of 1, 30 and 80 ms; updates docs/choosing.md
+    #[arg(long, conflicts_with_all = ["members", "zone_delay", "slow_delay"])]
+    sizes: bool,
     /// Draw the charts of docs/costs.md from its tables, without measuring
     #[arg(long)]
     redraw: bool,
@@ -44,17 +49,17 @@ pub struct CostArgs {
     /// With --policies: one-way delay between the slow member and the others
     #[arg(long, default_value_t = 20.0, value_name = "MS")]
     slow_delay: f64,
-    /// With --policies and --levels: write the tables to this file, and leave docs/costs.md unchanged
+    /// With --policies, --levels and --sizes: write the tables to this file, and leave the manual unchanged
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// The checkout whose docs/costs.md is updated
+    /// The checkout whose manual is updated
     #[arg(long, default_value = ".", value_name = "DIR")]
     checkout: PathBuf,
 }
 
 impl CostArgs {
     pub fn is_selected(&self) -> bool {
-        self.policies || self.levels || self.redraw
+        self.policies || self.levels || self.sizes || self.redraw
     }
 }
 
@@ -78,6 +83,9 @@ pub async fn run(args: &CostArgs, setup: &BenchSetup) -> Result<()> {
     if args.levels {
         levels::run(runner(page::READS)).await?;
     }
+    if args.sizes {
+        sizes::run(args, setup).await?;
+    }
     Ok(())
 }
 
@@ -90,6 +98,20 @@ struct Choice<'a> {
     flags: Vec<&'a str>,
     /// The value of the cluster setting `synchronous-commit`. An empty value selects the default.
     synchronous_commit: &'a str,
+}
+
+impl Choice<'_> {
+    fn sample(&self, setup: &BenchSetup, member: usize, clients: usize) -> Result<LoadRound> {
+        let Choice { name, cluster, flags, synchronous_commit } = self;
+        let attempt = || {
+            let mut prepare = setup.command("quorate-e2e");
+            prepare.args(["prepare", "--admin", &cluster.members[0].admin_url, "--endpoints", &cluster.endpoints()]);
+            output(prepare.arg(format!("--synchronous-commit={synchronous_commit}")))?;
+            cluster.measure(cluster.generator(cluster.url(member), clients).args(flags), setup.duration)
+        };
+        let last = (1..TRIES).fold(attempt(), |last, _| last.or_else(|_| attempt()));
+        last.with_context(|| format!("{name} with {clients} clients"))
+    }
 }
 
 /// Measures one section of the page.
@@ -117,7 +139,7 @@ impl CostRunner<'_> {
         let heading = self.section.heading(choices[0].cluster.members.len(), circumstance);
         println!("\n{heading}");
         let rounds = PairedRounds::run(self.setup.rounds, choices, async |choice| {
-            Ok([self.sample(choice, member, 1)?, self.sample(choice, member, CROWD)?])
+            Ok([choice.sample(self.setup, member, 1)?, choice.sample(self.setup, member, CROWD)?])
         })
         .await?;
         let mut table = ResultTable::new(&format!(
@@ -139,27 +161,12 @@ impl CostRunner<'_> {
         Ok(())
     }
 
-    fn sample(&self, choice: &Choice, member: usize, clients: usize) -> Result<LoadRound> {
-        let Choice { name, cluster, flags, synchronous_commit } = choice;
-        let attempt = || {
-            let mut prepare = self.setup.command("quorate-e2e");
-            prepare.args(["prepare", "--admin", &cluster.members[0].admin_url, "--endpoints", &cluster.endpoints()]);
-            output(prepare.arg(format!("--synchronous-commit={synchronous_commit}")))?;
-            cluster.measure(cluster.generator(cluster.url(member), clients).args(flags), self.setup.duration)
-        };
-        let last = (1..TRIES).fold(attempt(), |last, _| last.or_else(|_| attempt()));
-        last.with_context(|| format!("{name} with {clients} clients"))
-    }
-
     /// Writes the results to `--out` if that flag is set. Otherwise updates the page and its chart.
     fn publish(self) -> Result<()> {
         let CostArgs { zone_delay, slow_delay, out, checkout, .. } = self.args;
-        let (rounds, seconds) = (self.setup.rounds, self.setup.duration.as_secs_f64());
-        let busy = self.cores_busy.iter().sum::<f64>() / self.cores_busy.len() as f64;
         let text = format!(
-            "Measured with {zone_delay} ms between members each way, {slow_delay} ms where one is far away; medians of {rounds} rounds of \
-             {seconds} s.\nThe machine has {} cores, and other work used {busy:.1} of them.\n{}",
-            std::thread::available_parallelism()?,
+            "Measured with {zone_delay} ms between members each way, {slow_delay} ms where one is far away; {}\n{}",
+            conditions(self.setup, &self.cores_busy)?,
             self.tables
         );
         match out {
@@ -167,6 +174,16 @@ impl CostRunner<'_> {
             None => self.section.update(checkout, &text),
         }
     }
+}
+
+/// Describes the rounds and the machine.
+fn conditions(setup: &BenchSetup, cores_busy: &[f64]) -> Result<String> {
+    let (rounds, seconds) = (setup.rounds, setup.duration.as_secs_f64());
+    let busy = cores_busy.iter().sum::<f64>() / cores_busy.len() as f64;
+    Ok(format!(
+        "medians of {rounds} rounds of {seconds} s.\nThe machine has {} cores, and other work used {busy:.1} of them.",
+        std::thread::available_parallelism()?
+    ))
 }
 
 /// Measures the average number of busy cores over one second.

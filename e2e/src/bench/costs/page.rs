@@ -43,8 +43,7 @@ impl CostSection {
     }
 
     pub fn update(&self, root: &Path, tables: &str) -> Result<()> {
-        let page = with_part(&read_page(root)?, self.name, tables.trim_end());
-        write(&root.join(PAGE), &page.with_context(|| format!("cannot update {PAGE}"))?)?;
+        update_part(&root.join(PAGE), self.name, tables)?;
         self.redraw(root)
     }
 
@@ -89,6 +88,12 @@ fn read_page(root: &Path) -> Result<String> {
 pub fn write(file: &Path, text: &str) -> Result<()> {
     eprintln!("writing {}", file.display());
     std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))
+}
+
+pub fn update_part(file: &Path, name: &str, part: &str) -> Result<()> {
+    let failed = || format!("cannot update {}", file.display());
+    let page = std::fs::read_to_string(file).with_context(failed)?;
+    write(file, &with_part(&page, name, part.trim_end()).with_context(failed)?)
 }
 
 /// Replaces the text between the page's begin and end markers for `name`.
