@@ -5,6 +5,7 @@
 
 mod certificates;
 mod cluster;
+mod manual;
 mod member;
 mod ports;
 pub mod postgres;
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 
 pub use certificates::{TempCa, TestIdentity};
 pub use cluster::Testbed;
+pub use manual::ManualExample;
 pub use member::{TestbedMember, initial_cluster};
 pub use ports::{MemberPorts, free_port};
 pub use process::OwnedProcess;

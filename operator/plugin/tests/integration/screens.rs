@@ -11,6 +11,7 @@ use quorate_kubectl::colors::Colors;
 use quorate_kubectl::details::DetailsByMember;
 use quorate_kubectl::related::RelatedResources;
 use quorate_kubectl::screen::{self, list};
+use quorate_testbed::ManualExample;
 
 /// The current time in these tests: ten seconds after the last observation of every fixture.
 const NOW_MS: i64 = 1_760_000_010_000;
@@ -62,6 +63,18 @@ fn every_screen_matches_its_golden_file() {
         }
     }
     assert!(differing.is_empty(), "these differ from what is stored:\n{}", differing.join("\n"));
+}
+
+#[test]
+fn the_manual_shows_the_real_output() {
+    let status = screen("one_member_down", &named("one_member_down"), NOW_MS, Colors::NONE);
+    ManualExample::new("operate/status.md", "kubectl quorate status").check(&status);
+
+    let example = ManualExample::new("operate/production.md", "kubectl quorate availability");
+    let mut plugin = std::process::Command::new(env!("CARGO_BIN_EXE_kubectl-quorate"));
+    let output = plugin.args(example.commands().split_whitespace().skip(2)).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    example.check(&String::from_utf8_lossy(&output.stdout));
 }
 
 #[test]

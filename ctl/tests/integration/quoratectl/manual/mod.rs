@@ -1,5 +1,8 @@
 //! Checks the manual's `quoratectl` commands: all of them are parsed, and those of the main procedures run on real
-//! members.
+//! members. `UPDATE=1` rewrites the sample output that differs from theirs.
+
+mod runner;
+mod samples;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,6 +13,7 @@ use quorate_ctl::Quoratectl;
 use quorate_testbed::{Testbed, free_port, tool, wait_for};
 
 use super::{check, shell};
+use runner::example;
 
 fn manual() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
@@ -54,14 +58,16 @@ fn the_commands_for_backup_and_restore_work() {
         check(cluster, &[(&format!("QUORATE_REPOSITORY={} {command} && echo done", repository.display()), 0, "done")]);
     };
     check(&source, &[("quoratectl put k v", 0, "OK\n")]);
-    for part in
-        ["backup create", "backup list", "backup verify", "backup save orders.db", "backup check", "backup prune"]
-    {
+    example(&source, "operate/backup.md", "backup create")
+        .with("s3://backups/shop/orders", &repository.display().to_string())
+        .with("10.0.1.1:2379", &url)
+        .check();
+    for part in ["backup save orders.db", "backup check", "backup prune"] {
         run(&source, "backup.md", part);
     }
-    for part in ["backup fetch orders.db", "backup restore orders.db", "--overwrite --dry-run"] {
-        run(&target, "recovery.md", part);
-    }
+    run(&target, "recovery.md", "backup fetch orders.db");
+    example(&target, "operate/recovery.md", "backup restore orders.db").check();
+    example(&target, "operate/recovery.md", "--overwrite --dry-run").check();
     check(&target, &[("quoratectl get k", 0, "k\nv\n")]);
 }
 
@@ -81,12 +87,16 @@ fn the_commands_for_a_replica_and_a_switchover_work() {
     let (a, b) = (Testbed::start(1, &[]), Testbed::start(1, &[]));
     let (from, to) = (a.endpoints().remove(0), b.endpoints().remove(0));
     let values = [("a1:2379,a2:2379,a3:2379", from.as_str()), ("b1:2379,b2:2379,b3:2379", &to), ("b1:2379", &to)];
-    let [follow, status, switchover] =
-        ["replica follow", "replica status", "replica switchover"].map(|part| documented("replicas.md", part, &values));
+    let [follow, status] = ["replica follow", "replica status"].map(|part| documented("replicas.md", part, &values));
     check(&a, &[("quoratectl put k v", 0, "OK\n")]);
     let copied = "until quoratectl get k --consistency eventual | grep -qx v; do sleep 0.2; done";
-    let script = format!("{follow} & trap 'kill $!' EXIT; {copied}; {status} && {switchover} && quoratectl put k w");
-    check(&b, &[(&script, 0, "OK")]);
+    let prelude = format!("{follow} &> follower.log & trap 'kill $!' EXIT; {{ {copied}; {status}; }} 2>&1");
+    example(&b, "operate/replicas.md", "replica switchover")
+        .with("a1:2379,a2:2379,a3:2379", &from)
+        .with("b1:2379,b2:2379,b3:2379", &to)
+        .after(&prelude)
+        .check();
+    check(&b, &[("quoratectl put k w", 0, "OK\n")]);
     assert_eq!(shell(&a, "quoratectl put k late").0, 1);
 }
 
@@ -100,11 +110,11 @@ fn the_commands_for_a_migration_work() {
     let _etcd = quorate_testbed::OwnedProcess::spawn(etcd.current_dir(cluster.dir()).stderr(Stdio::null()))
         .expect("etcd starts");
     wait_for("etcd", || (shell(&cluster, &format!("quoratectl --endpoints {client} put k v")).0 == 0).then_some(()));
-    let [verify, migrate] =
-        ["migrate check", "migrate --switch-command"].map(|part| documented("migrating-from-etcd.md", part, &[]));
+    let source = format!("export QUORATE_SOURCE_ENDPOINTS={client}");
+    example(&cluster, "operate/migrating-from-etcd.md", "migrate check").after(&source).check();
+    let migrate = documented("migrating-from-etcd.md", "migrate --switch-command", &[]);
     let script = format!(
-        "printf '#!/bin/sh\\n' > switch.sh && chmod +x switch.sh && export QUORATE_SOURCE_ENDPOINTS={client} && \
-         {verify} && {migrate} && quoratectl get k | xargs"
+        "printf '#!/bin/sh\\n' > switch.sh && chmod +x switch.sh && {source} && {migrate} && quoratectl get k | xargs"
     );
     check(&cluster, &[(&script, 0, "\nk v")]);
 }
