@@ -84,8 +84,8 @@ pub enum Input {
     AnnounceCommit {
         to: MemberId,
     },
-    /// The replication connection to or from this peer broke, and messages on it may be lost. This does not prove that
-    /// the peer is down.
+    /// A connection to or from this peer broke, and messages on it may be lost. This does not prove that the peer is
+    /// down. For each incoming connection, the caller passes this input after the last message.
     PeerGone {
         peer: MemberId,
     },

@@ -8,6 +8,11 @@
 //!
 //! A candidate keeps counting votes after it times out, and one of two simultaneous pre-candidates
 //! gives way. A vote waits for a flush, so a slow disk would otherwise start term after term.
+//!
+//! A follower whose connection to the leader breaks starts an *early election*. Its first attempt can fail: the other
+//! voters have not noticed yet, it gave way to a member that cannot win, or the vote is split. It therefore repeats the
+//! pre-vote at short intervals until it hears a leader, votes for another member, or the longest election timeout has
+//! passed. This changes only when a member asks, and not which votes are granted.
 
 use std::collections::BTreeMap;
 
@@ -54,12 +59,27 @@ impl Node {
         let is_candidate = matches!(self.role, Role::Candidate { .. });
         if !self.is_leader() && (is_candidate || self.now >= self.election_due) {
             self.schedule_election();
+            if is_candidate || self.hard.vote.is_none() {
+                self.schedule_early_retry();
+            }
         }
     }
 
     /// Starts a pre-vote, which asks whether this member could win an election without starting a new term.
     pub(super) fn pre_campaign(&mut self, out: &mut Vec<Effect>) {
         self.schedule_election();
+        self.schedule_early_retry();
+        // A retry keeps the pre-votes so far, because a round trip can be longer than the interval between retries.
+        let is_retry = self.early_election_age_us().is_some() && matches!(self.role, Role::PreCandidate { .. });
+        if !is_retry {
+            self.become_pre_candidate(out);
+        }
+        let msg = Msg::PreVote { term: self.hard.term + 1, last: self.log.last() };
+        self.ask_voters(&msg, None, out);
+        self.count_pre_votes(out);
+    }
+
+    fn become_pre_candidate(&mut self, out: &mut Vec<Effect>) {
         self.leader = None;
         let votes = BTreeMap::from([(self.settings.id, true)]);
         // Keep the votes received in the current term, because this member can still win the term once the votes that a
@@ -68,9 +88,6 @@ impl Node {
         let term_votes = self.term_votes().map(std::mem::take);
         self.role = Role::PreCandidate { votes, term_votes };
         out.push(Effect::Event(RaftEvent::BecamePreCandidate { term: self.hard.term }));
-        let msg = Msg::PreVote { term: self.hard.term + 1, last: self.log.last() };
-        self.ask_voters(&msg, None, out);
-        self.count_pre_votes(out);
     }
 
     /// Starts an election. `is_forced` means that the leader requested the election, so voters may grant their votes
@@ -110,6 +127,10 @@ impl Node {
         let is_outranked = (last, from) > (self.log.last(), self.settings.id);
         if is_granted && is_outranked && matches!(self.role, Role::PreCandidate { .. }) {
             self.role = Role::Follower;
+        }
+        if is_granted && is_outranked && self.early_election_age_us().is_some() {
+            // Give the other member time to campaign. The member with the highest rank never waits here.
+            self.election_due = self.election_due.max(self.now.after(self.settings.heartbeat_us));
         }
         let term = if is_granted { term } else { self.hard.term };
         self.send(from, Msg::PreVoteReply { term, granted: is_granted }, out);
@@ -179,6 +200,11 @@ impl Node {
     // Handling of vote responses on a candidate.
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool, out: &mut Vec<Effect>) {
+        if self.leader_lost_at.is_some() && self.leader.is_some() {
+            // This member has heard its leader since it asked, perhaps in a dead leader's last message. In a higher
+            // term it would have no leader, so the end of that connection would not end its refusal to vote.
+            return;
+        }
         if !granted && term > self.hard.term {
             // The response has a higher term. The pre-candidate must adopt it, or it would keep requesting votes for an
             // old term.
@@ -239,13 +265,14 @@ impl Node {
             return;
         };
         if tally(self.config(), votes) == Tally::Won {
+            self.leader_lost_at = None;
             self.become_leader(out);
         }
     }
 
     // Early elections after the connection to the leader is lost.
 
-    /// If the replication connection to the leader broke, a follower campaigns early. It wins only if a majority has
+    /// If a connection to or from the leader broke, a follower campaigns early. It wins only if a majority has
     /// also lost contact with the leader. A random delay prevents a split vote among followers that noticed the failure
     /// at the same time.
     ///
@@ -258,9 +285,25 @@ impl Node {
         let is_follower = matches!(self.role, Role::Follower);
         if self.settings.honours_hints() && is_follower && self.leader == Some(peer) {
             self.contact = None;
+            self.leader_lost_at = Some(self.now);
             let wait = self.rng.between(0, self.settings.heartbeat_us);
             self.election_due = self.election_due.min(self.now.after(wait).max(self.refuse_until));
         }
+    }
+
+    /// The time since the connection to the leader broke, or `None` if no early election is in progress.
+    fn early_election_age_us(&self) -> Option<u64> {
+        let age_us = self.now.since(self.leader_lost_at?);
+        (self.contact.is_none() && age_us < self.settings.election_us.1).then_some(age_us)
+    }
+
+    /// During an early election, shortens the timer to between a quarter and a half of the heartbeat interval. The
+    /// interval grows with the age of the election, so a member that cannot win sends few requests.
+    fn schedule_early_retry(&mut self) {
+        let Some(age_us) = self.early_election_age_us() else { return };
+        let least_us = self.settings.heartbeat_us.div_ceil(4).max(age_us / 16);
+        let due = self.now.after(self.rng.between(least_us, 2 * least_us));
+        self.election_due = self.election_due.min(due.max(self.refuse_until));
     }
 
     /// Handles the leader's request to take over leadership. This member campaigns without a pre-vote.

@@ -75,6 +75,8 @@ pub struct Node {
     /// The end of [`Settings::objection_wait_us`].
     objections_until: Time,
     election_due: Time,
+    /// When a connection to the leader last broke, if that started an early election.
+    leader_lost_at: Option<Time>,
     /// The time that is added to the election, check-quorum and transfer timeouts; see [`Node::set_timeout_margin`].
     timeout_margin_us: u64,
     /// The time that is added to the heartbeat interval; see [`Node::set_heartbeat_margin`].
@@ -222,6 +224,7 @@ impl Node {
             refuse_until: now.after(settings.start_refusal_us.max(settings.objection_wait_us)),
             objections_until: now.after(settings.objection_wait_us),
             election_due: NEVER,
+            leader_lost_at: None,
             timeout_margin_us: 0,
             heartbeat_margin_us: 0,
             flush_margin_us: 0,

@@ -3,6 +3,7 @@
 
 mod chaos;
 mod codec;
+mod early_elections;
 mod net;
 mod random;
 mod retention;
