@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_raft::types::Time;
 use quorate_state::quota::tenant_name;
 use quorate_state::request::apply_time::ApplyTimeLedger;
+use quorate_state::{Caller, Command};
 
 use crate::system::clock;
 
@@ -23,6 +24,20 @@ impl SharedApplyTime {
     pub(super) fn charge(&self, user: &Bytes, began: Time) {
         let now_us = clock::now().0;
         self.ledger().charge(now_us, &tenant_name(user), now_us - began.0);
+    }
+
+    /// Records a command that is being applied, if a user sent it.
+    pub(super) fn note_write(&self, command: &Command) {
+        if let Command::KeepWrite(pending) = command.without_caller() {
+            self.note_write(&pending.write);
+        } else if let Caller::Token { user, .. } | Caller::Certificate { user } = command.caller() {
+            let (tenant, bulk) = (tenant_name(user), command.bulk_cost());
+            self.ledger().note_write(clock::now().0, &tenant, bulk);
+        }
+    }
+
+    pub(crate) fn paces_bulk(&self, tenant: &[u8]) -> bool {
+        self.ledger().paces_bulk(clock::now().0, tenant)
     }
 
     pub(crate) fn delay(&self, tenant: &[u8]) -> Duration {

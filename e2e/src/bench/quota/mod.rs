@@ -37,6 +37,9 @@ pub struct QuotaBenchOptions {
     /// The write limit of the noisy user, in writes per second on each member. That user sends ten times as many writes
     #[arg(long, default_value = "50")]
     limit: NonZeroU32,
+    /// Run only the floods of expensive requests, or only those whose name contains TEXT, such as `bulk`
+    #[arg(long, value_name = "TEXT", num_args = 0..=1, default_missing_value = "")]
+    floods: Option<String>,
 }
 
 /// A user that may write the prefix `NAME/`, with a connection to each member.
@@ -125,6 +128,9 @@ pub async fn run(options: &QuotaBenchOptions, setup: &BenchSetup) -> Result<()> 
     admin.add_users(&["quiet", "noisy"]).await?;
     let (quiet, noisy) = (BenchUser::log_in("quiet", &cluster).await?, BenchUser::log_in("noisy", &cluster).await?);
     let mut table = ResultTable::new("Measurement | With | Without | Ratio");
+    if let Some(filter) = &options.floods {
+        return floods::run(&cluster, &quiet, &noisy, filter, &mut table, setup).await;
+    }
 
     let generous = [[("bytes", (FILLER_MIB - 1) << 20), ("history-bytes", 64 << 20)], HIGH_RATES].concat();
     let rounds = PairedRounds::run(setup.rounds, &[true, false], async |&is_limited| {
@@ -149,7 +155,7 @@ pub async fn run(options: &QuotaBenchOptions, setup: &BenchSetup) -> Result<()> 
     .await?;
     table.row(&["p99 µs with a noisy user"], &rounds.compare(|(sample, _)| sample.p99_us));
     admin.delete_quota(noisy.name).await?;
-    floods::run(&cluster, &quiet, &noisy, &mut table, setup).await?;
+    floods::run(&cluster, &quiet, &noisy, "", &mut table, setup).await?;
     let refused = rounds.subject(|(_, refused)| refused * 100.0);
     println!("\nThe noisy user sent {offered} puts/s, of which {refused:.0}% were refused.");
     println!("Targets: a rate ratio of at least 0.97 with limits, and a p99 ratio of at most 1.50 with a noisy user.");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_state::quota::{QuotaRefusal, Resource};
+use quorate_state::request::apply_time::{BulkCost, WriteWeight};
 use quorate_state::request::quota::{Assessment, SizeCheck, SizeVerdict};
 use quorate_state::request::rate::QUEUE_US;
 use quorate_state::{Applied, Command, Response, StateError, View};
@@ -79,17 +80,19 @@ impl WritePath {
         requester: &Requester,
         command: &Command,
     ) -> Option<OwnedSemaphorePermit> {
-        if command.is_brief() {
+        let (is_brief, bulk) = (command.is_brief(), command.bulk_cost());
+        if is_brief && bulk.is_none() {
             return None;
         }
         let account = self.tenants.account(&self.handle.overview(), command.caller())?;
-        let weight = self.handle.view().write_weight(command);
-        let (permits, began) = (weight.in_progress()?, Instant::now());
+        let paced_bulk = bulk.filter(|_| self.handle.shared.apply_time.paces_bulk(&account.tenant));
+        let weight = if is_brief { WriteWeight::default() } else { self.handle.view().write_weight(command) };
+        let (permits, began) = (weight.in_progress().max(paced_bulk.map(BulkCost::in_progress))?, Instant::now());
         // Box this future, so that the future of a small write stays small.
         Box::pin(async move {
             let permit = account.writes.clone().acquire_many_owned(permits).await.ok();
             requester.note(|record| record.throttled += began.elapsed());
-            if weight.is_paced() {
+            if weight.is_paced() || paced_bulk.is_some() {
                 requester.throttle(self.handle.shared.apply_time.delay(&account.tenant)).await;
             }
             permit

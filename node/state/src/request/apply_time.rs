@@ -1,11 +1,13 @@
 //! Shares the apply thread between tenants. Entries are applied one at a time, so a write with much work delays all
 //! later writes.
 //!
-//! Two rules delay a tenant's large writes before they are proposed, and neither refuses one:
+//! Three rules delay a tenant's large writes before they are proposed, and none refuses one:
 //!
 //! - The tenant's writes in progress on one member have a total [`WriteWeight`] of at most [`WEIGHT_IN_PROGRESS_MAX`].
 //! - Writes that scan the store get a tenth of the apply thread's time. Every member applies every entry and measures
 //!   it in its own [`ApplyTimeLedger`], so this share holds for the whole cluster without any messages.
+//! - While another tenant sends small writes, bulk writes count toward the same share. Their time is estimated from
+//!   their size, because they also occupy the service threads, the network and the log.
 //!
 //! Writes that scan are range compares, range reads and deletes, revocations of leases with many
 //! keys, and fences on long queues. One delay is at most 2 s. A write of up to 16 small keys is
@@ -35,6 +37,42 @@ const TIME_SHARE_DIVISOR: u64 = 10;
 const DEBT_FREE_US: u64 = 10_000;
 /// The limit on a tenant's debt, so that a delay stays well below the usual deadlines of clients.
 const DEBT_MAX_US: u64 = 2_000_000;
+/// The estimated time of a write on all threads of a member, by its keys and bytes.
+const KEY_US: u64 = 4;
+const BYTES_PER_US: u64 = 256;
+/// A write with a longer estimate is a bulk write. That is about 32 keys or 32 KiB.
+const SMALL_US_MAX: u64 = 128;
+/// A small write protects its tenant from the bulk writes of others for this long.
+const PROTECTED_US: u64 = 1_000_000;
+
+/// The estimated time of a write that contains many keys or bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BulkCost {
+    time_us: u64,
+}
+
+impl BulkCost {
+    /// The part of [`WEIGHT_IN_PROGRESS_MAX`] that the write takes while it is paced. Writes that wait for the same
+    /// debt are proposed together, so this bounds their burst.
+    pub fn in_progress(self) -> u32 {
+        let weight = self.time_us * u64::from(WEIGHT_IN_PROGRESS_MAX) / 1_000;
+        u32::try_from(weight).unwrap_or(u32::MAX).min(WEIGHT_IN_PROGRESS_MAX)
+    }
+}
+
+fn put_us(put: &Put) -> u64 {
+    KEY_US + (put.key.len() + put.value.len()) as u64 / BYTES_PER_US
+}
+
+/// Counts both branches, because both are decoded and replicated.
+fn txn_us(txn: &Txn) -> u64 {
+    let ops = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        TxnOp::Put(put) => put_us(put),
+        TxnOp::Txn(nested) => txn_us(nested),
+        TxnOp::Range(_) | TxnOp::DeleteRange(_) => KEY_US,
+    });
+    txn.compares.len() as u64 * KEY_US + ops.sum::<u64>()
+}
 
 /// An estimate of the work of applying a write.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -121,6 +159,21 @@ impl View {
 }
 
 impl Command {
+    /// Returns `None` unless the command is a bulk write.
+    pub fn bulk_cost(&self) -> Option<BulkCost> {
+        let time_us = match self {
+            Command::As { command, .. } => return command.bulk_cost(),
+            Command::Guarded { write, .. } => return write.bulk_cost(),
+            Command::Put(put) => put_us(put),
+            Command::Txn(txn)
+            | Command::Transaction(
+                TransactionCommand::Prepare { share: txn, .. } | TransactionCommand::PrepareWithList { share: txn, .. },
+            ) => txn_us(txn),
+            _ => 0,
+        };
+        (time_us > SMALL_US_MAX).then_some(BulkCost { time_us })
+    }
+
     /// Whether the work of the command depends on what it finds in the store. The time to apply such a command is
     /// charged to its user.
     pub fn searches_store(&self) -> bool {
@@ -148,9 +201,32 @@ impl Command {
 #[derive(Default, Debug)]
 pub struct ApplyTimeLedger {
     paid_at_us: BTreeMap<Bytes, u64>,
+    /// The last two tenants with a small write, latest first, and until when each is protected. Two are enough to find
+    /// one that differs from any given tenant.
+    protected: [(Vec<u8>, u64); 2],
 }
 
 impl ApplyTimeLedger {
+    /// Records a write of `tenant` that is being applied, with its [`Command::bulk_cost`].
+    pub fn note_write(&mut self, now_us: u64, tenant: &[u8], bulk: Option<BulkCost>) {
+        match bulk {
+            Some(bulk) if self.paces_bulk(now_us, tenant) => self.charge(now_us, tenant, bulk.time_us),
+            Some(_) => {}
+            None => {
+                if self.protected[0].0 != tenant {
+                    self.protected.swap(0, 1);
+                    tenant.clone_into(&mut self.protected[0].0);
+                }
+                self.protected[0].1 = now_us + PROTECTED_US;
+            }
+        }
+    }
+
+    /// Whether the bulk writes of `tenant` must wait for [`ApplyTimeLedger::delay_us`].
+    pub fn paces_bulk(&self, now_us: u64, tenant: &[u8]) -> bool {
+        self.protected.iter().any(|(other, until_us)| now_us < *until_us && other.as_slice() != tenant)
+    }
+
     /// Records that the apply thread has just spent `spent_us` on a command of `tenant`.
     pub fn charge(&mut self, now_us: u64, tenant: &[u8], spent_us: u64) {
         let after =
@@ -163,7 +239,7 @@ impl ApplyTimeLedger {
         }
     }
 
-    /// How long the tenant's next scanning write must wait.
+    /// How long the tenant's next paced write must wait.
     pub fn delay_us(&self, now_us: u64, tenant: &[u8]) -> u64 {
         self.paid_at_us.get(tenant).map_or(0, |paid_at_us| paid_at_us.saturating_sub(now_us + DEBT_FREE_US))
     }
@@ -185,6 +261,31 @@ mod tests {
             assert_eq!(ledger.delay_us(now_us, b"calm"), 0);
         }
         assert_eq!((spent_us * 100 + now_us / 2) / now_us, 10);
+    }
+
+    fn cost_of_puts(count: usize, value_bytes: usize) -> Option<BulkCost> {
+        let put = Put { value: vec![0_u8; value_bytes].into(), ..Put::default() };
+        Command::from(Txn { success: vec![TxnOp::Put(put); count], ..Txn::default() }).bulk_cost()
+    }
+
+    #[test]
+    fn bulk_writes_of_every_shape_are_paced_only_while_another_tenant_sends_small_writes() {
+        assert_eq!([cost_of_puts(16, 256), cost_of_puts(1, 10 << 10)], [None, None]);
+        for bulk in [cost_of_puts(128, 0), cost_of_puts(16, 60 << 10), cost_of_puts(1, 1 << 20)] {
+            let is_delayed = |ledger: &mut ApplyTimeLedger, now_us: u64| {
+                for cost in [None, None, bulk, bulk, bulk] {
+                    ledger.note_write(now_us, b"noisy", cost);
+                }
+                ledger.delay_us(now_us, b"noisy") > 0
+            };
+            let mut ledger = ApplyTimeLedger::default();
+            ledger.note_write(0, b"other", bulk);
+            assert!(!is_delayed(&mut ledger, 0));
+            ledger.note_write(0, b"calm", None);
+            assert!(is_delayed(&mut ledger, 0));
+            assert_eq!(ledger.delay_us(0, b"calm"), 0);
+            assert!(!is_delayed(&mut ledger, PROTECTED_US));
+        }
     }
 
     #[test]
