@@ -23,6 +23,8 @@ pub struct Salvaged {
     /// The number of pending writes that failed when the recovery executed them. Such a write may have succeeded in the
     /// original cluster, because that cluster may have rolled back an earlier write that the recovery executed.
     pub failed_writes: usize,
+    /// The auth revision of the first state, from the checkpoint on, in which authentication is enabled.
+    pub first_auth_revision: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -59,6 +61,7 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
         Payload::Data(data) => Some((entry.index, decode_proposal(data.clone())?.command)),
         Payload::Noop | Payload::Config(_) => None,
     }));
+    let mut first_auth_revision = enabled_auth_revision(&machine);
     for entry in tail {
         let command = match &entry.payload {
             Payload::Noop | Payload::Config(_) => None,
@@ -69,6 +72,7 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
         };
         machine.apply(entry.index, entry.term, command.as_ref());
         check_version(&machine)?;
+        first_auth_revision = first_auth_revision.or_else(|| enabled_auth_revision(&machine));
     }
     let logged = machine.overview();
     let (last_term, last_index) = (logged.applied_term(), logged.applied_index());
@@ -82,7 +86,13 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
         pending_writes += 1;
         failed_writes += usize::from(!applied.outcome.as_ref().is_ok_and(succeeded));
     }
-    Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes, failed_writes })
+    Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes, failed_writes, first_auth_revision })
+}
+
+fn enabled_auth_revision(machine: &Machine) -> Option<u64> {
+    let state = machine.overview();
+    let users = state.catalog().auth();
+    users.is_enabled().then(|| users.revision())
 }
 
 /// Returns the log entries after the position given by `index` and `term`. Returns no entries if the log has a

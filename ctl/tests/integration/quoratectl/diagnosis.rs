@@ -82,8 +82,8 @@ fn a_member_that_restarts_without_a_quorum_is_diagnosed_with_the_users_in_its_lo
     let steps = [
         (&*format!("{SHOP} status --cluster -w json"), 1, r#""peers":[{"#),
         (&format!("{ROOT} report out.json"), 0, "out.json\n"),
-        (&format!("{ROOT} locks"), 0, "shop/job/"),
-        (&format!("{SHOP} locks"), 1, "only for the root role"),
+        (&format!("{ROOT} locks"), 1, "cannot confirm who may list locks"),
+        (&format!("quoratectl --endpoints {} locks", cluster.members[0].admin_url), 0, "shop/job/"),
         ("quoratectl locks", 1, "log in with --user"),
         ("quoratectl --user root:wrong status --cluster", 1, "authentication failed"),
     ];

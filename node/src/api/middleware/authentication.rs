@@ -187,7 +187,10 @@ async fn admit_without_leader<A>(call: &Call<A>, rule: AccessRule, request: &Par
         return Err(denial(&credentials, state, AuthError::PermissionDenied));
     }
     match rule.admit(&credentials, state, Freshness::Latest, false) {
-        CallAdmission::Admit(caller) => Ok(Some(caller)),
+        CallAdmission::Admit(caller) => {
+            logged.map_or(Ok(()), |logged| logged.confirm(&caller))?;
+            Ok(Some(caller))
+        }
         CallAdmission::Deny(denied) => Err(denial(&credentials, state, denied)),
         CallAdmission::Refresh(_) | CallAdmission::UnknownCluster => Ok(None),
     }

@@ -1,14 +1,16 @@
 //! The state at the end of the log, by which a restarted member without a leader authorizes a diagnosis.
 //!
 //! Such a member has applied only its last checkpoint, whose users may be outdated. It therefore replays its log on a
-//! copy, as it does for a backup. The last entries may never be committed, so a token that this state issues must not
-//! outlive it: the token names a user that exists in no other state.
+//! copy, as it does for a backup. It does not know which entries are committed, so an entry may deny access but never
+//! grant it: see [`LoggedState::confirm`]. A token that this state issues must not outlive it, so the token names a
+//! user that exists in no other state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_datadir::survivor;
+use quorate_member::salvage::Salvaged;
 use quorate_state::{Caller, Overview, View};
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -27,6 +29,8 @@ const CATCH_UP_POLL: Duration = Duration::from_millis(20);
 pub(crate) struct LoggedState {
     pub view: Arc<View>,
     pub overview: Overview,
+    /// See [`Salvaged::first_auth_revision`].
+    first_auth_revision: Option<u64>,
     /// A random prefix for the user names in tokens.
     scope: String,
 }
@@ -36,6 +40,32 @@ pub(crate) struct LoggedState {
 pub(crate) type ReplayCache = Arc<Mutex<Option<(KnownLeader, Result<Arc<LoggedState>, Status>)>>>;
 
 impl LoggedState {
+    fn new(Salvaged { view, first_auth_revision, .. }: Salvaged, scope: String) -> LoggedState {
+        LoggedState { overview: view.to_machine().overview(), view: Arc::new(view), first_auth_revision, scope }
+    }
+
+    fn confirm_disabling(&self) -> Result<(), Status> {
+        if self.first_auth_revision.is_some() && !self.overview.catalog().auth().is_enabled() {
+            return Err(unknown_state("cannot confirm that authentication was disabled"));
+        }
+        Ok(())
+    }
+
+    /// Checks that a caller whom this state admits is also admitted by every earlier state since the checkpoint. This
+    /// does not cover roles, so the caller must get nothing that depends on them.
+    pub(crate) fn confirm(&self, caller: &Caller) -> Result<(), Status> {
+        self.confirm_disabling()?;
+        let Some(revision) = self.first_auth_revision else { return Ok(()) };
+        // A token of that revision is valid only if its user has existed with the same password ever since.
+        if let Caller::Token { user, .. } | Caller::Certificate { user } = caller
+            && self.overview.catalog().auth().user(user).is_some()
+            && self.overview.rights(&Caller::Token { user: user.clone(), revision }).is_err()
+        {
+            return Err(unknown_state("cannot confirm a recent change to this user"));
+        }
+        Ok(())
+    }
+
     /// The name of `user` in a token that only this state accepts.
     pub(crate) fn scoped_name(&self, user: &[u8]) -> Bytes {
         [self.scope.as_bytes(), user].concat().into()
@@ -52,7 +82,7 @@ impl LoggedState {
     }
 }
 
-fn unknown_state(why: &str) -> Status {
+pub(crate) fn unknown_state(why: &str) -> Status {
     let message = format!(
         "etcdserver: this member has not caught up since it started, and {why}: use another member, or the admin port"
     );
@@ -60,9 +90,8 @@ fn unknown_state(why: &str) -> Status {
 }
 
 fn replay(data_dir: &std::path::Path, applied: &View) -> anyhow::Result<Arc<LoggedState>> {
-    let view = survivor::salvage_running(data_dir, applied)?.view;
-    let (overview, scope) = (view.to_machine().overview(), format!("{:016x}:", crate::random()?));
-    Ok(Arc::new(LoggedState { view: Arc::new(view), overview, scope }))
+    let salvaged = survivor::salvage_running(data_dir, applied)?;
+    Ok(Arc::new(LoggedState::new(salvaged, format!("{:016x}:", crate::random()?))))
 }
 
 impl<A> Call<A> {
@@ -105,10 +134,7 @@ impl<A> Call<A> {
         let deadline = tokio::time::Instant::now() + self.handle().leaderless_timeout();
         while has_outdated_users(self.handle(), &self.options().authenticator) {
             if let Some(logged) = self.logged_state().await? {
-                if self.handle().overview().catalog().auth().is_enabled() && !logged.view.catalog().auth().is_enabled()
-                {
-                    return Err(unknown_state("cannot confirm that authentication was disabled"));
-                }
+                logged.confirm_disabling()?;
                 return Ok(Some(logged));
             }
             if tokio::time::Instant::now() >= deadline {
@@ -117,5 +143,48 @@ impl<A> Call<A> {
             tokio::time::sleep(CATCH_UP_POLL).await;
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_member::encode_proposal;
+    use quorate_member::salvage::salvage;
+    use quorate_raft::types::{Entry, MemberId, Payload, Recovered, Token};
+    use quorate_state::AuthCommand::{self, AddRole, AddUser, DeleteUser, Disable, Enable, GrantRole, SetPassword};
+    use quorate_state::{ClusterVersion, Command, Machine, PasswordHash};
+
+    use super::*;
+
+    fn add(user: &'static str) -> AuthCommand {
+        AddUser { user: user.into(), password: Some(PasswordHash("old".into())) }
+    }
+
+    /// Replays a log that adds the users `root` and `app`, and ends with `tail`.
+    fn confirms(tail: &[AuthCommand], user: &'static str) -> bool {
+        let grant = GrantRole { user: "root".into(), role: "root".into() };
+        let setup = [add("root"), AddRole { role: "root".into() }, grant, add("app")];
+        let changes = setup.iter().chain(tail).map(|change| Command::Auth(change.clone()).on_behalf_of(Caller::System));
+        let commands = [Command::ClusterVersion(ClusterVersion::SUPPORTED)].into_iter().chain(changes);
+        let entry = |(command, index): (Command, u64)| Entry {
+            term: 1,
+            index,
+            payload: Payload::Data(encode_proposal(MemberId(1), Token(index), &command)),
+        };
+        let log = Recovered { entries: commands.zip(1..).map(entry).collect(), ..Recovered::default() };
+        let logged = LoggedState::new(salvage(Machine::new(), &log).unwrap(), String::new());
+        let revision = logged.overview.catalog().auth().revision();
+        logged.confirm(&Caller::Token { user: user.into(), revision }).is_ok()
+    }
+
+    #[test]
+    fn an_entry_that_may_be_uncommitted_admits_nobody() {
+        assert!(confirms(&[], "app") && confirms(&[Enable], "app"));
+        assert!(!confirms(&[Enable, Disable], "nobody"));
+        assert!(!confirms(&[Enable, add("new")], "new"));
+        assert!(!confirms(&[Enable, Disable, add("new"), Enable], "new"));
+        assert!(!confirms(&[Enable, DeleteUser { user: "app".into() }, add("app")], "app"));
+        let changed = [Enable, SetPassword { user: "app".into(), password: PasswordHash("new".into()) }];
+        assert!(!confirms(&changed, "app") && confirms(&changed, "root"));
     }
 }

@@ -65,8 +65,10 @@ async fn a_login_by_the_users_in_the_log_permits_only_a_diagnosis() {
     for name in ["Diagnostics/Diagnose", "Diagnostics/Locks"] {
         assert_eq!(anonymous.error(name, json!({})).await, ANONYMOUS);
         assert_eq!(anonymous.with("token", revoked.token()).error(name, json!({})).await, INVALID);
-        root.ok(name, json!({})).await;
     }
+    root.ok("Diagnostics/Diagnose", json!({})).await;
+    assert!(root.error("Diagnostics/Locks", json!({})).await.contains("who may list locks"));
+    connect(&bed.members[at].admin_url).await.ok("Diagnostics/Locks", json!({})).await;
     let refused = anonymous.error("Auth/Authenticate", json!({"name": "app", "password": PASSWORD})).await;
     assert!(refused.contains("authentication failed"), "{refused}");
 
@@ -92,6 +94,8 @@ async fn administrative_calls_that_wait_for_a_leader_need_root() {
         ("Maintenance/Alarm", json!({"action": "ACTIVATE", "alarm": "CORRUPT"})),
         ("Transactions/List", json!({})),
     ];
+    let locks = anonymous.error("Diagnostics/Locks", json!({})).await;
+    assert!(locks.starts_with("Unavailable"), "{locks}");
     let calling = join_all(calls.iter().map(|(name, request)| final_error(&anonymous, name, request)));
     let (errors, ()) = tokio::join!(calling, async {
         tokio::time::sleep(Duration::from_millis(200)).await;

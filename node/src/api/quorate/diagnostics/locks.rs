@@ -16,7 +16,9 @@ use crate::api::etcd::lock_queue::line_of;
 use crate::api::middleware::quarantine;
 use crate::api::quorate::usage::bounded;
 use crate::api::request::details::ErrorDetails;
+use crate::api::request::logged_state::unknown_state;
 use crate::api::request::{Call, status};
+use crate::features::load::STATE_WITHIN;
 
 const CONTENDERS_MAX: usize = 10;
 /// After this time, the list is returned without the addresses that only other members know.
@@ -66,24 +68,27 @@ impl Call<DiagnosticsApi> {
     async fn lock_view(&self) -> Result<(Arc<View>, bool), Status> {
         let is_confirmed = tokio::time::timeout(QUORUM_WAIT, self.catch_up_if_possible()).await.unwrap_or(false);
         let handle = self.handle();
-        let mut logged = None;
         if handle.read_needed_after_start().is_some() {
-            logged = self.logged_state().await?;
-            if logged.is_none() {
-                self.latest_overview().await?;
+            if *self.caller() == Caller::System {
+                if let Some(logged) = self.logged_state().await? {
+                    return Ok((logged.view.clone(), true));
+                }
+            } else if handle.status().raft.leader.is_none() {
+                // Authentication may have been enabled, or a role revoked, while this member was down.
+                return Err(unknown_state("cannot confirm who may list locks"));
             }
+            self.latest_overview().await?;
         }
-        let (view, why) = match logged {
-            Some(logged) => (logged.view.clone(), "has not caught up since it started"),
-            None if quarantine::applies(&handle.shared) => (handle.view(), "has a CORRUPT alarm"),
-            None => return Ok((handle.view(), !is_confirmed)),
-        };
+        let view = handle.view();
+        if !quarantine::applies(&handle.shared) {
+            return Ok((view, !is_confirmed));
+        }
         // The permissions for keys in this state may be wrong.
         let users = view.catalog().auth();
         let may_need_login = users.is_in_use() && !users.is_enabled() && !matches!(self.caller(), Caller::System);
         if may_need_login || view.rights(self.caller()).and_then(|rights| rights.root()).is_err() {
-            let message =
-                format!("etcdserver: this member {why}, so it lists locks only for the root role: use another member");
+            let message = "etcdserver: this member has a CORRUPT alarm, so it lists locks only for the root role: use \
+                           another member";
             return Err(Status::unavailable(message).not_applied("NOT_SERVING"));
         }
         Ok((view, true))
@@ -99,10 +104,10 @@ impl Call<DiagnosticsApi> {
         locks.truncate(limit);
         let mut addresses: HashMap<i64, String> = HashMap::new();
         if !locks.is_empty() {
-            addresses = match tokio::time::timeout_at(deadline, self.states(LEASE_ADDRESSES)).await {
-                Ok(states) => states.into_iter().flat_map(|state| state.lease_addresses).collect(),
-                Err(_) => self.leases.addresses(),
-            };
+            let config = handle.status().raft.newest_config.config.clone();
+            let asking = self.load.peer_states(&config, LEASE_ADDRESSES, STATE_WITHIN);
+            let states = tokio::time::timeout_at(deadline, asking).await.unwrap_or_default();
+            addresses.extend(states.into_iter().flat_map(|state| state.lease_addresses).chain(self.leases.addresses()));
         }
         for contender in locks.iter_mut().flat_map(|lock| &mut lock.contenders) {
             let (earliest_us, latest_us) = handle.shared.journal.lock().timeline.time_bounds(contender.create_revision);
