@@ -265,9 +265,7 @@ impl Call<AdminApi> {
 impl Admin for Call<AdminApi> {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
         let (facts, diagnosis) = (self.own_facts(), self.readiness.diagnosis.load().as_deref().cloned());
-        // The facts date a seed by this member's clock, but the operator's failover token needs the replicated time.
-        let replica = replica_status(self.handle());
-        Ok(Response::new(pb::StatusResponse { findings: facts.findings(), diagnosis, replica, ..facts.status }))
+        Ok(Response::new(pb::StatusResponse { findings: facts.findings(), diagnosis, ..facts.status }))
     }
 
     async fn probe(&self, _: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {

@@ -47,14 +47,50 @@ const ROOT_CAUSES: [&str; 8] = [
 /// The reasons that usually follow from another finding.
 const EFFECTS: [&str; 3] = ["MemberNotReady", "MemberBehind", "ReplicationUnsatisfied"];
 
-fn finding(severity: Severity, reason: &str, member: &str, message: String, remedy: &str) -> ClusterFinding {
-    let (reason, member, remedy) = (reason.to_owned(), member.to_owned(), remedy.to_owned());
-    ClusterFinding { severity: severity.into(), reason, member, message, remedy, since_ms: 0 }
+/// What to do about a finding. Plain text is a remedy that needs a person.
+struct FindingRemedy {
+    text: String,
+    advises_waiting: bool,
+}
+
+impl<T: AsRef<str> + ?Sized> From<&T> for FindingRemedy {
+    fn from(text: &T) -> FindingRemedy {
+        FindingRemedy { text: text.as_ref().to_owned(), advises_waiting: false }
+    }
+}
+
+impl FindingRemedy {
+    fn set_in(self, found: &mut ClusterFinding) {
+        (found.remedy, found.advises_waiting) = (self.text, self.advises_waiting);
+    }
+}
+
+/// The remedy for a finding that may end without a repair.
+fn waiting(text: &str) -> FindingRemedy {
+    FindingRemedy { text: text.to_owned(), advises_waiting: true }
+}
+
+fn finding(
+    severity: Severity,
+    reason: &str,
+    member: &str,
+    message: String,
+    remedy: impl Into<FindingRemedy>,
+) -> ClusterFinding {
+    let (reason, member) = (reason.to_owned(), member.to_owned());
+    let mut found = ClusterFinding { severity: severity.into(), reason, member, message, ..ClusterFinding::default() };
+    remedy.into().set_in(&mut found);
+    found
 }
 
 /// Whether a person must act on the finding.
 pub(super) fn needs_action(found: &ClusterFinding) -> bool {
-    found.severity() > Notice && !found.remedy.starts_with("wait")
+    found.severity() > Notice && !found.advises_waiting
+}
+
+/// Returns what `peers` report about themselves. A finding is relayed only once, so it cannot outlive its cause.
+pub(super) fn to_relay(peers: &[MemberState]) -> Vec<ClusterFinding> {
+    peers.iter().flat_map(|peer| peer.findings.iter().filter(move |found| found.member == peer.name)).cloned().collect()
 }
 
 /// What one member knows after asking the others.
@@ -92,6 +128,7 @@ impl<'a> SurveyFacts<'a> {
 /// Returns all findings. The most severe come first, except that causes precede their effects.
 pub(super) fn of_cluster(facts: SurveyFacts<'_>) -> Vec<ClusterFinding> {
     let mut all = facts.reported();
+    all.extend(facts.relayed());
     facts.add_reachability(&mut all);
     all.extend(facts.clock_skew().into_iter().chain(flood::finding_of(facts.top)));
     space::prefer_cause(&mut all);

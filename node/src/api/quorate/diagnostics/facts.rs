@@ -14,8 +14,8 @@ use crate::system::port::PortKind;
 
 impl Call<AdminApi> {
     pub(in crate::api::quorate) fn own_facts(&self) -> OwnFacts {
-        let (handle, mut status) = (self.handle(), self.own_status());
-        locked(&self.history).seed.date(status.replica.as_mut(), unix_ms());
+        let (handle, status) = (self.handle(), self.own_status());
+        let seed_grown_ms = locked(&self.history).seed.date(status.replica.as_ref(), unix_ms());
         let (node, overview) = (handle.status(), handle.overview());
         let stored = node.raft.newest_config.config.members.get(&handle.identity().member_id);
         // The certificate must fit the stored URLs only if other members dial them, and if they are the right ones.
@@ -47,6 +47,7 @@ impl Call<AdminApi> {
             is_disk_stalled: node.raft.is_stalled,
             flush_us: node.delays.of(SlowCause::Disk).typical_us,
             lateness_us: node.delays.of(SlowCause::Cpu).typical_us,
+            seed_grown_ms,
             now_ms: unix_ms(),
         }
     }

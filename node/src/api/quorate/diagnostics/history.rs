@@ -29,6 +29,8 @@ pub(crate) struct MemberHistory {
     compaction: (i64, usize),
     pub(super) growth: DataGrowth,
     pub(super) seed: SeedProgress,
+    /// What the peers reported about themselves in the last diagnosis.
+    pub(super) of_peers: Vec<ClusterFinding>,
 }
 
 impl MemberHistory {

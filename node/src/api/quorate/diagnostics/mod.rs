@@ -14,7 +14,7 @@ use quorate_proto::quorate::v1::top_request::Order;
 use quorate_proto::quorate::v1::{
     DiagnoseRequest, Diagnosis, LimitUse, ListLocksRequest, ListLocksResponse, MemberState, TopResponse,
 };
-use quorate_state::Overview;
+use quorate_state::{Caller, Overview};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -22,7 +22,7 @@ use super::admin::AdminApi;
 use super::findings::{self, SurveyFacts};
 use crate::api::ForLearner;
 use crate::api::monitoring::{MonitoringApi, metrics};
-use crate::api::request::freshness::{has_outdated_users, recent_overview};
+use crate::api::request::freshness::recent_overview;
 use crate::api::request::{Call, Scans};
 use crate::features::leases::LeaseService;
 use crate::features::load::{LoadService, STATE_WITHIN, TopQuery};
@@ -84,6 +84,7 @@ impl DiagnosticsApi {
             certificate_expiry_ms: facts.certificates.earliest_expiry_ms(),
             ..MemberState::default()
         };
+        state.relayed_findings.clone_from(&locked(&self.admin.history).of_peers);
         locked(&self.admin.history).track(&mut state.findings, facts.now_ms);
         if parts & HISTORY != 0 {
             (state.samples, state.events) = locked(&self.admin.history).recorded();
@@ -98,20 +99,20 @@ impl DiagnosticsApi {
         state
     }
 
-    async fn states(&self, parts: u32) -> Vec<MemberState> {
-        self.diagnosis(parts, STATE_WITHIN, async { TopResponse::default() }).await.members
-    }
-
     /// Asks the other members, waits up to `limit` for them, and judges the cluster. This needs no leader.
     async fn diagnosis(&self, parts: u32, limit: Duration, top: impl Future<Output = TopResponse>) -> Diagnosis {
         let handle = self.admin.handle();
         // After a restart, the member does not know which configuration is committed.
         let config = &handle.status().raft.newest_config.config.clone();
         let (mut members, top) = tokio::join!(self.load.peer_states(config, parts, limit), top);
+        locked(&self.admin.history).of_peers = findings::to_relay(&members);
         members.push(self.own_state(parts));
         let own = &members[members.len() - 1];
         let findings = findings::of_cluster(SurveyFacts { own, members: &members, config, top: &top });
-        members.iter_mut().for_each(|member| member.findings.clear());
+        for member in &mut members {
+            member.findings.clear();
+            member.relayed_findings.clear();
+        }
         members.sort_by(|one, other| one.name.cmp(&other.name));
         Diagnosis {
             verdict: findings::verdict(&findings).into(),
@@ -143,8 +144,8 @@ impl Diagnostics for Call<DiagnosticsApi> {
         let DiagnoseRequest { with_history, with_metrics } = request.into_inner();
         let is_root =
             |overview: Arc<Overview>| overview.rights(self.caller()).is_ok_and(|rights| rights.root().is_ok());
-        // Outdated users may show authentication as disabled, or a role that was revoked.
-        let is_outdated = has_outdated_users(self.handle(), &self.options().authenticator);
+        // Authentication may have been enabled, or a role revoked, while this member was down.
+        let is_outdated = self.handle().read_needed_after_start().is_some() && *self.caller() != Caller::System;
         let was_root = !is_outdated && is_root(self.handle().overview());
         let _turn = if was_root { None } else { RESTRICTED_CALLS.acquire().await.ok() };
         let parts = if with_history { HISTORY } else { 0 } | if with_metrics { METRICS } else { 0 };

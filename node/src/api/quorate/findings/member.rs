@@ -6,7 +6,7 @@ use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
 
 use super::reachability::{joining, member_down};
-use super::{LimitKind, REPLACE, SpaceFacts, certificates, finding, limits, replica};
+use super::{LimitKind, REPLACE, SpaceFacts, certificates, finding, limits, replica, waiting};
 use crate::tls::CertificateFacts;
 
 /// A delay that is worth a notice even if all members have it.
@@ -32,6 +32,8 @@ pub(in crate::api::quorate) struct OwnFacts {
     pub is_disk_stalled: bool,
     pub flush_us: u64,
     pub lateness_us: u64,
+    /// When this member last saw the first seed of a replica start or grow, or 0.
+    pub seed_grown_ms: u64,
     pub now_ms: u64,
 }
 
@@ -43,7 +45,11 @@ impl OwnFacts {
         all.extend(certificates::findings(name, &self.certificates, self.now_ms));
         // A member without a leader may have an outdated state.
         if self.status.role == "Leader" {
-            let replica = self.status.replica.as_ref().and_then(|status| replica::findings(status, self.now_ms));
+            let replica = self
+                .status
+                .replica
+                .as_ref()
+                .and_then(|status| replica::findings(status, self.seed_grown_ms, self.now_ms));
             all.extend(self.followers().into_iter().chain(self.in_doubt()).chain(replica));
         }
         all
@@ -85,9 +91,11 @@ impl OwnFacts {
     fn participation(&self) -> Option<ClusterFinding> {
         let (status, name) = (&self.status, &self.status.name);
         let (reason, why, remedy) = match status.role.as_str() {
-            "Removed" => ("MemberFailed", &status.fault, "wait until it has exited, and use another endpoint"),
-            _ if !status.fault.is_empty() => ("MemberFailed", &status.fault, REPLACE),
-            role if !status.ready && role != "Learner" => ("MemberNotReady", &status.not_ready_reason, CATCH_UP),
+            "Removed" => ("MemberFailed", &status.fault, waiting("wait until it has exited, and use another endpoint")),
+            _ if !status.fault.is_empty() => ("MemberFailed", &status.fault, REPLACE.into()),
+            role if !status.ready && role != "Learner" => {
+                ("MemberNotReady", &status.not_ready_reason, waiting(CATCH_UP))
+            }
             _ => return None,
         };
         Some(finding(Warning, reason, name, format!("{name}: {why}"), remedy))
@@ -116,17 +124,15 @@ impl OwnFacts {
         if let Some(slow) = &self.status.slow {
             let may_be_distance = slow.cause == "network" && slow.for_ms < NEW_DISTANCE_MS;
             let remedy = match (self.status.role.as_str(), slow.cause.as_str()) {
-                _ if may_be_distance => "wait: a constant delay counts as distance within a minute".to_owned(),
-                ("Leader", _) => {
-                    "move leadership with `quoratectl move-leader MEMBER`, and repair the cause".to_owned()
-                }
-                (_, "disk") => format!("repair the cause, or {REPLACE}"),
-                _ => "repair the cause; its data is not affected".to_owned(),
+                _ if may_be_distance => waiting("wait: a constant delay counts as distance within a minute"),
+                ("Leader", _) => "move leadership with `quoratectl move-leader MEMBER`, and repair the cause".into(),
+                (_, "disk") => format!("repair the cause, or {REPLACE}").as_str().into(),
+                _ => "repair the cause; its data is not affected".into(),
             };
             // The description ends with advice.
             let evidence = slow.description.split_once("; ").filter(|_| may_be_distance);
             let message = format!("{name} is slow: {}", evidence.map_or(&*slow.description, |(figures, _)| figures));
-            return Some(self.lasting(slow.for_ms, finding(Warning, "MemberSlow", name, message, &remedy)));
+            return Some(self.lasting(slow.for_ms, finding(Warning, "MemberSlow", name, message, remedy)));
         }
         if self.flush_us >= DELAY_US_MAX {
             let message = format!("the log writes of {name} take {} ms", self.flush_us / 1_000);
@@ -153,7 +159,7 @@ impl OwnFacts {
                 let message = format!("{name} is {} s behind the leader", behind_ms / 1_000);
                 let (severity, reason) =
                     if member.is_learner { (Notice, "MemberJoining") } else { (Warning, "MemberBehind") };
-                all.push(finding(severity, reason, &name, message, CATCH_UP));
+                all.push(finding(severity, reason, &name, message, waiting(CATCH_UP)));
             }
         }
         all.extend(self.status.replication.iter().filter(|policy| !policy.satisfied).map(|policy| {

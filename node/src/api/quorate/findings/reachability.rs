@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Critical, Notice, Warning};
 use quorate_proto::quorate::v1::peer_contact::Failure;
-use quorate_proto::quorate::v1::{ClusterFinding, MemberState, PeerContact};
+use quorate_proto::quorate::v1::{ClusterFinding, FailedLink, MemberState, PeerContact};
 use quorate_raft::quorum::majority;
 use quorate_raft::types::MemberId;
 
-use super::{EFFECTS, REPLACE, SurveyFacts, finding};
+use super::{EFFECTS, FindingRemedy, REPLACE, SurveyFacts, finding, waiting};
 use crate::features::load::OLDER_RELEASE;
 use crate::transport::PEER_SILENT_MS_MAX;
 
@@ -24,23 +24,31 @@ const RESTART_MS: u64 = 60_000;
 const JOIN_MS: u64 = 600_000;
 const LINKS_NAMED_MAX: usize = 4;
 
-pub(super) fn member_down(name: &str, evidence: &str, for_ms: u64, has_quorum: bool) -> ClusterFinding {
+fn remedy_for_absence(for_ms: u64, has_quorum: bool) -> FindingRemedy {
     let start = "start it, or check its process, log and network";
-    let remedy = match (for_ms < RESTART_MS, has_quorum) {
-        (true, _) => format!("wait if it is restarting, and stop no other member. Otherwise {start}"),
-        (false, true) => format!("{start}. If its disk is lost, {REPLACE}"),
-        (false, false) => start.to_owned(),
-    };
-    finding(Warning, "MemberDown", name, format!("{name} is unreachable: {evidence}"), &remedy)
+    match (for_ms < RESTART_MS, has_quorum) {
+        (true, _) => waiting(&format!("wait if it is restarting, and stop no other member. Otherwise {start}")),
+        (false, true) => format!("{start}. If its disk is lost, {REPLACE}").as_str().into(),
+        (false, false) => start.into(),
+    }
+}
+
+pub(super) fn member_down(name: &str, evidence: &str, for_ms: u64, has_quorum: bool) -> ClusterFinding {
+    let remedy = remedy_for_absence(for_ms, has_quorum);
+    finding(Warning, "MemberDown", name, format!("{name} is unreachable: {evidence}"), remedy)
 }
 
 pub(super) fn joining(name: &str) -> ClusterFinding {
-    let remedy = "wait until it has joined, or start it if it is not running";
+    let remedy = waiting("wait until it has joined, or start it if it is not running");
     finding(Notice, "MemberJoining", name, format!("{name} was added, but has not joined yet"), remedy)
 }
 
 fn contact<'a>(from: &'a MemberState, to: &MemberState) -> Option<&'a PeerContact> {
     from.peers.iter().find(|peer| peer.id == to.id)
+}
+
+fn failed_link(from: &MemberState, to: &MemberState) -> FailedLink {
+    FailedLink { member: from.name.clone(), peer: to.name.clone() }
 }
 
 /// A member that cannot reach a running peer.
@@ -59,30 +67,31 @@ impl BrokenLink<'_> {
         self.contact.failure().max(Failure::ConnectionFailed)
     }
 
-    fn reason_and_remedy(&self) -> (&'static str, &'static str) {
+    fn reason_and_remedy(&self) -> (&'static str, FindingRemedy) {
         match self.cause() {
             Failure::Tls => (
                 "PeerTlsFailed",
                 "correct the peer certificates: each must be current, name the host of its member's peer URL, and come \
-                 from a CA in every member's --peer-trusted-ca-file. The members reload their files without a restart",
+                 from a CA in every member's --peer-trusted-ca-file. The members reload their files \
+                 without a restart".into(),
             ),
             Failure::Rejected => (
                 "PeerRejected",
                 "check the flags and the log of the process at that address. If the member has moved, correct its peer \
-                 URL with `quoratectl member update`",
+                 URL with `quoratectl member update`".into(),
             ),
             Failure::NameUnresolved => {
-                ("PeerNameUnresolved", "repair the DNS record or the resolver, and stop no member until then")
+                ("PeerNameUnresolved", "repair the DNS record or the resolver, and stop no member until then".into())
             }
             _ if self.contact.for_ms < FIRST_CONNECTIONS_MS => (
                 "LinkDown",
-                "wait ten seconds, because one of them may be starting or overloaded, and stop no member. If this lasts, \
-                 check the network between them",
+                waiting("wait ten seconds, because one of them may be starting or overloaded, and stop no member. \
+                     If this lasts, check the network between them"),
             ),
             Failure::None | Failure::NoResponse | Failure::ConnectionFailed => (
                 "LinkDown",
                 "repair the network between these members: check firewalls, routes and --listen-peer-urls. Stop no \
-                 member until then",
+                 member until then".into(),
             ),
         }
     }
@@ -103,6 +112,27 @@ impl<'a> SurveyFacts<'a> {
             one.silent_ms.is_some_and(|ms| ms < recent_ms && is_later(ms))
         };
         ["", OLDER_RELEASE].contains(&member.error.as_str()) || self.contacts_with(member).any(is_witness)
+    }
+
+    /// Returns the own findings of the running members that only other members can reach.
+    pub(super) fn relayed(self) -> Vec<ClusterFinding> {
+        let mut all = Vec::new();
+        for member in self.members.iter().filter(|member| !member.error.is_empty() && self.is_running(member)) {
+            for witness in self.answered() {
+                let Some(link) = contact(witness, member).filter(|one| one.failure() == Failure::None) else {
+                    continue;
+                };
+                let offset_ms =
+                    link.clock_offset_ms.unwrap_or(0).saturating_add(self.clock_offset_ms(witness).unwrap_or(0));
+                for found in witness.relayed_findings.iter().filter(|found| found.member == member.name) {
+                    all.push(ClusterFinding {
+                        since_ms: found.since_ms.saturating_sub_signed(offset_ms),
+                        ..found.clone()
+                    });
+                }
+            }
+        }
+        all
     }
 
     /// Whether the member has been back for long enough that all its links should work.
@@ -170,7 +200,8 @@ impl<'a> SurveyFacts<'a> {
                 named.map(|link| format!("{} cannot reach {}: {}", link.from.name, link.to.name, link.contact.error));
             let (reason, remedy) = oldest.reason_and_remedy();
             let found = finding(Warning, reason, member, Vec::from_iter(named).join("; "), remedy);
-            Some(self.lasting(oldest.contact.for_ms, found))
+            let links = group.iter().map(|link| failed_link(link.from, link.to)).collect();
+            Some(self.lasting(oldest.contact.for_ms, ClusterFinding { links, ..found }))
         };
         BTreeSet::from_iter(links.iter().map(BrokenLink::cause)).into_iter().filter_map(of_cause).collect()
     }
@@ -178,13 +209,15 @@ impl<'a> SurveyFacts<'a> {
     /// Reports a link that has not come up yet after a start. Until it has, stopping another member could end the
     /// quorum.
     fn pending_link(self) -> Option<ClusterFinding> {
-        let mut pairs = self.answered().flat_map(|from| self.answered().map(move |to| (from, to)));
-        let (from, to) = pairs.find(|(from, to)| {
+        let pairs = self.answered().flat_map(|from| self.answered().map(move |to| (from, to)));
+        let pending = pairs.filter(|(from, to)| {
             [from, to].iter().any(|one| one.time_ms > 0 && one.uptime_ms < 2 * RECONNECT_MS)
                 && contact(from, to).is_some_and(|one| one.failure() != Failure::None)
-        })?;
-        let message = format!("{} has not connected to {} yet", from.name, to.name);
-        Some(finding(Warning, "LinkDown", "", message, "wait until it has, and stop no other member"))
+        });
+        let links = Vec::from_iter(pending.map(|(from, to)| failed_link(from, to)));
+        let message = links.first().map(|link| format!("{} has not connected to {} yet", link.member, link.peer))?;
+        let remedy = waiting("wait until it has, and stop no other member");
+        Some(ClusterFinding { links, ..finding(Warning, "LinkDown", "", message, remedy) })
     }
 
     fn lasting(self, for_ms: u64, found: ClusterFinding) -> ClusterFinding {
@@ -229,14 +262,15 @@ impl<'a> SurveyFacts<'a> {
         let is_pending = |one: &PeerContact| one.failure() <= Failure::NoResponse;
         let is_connecting = self.own.uptime_ms < FIRST_CONNECTIONS_MS && self.own.peers.iter().any(is_pending);
         let remedy = if self.is_majority(|member| member.error.is_empty()) {
-            "wait for the election. If this lasts, follow the other findings, and keep every data directory"
+            waiting("wait for the election. If this lasts, follow the other findings, and keep every data directory")
         } else if self.has_running_majority() || is_connecting {
-            "wait until the members are connected, or follow the other findings. Keep every data directory"
+            waiting("wait until the members are connected, or follow the other findings. Keep every data directory")
         } else if self.members.iter().all(|member| !self.has_joined(member)) {
-            "wait until a majority of the initial members has started, or start them"
+            waiting("wait until a majority of the initial members has started, or start them")
         } else {
             "run `quoratectl status` against the other members, which may have a quorum. Otherwise bring a majority \
              back, and keep every data directory. If their machines are lost, follow docs/operate/recovery.md"
+                .into()
         };
         let since_ms =
             reported.iter().filter(|found| found.reason == "MemberNotReady").map(|found| found.since_ms).max();
@@ -256,15 +290,15 @@ impl<'a> SurveyFacts<'a> {
             if member.error.is_empty() {
                 // A member that responds is not lost, however long the leader has missed it.
                 for found in reported.iter_mut().filter(|found| found.member == *name && found.reason == "MemberDown") {
-                    found.remedy = member_down(name, "", member.uptime_ms, false).remedy;
+                    remedy_for_absence(member.uptime_ms, false).set_in(found);
                 }
             } else if !links.iter().any(|link| link.to.id == member.id) {
                 reported.push(self.absence(member, outage.is_none()));
             }
         }
         for found in reported.iter_mut().filter(|found| found.reason == "MemberNotReady" && outage.is_some()) {
-            found.remedy =
-                "wait for a quorum. Until then, a restarted member shows only the data of its last checkpoint".into();
+            waiting("wait for a quorum. Until then, a restarted member shows only the data of its last checkpoint")
+                .set_in(found);
         }
         let pending = self.pending_link().filter(|_| links.is_empty() && outage.is_none());
         reported.extend(self.link_findings(&links).into_iter().chain(pending).chain(outage));

@@ -8,7 +8,7 @@ use quorate_proto::quorate::v1::replica_source::Kind;
 use quorate_proto::quorate::v1::replica_status::{Halt, Role};
 use quorate_proto::quorate::v1::{ClusterFinding, ReplicaStatus};
 
-use super::finding;
+use super::{finding, waiting};
 
 /// A seed that does not grow for this long has been abandoned.
 const SEED_PAUSE_MS_MAX: u64 = 60_000;
@@ -18,33 +18,34 @@ const SEED_PAUSE_MS_MAX: u64 = 60_000;
 pub(in crate::api::quorate) struct SeedProgress(Option<(u64, u64)>);
 
 impl SeedProgress {
-    /// Counts the start and the growth of the seed as contact with a follower.
-    pub fn date(&mut self, replica: Option<&mut ReplicaStatus>, now_ms: u64) {
+    /// Returns when the seed started or last grew, or 0. That counts as contact with a follower.
+    pub fn date(&mut self, replica: Option<&ReplicaStatus>, now_ms: u64) -> u64 {
         let before = self.0.take();
-        let Some(replica) = replica.filter(|one| one.role() == Role::Replica && one.lag_ms.is_none()) else { return };
+        let Some(replica) = replica.filter(|one| one.role() == Role::Replica && one.lag_ms.is_none()) else { return 0 };
         let has_grown = replica.position.is_none() && before.is_none_or(|(bytes, _)| bytes != replica.staged_bytes);
         self.0 = if has_grown { Some((replica.staged_bytes, now_ms)) } else { before };
-        replica.contact_us = replica.contact_us.max(self.0.map_or(0, |(_, ms)| ms * 1_000));
+        self.0.map_or(0, |(_, ms)| ms)
     }
 }
 
-pub(super) fn findings(replica: &ReplicaStatus, now_ms: u64) -> Option<ClusterFinding> {
+pub(super) fn findings(replica: &ReplicaStatus, seed_grown_ms: u64, now_ms: u64) -> Option<ClusterFinding> {
     match replica.role() {
         Role::Primary => None,
         Role::Fenced => {
             let message = "this cluster was demoted, and refuses writes".to_owned();
-            let remedy =
-                "wait for the switchover or the migration to finish. If its command was interrupted, run it again";
+            let remedy = waiting(
+                "wait for the switchover or the migration to finish. If its command was interrupted, run it again",
+            );
             Some(finding(Notice, "ClusterFenced", "", message, remedy))
         }
-        Role::Replica => of_replica(replica, now_ms),
+        Role::Replica => of_replica(replica, seed_grown_ms, now_ms),
     }
 }
 
 /// The follower's own error is left out, because it can name keys.
-fn of_replica(replica: &ReplicaStatus, now_ms: u64) -> Option<ClusterFinding> {
+fn of_replica(replica: &ReplicaStatus, seed_grown_ms: u64, now_ms: u64) -> Option<ClusterFinding> {
     let late_ms = replica.lag_ms.map(|ms| excess_lag_ms(ms, replica.delay_ms, replica.complete_us, replica.contact_us));
-    let silent_ms = now_ms.saturating_sub(replica.contact_us / 1_000);
+    let silent_ms = now_ms.saturating_sub(seed_grown_ms.max(replica.contact_us / 1_000));
     let has_contact = silent_ms <= REPLICA_INTERRUPTION_MS_MAX;
     let message = match (replica.halt(), late_ms) {
         (Halt::None, _) if !replica.problem.is_empty() && is_follower_error_lasting(late_ms) => {
@@ -56,7 +57,7 @@ fn of_replica(replica: &ReplicaStatus, now_ms: u64) -> Option<ClusterFinding> {
         (Halt::None, Some(_)) => return None,
         (Halt::None, None) if has_contact || (replica.position.is_none() && silent_ms <= SEED_PAUSE_MS_MAX) => {
             let message = "this replica is receiving the first copy of its source".to_owned();
-            let remedy = "wait; `quoratectl replica status` shows the progress";
+            let remedy = waiting("wait; `quoratectl replica status` shows the progress");
             return Some(finding(Notice, "ReplicaSeeding", "", message, remedy));
         }
         (Halt::None, None) if replica.position.is_some() => format!(
@@ -117,7 +118,7 @@ mod tests {
     }
 
     fn judged(replica: &ReplicaStatus) -> String {
-        findings(replica, NOW_MS).map(|found| format!("{:?} {}", found.severity(), found.reason)).unwrap_or_default()
+        findings(replica, 0, NOW_MS).map(|found| format!("{:?} {}", found.severity(), found.reason)).unwrap_or_default()
     }
 
     #[test]
@@ -153,9 +154,13 @@ mod tests {
         let mut progress = SeedProgress::default();
         for (seconds, staged_bytes, expected) in [(0, 0, Notice), (50, 1, Notice), (100, 1, Notice), (111, 1, Warning)]
         {
-            let (mut replica, now_ms) = (ReplicaStatus { staged_bytes, ..unseeded() }, NOW_MS + seconds * 1_000);
-            progress.date(Some(&mut replica), now_ms);
-            assert_eq!(findings(&replica, now_ms).map(|found| found.severity()), Some(expected), "after {seconds} s");
+            let (replica, now_ms) = (ReplicaStatus { staged_bytes, ..unseeded() }, NOW_MS + seconds * 1_000);
+            let grown_ms = progress.date(Some(&replica), now_ms);
+            assert_eq!(
+                findings(&replica, grown_ms, now_ms).map(|found| found.severity()),
+                Some(expected),
+                "after {seconds} s"
+            );
         }
     }
 
@@ -169,7 +174,7 @@ mod tests {
     fn a_cluster_that_has_moved_back_to_etcd_has_a_complete_copy() {
         let source = Some(ReplicaSource { kind: Kind::Etcd.into(), ..ReplicaSource::default() });
         let replica = ReplicaStatus { source, position: Some(ReplicaPosition::default()), revision: 7, ..unseeded() };
-        let ClusterFinding { message, remedy, .. } = findings(&replica, NOW_MS).expect("no follower runs");
+        let ClusterFinding { message, remedy, .. } = findings(&replica, 0, NOW_MS).expect("no follower runs");
         assert!(message.contains("up to revision 7") && remedy.contains("--source-kind etcd"), "{message}: {remedy}");
     }
 }

@@ -12,6 +12,7 @@ const NOW_MS: u64 = 1_000_000_000_000;
 const LONG_MS: u64 = 3_600_000;
 
 fn summary(findings: &[ClusterFinding]) -> String {
+    assert!(findings.iter().all(|found| found.advises_waiting == found.remedy.starts_with("wait")), "{findings:?}");
     let line = |found: &ClusterFinding| format!("{:?} {} {}", found.severity(), found.reason, found.member);
     Vec::from_iter(findings.iter().map(|found| line(found).trim_end().to_owned())).join(", ")
 }
@@ -198,7 +199,24 @@ fn a_link_needs_a_repair_only_if_neither_a_start_nor_a_disk_explains_it() {
     assert_eq!([9_000, 10_000].map(|for_ms| needs_action(&cut(for_ms).through(0)[0])), [false, true]);
     let mut cluster = cut(LONG_MS);
     cluster.members[0].findings = of_leader(|own| own.is_disk_stalled = true);
-    cluster.expect(&["Warning DiskStalled m0, Warning LinkDown"]);
+    cluster.members[2].relayed_findings = to_relay(&cluster.members[..2]);
+    cluster.expect(&["Warning DiskStalled m0, Warning LinkDown"; 3]);
+}
+
+#[test]
+fn a_relayed_finding_is_ignored_if_its_member_responds_or_is_down() {
+    let mut cluster = ReportedCluster::new();
+    cluster.members[2].relayed_findings = of_leader(|own| own.is_disk_stalled = true);
+    cluster.expect(&[""; 3]);
+    assert!(to_relay(&cluster.members).is_empty());
+    assert_eq!(summary(&cluster.isolate(0, Failure::ConnectionFailed, 9_000).through(1)), "Warning MemberDown m0");
+}
+
+#[test]
+fn a_finding_lists_its_links() {
+    let found = ReportedCluster::new().cut(&[(1, 2), (2, 1)], Failure::NoResponse, LONG_MS).through(0);
+    let links = Vec::from_iter(found[0].links.iter().map(|link| format!("{} {}", link.member, link.peer)));
+    assert_eq!(links, ["m2 m1", "m1 m2"]);
 }
 
 #[test]
