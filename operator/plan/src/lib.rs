@@ -105,6 +105,7 @@ pub use concerns::health::LEARNER_DEADLINE_MS;
 pub use concerns::replica::takes_users_from_source;
 pub use model::changes::FieldChange;
 pub use model::defaults::Defaults;
+pub use model::finding::DiagnosedLink;
 pub use model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, HeldEdit, Intent, LastKnown, ListenerIntent,
     NetworkIntent, ParticipantSettings, RefusedSpec, StorageIntent, TimingIntent, TlsIntent, TransactionsIntent,

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use quorate_api::{FindingStatus, printable_copy};
+use quorate_plan::DiagnosedLink;
 use quorate_proto::admin::v1::StatusResponse;
 use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity;
@@ -32,8 +33,9 @@ impl ReportedFindings {
 }
 
 /// Returns the best diagnosis in its order, followed by what members without a diagnosis report about themselves.
-/// Leaves out notices, which come and go with the load, and would cause a status write each time.
-pub(super) fn merged(reported: Vec<ReportedFindings>) -> Vec<FindingStatus> {
+/// Leaves out notices, which come and go with the load, and would cause a status write each time. Also returns the
+/// links that these findings list.
+pub(super) fn merged(reported: Vec<ReportedFindings>) -> (Vec<FindingStatus>, Vec<DiagnosedLink>) {
     let (current, older): (Vec<_>, Vec<_>) = reported.into_iter().partition(|member| member.of_cluster.is_some());
     let best = current.into_iter().max_by(|one, other| one.rank.cmp(&other.rank));
     let mut all = best.and_then(|member| member.of_cluster).unwrap_or_default();
@@ -45,9 +47,15 @@ pub(super) fn merged(reported: Vec<ReportedFindings>) -> Vec<FindingStatus> {
         }
     }
     all.retain(|found| found.severity() > Severity::Notice);
+    let mut links = Vec::new();
+    for ClusterFinding { reason, links: listed, .. } in &mut all {
+        links.extend(
+            listed.drain(..).map(|link| DiagnosedLink { reason: reason.clone(), ends: [link.member, link.peer] }),
+        );
+    }
     let status =
         |ClusterFinding { reason, member, message, remedy, .. }| FindingStatus { reason, member, message, remedy };
-    all.into_iter().map(|found| printable_copy(&status(found))).collect()
+    (all.into_iter().map(|found| printable_copy(&status(found))).collect(), links)
 }
 
 #[cfg(test)]
@@ -62,7 +70,7 @@ mod tests {
 
     fn reasons(members: &[StatusResponse]) -> Vec<String> {
         let reported = members.iter().map(|status| ReportedFindings::take_from(&mut status.clone()));
-        merged(reported.collect()).into_iter().map(|found| found.reason).collect()
+        merged(reported.collect()).0.into_iter().map(|found| found.reason).collect()
     }
 
     #[test]

@@ -252,7 +252,7 @@ impl MemberClients {
                 pod.out_of_reach = out_of_reach.remove(&record.name).flatten();
             }
         }
-        seen.observation.findings = findings::merged(all_findings);
+        (seen.observation.findings, seen.observation.broken_links) = findings::merged(all_findings);
         seen.tls = listeners.into_iter().collect();
         let alarms = join_all(reported.iter().map(MemberAnswer::alarms));
         let (probe, authentication, alarms) = tokio::join!(probe(&reported), authentication(&reported), alarms);

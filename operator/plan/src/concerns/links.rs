@@ -14,7 +14,7 @@ use crate::view::{ConfirmedLeader, quorum};
 /// If the findings leave no quorum even with this member, the cluster runs on connections that cannot be opened again.
 /// No order of restarts is then safer than another, and a restart may bring the cure, so it is allowed.
 pub(super) fn needed_as_link(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Waiting> {
-    let findings = &pass.view.observed.findings;
+    let (findings, links) = (&pass.view.observed.findings, &pass.view.observed.broken_links);
     // A diagnosis from before a voter's return says nothing about that voter's links.
     let is_back =
         |name: &str| name != record.name && leader.voters().any(|v| v.name == name && leader.is_caught_up(v.id));
@@ -26,7 +26,7 @@ pub(super) fn needed_as_link(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, recor
     let needed = quorum(leader.voters().count());
     let all: Vec<&str> = leader.voters().filter(|v| leader.is_caught_up(v.id)).map(|v| v.name.as_str()).collect();
     let rest: Vec<&str> = all.iter().copied().filter(|name| *name != record.name).collect();
-    let reaches = |from: &str, to: &str| from == to || !broken.iter().any(|found| separates(found, from, to));
+    let reaches = |from: &str, to: &str| from == to || !broken.iter().any(|found| separates(found, links, from, to));
     let can_elect =
         |voters: &[&str]| voters.iter().any(|from| voters.iter().filter(|to| reaches(from, to)).count() >= needed);
     (rest.len() >= needed && can_elect(&all) && !can_elect(&rest))

@@ -7,14 +7,29 @@ pub(crate) fn is_about_link(found: &FindingStatus) -> bool {
     matches!(found.reason.as_str(), "LinkDown" | "PeerTlsFailed" | "PeerNameUnresolved" | "PeerRejected")
 }
 
-/// Whether the finding names this member. A finding about a link has the link's ends only in its message.
-pub(crate) fn involves(found: &FindingStatus, member: &str) -> bool {
-    found.member == member || found.message.contains(member)
+/// A link that the members' diagnosis reports as broken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiagnosedLink {
+    /// The reason of the finding that lists the link.
+    pub reason: String,
+    /// The names of the two members, in any order.
+    pub ends: [String; 2],
 }
 
-/// Whether a finding about links may concern the one between two members. Its message has one clause for each of the
-/// first few links, so all links of its subject count as broken.
-pub(crate) fn separates(found: &FindingStatus, one: &str, other: &str) -> bool {
+impl DiagnosedLink {
+    fn touches(&self, member: &str) -> bool {
+        self.ends.iter().any(|end| end == member)
+    }
+}
+
+/// Whether the finding is about this member or one of its links.
+pub(crate) fn involves(found: &FindingStatus, links: &[DiagnosedLink], member: &str) -> bool {
+    found.member == member || links.iter().any(|link| link.reason == found.reason && link.touches(member))
+}
+
+/// Whether a finding about links may concern the one between two members. The diagnosis may lack the report of the
+/// finding's subject, so all links of that member count as broken.
+pub(crate) fn separates(found: &FindingStatus, links: &[DiagnosedLink], one: &str, other: &str) -> bool {
     [one, other].contains(&found.member.as_str())
-        || found.message.split("; ").any(|link| link.contains(one) && link.contains(other))
+        || links.iter().any(|link| link.reason == found.reason && link.touches(one) && link.touches(other))
 }

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use quorate_api::FindingStatus;
 
 use super::defaults::Defaults;
+use super::finding::DiagnosedLink;
 use super::host::MemberHost;
 use super::intent::{ClusterKey, TransactionsIntent};
 use super::inventory::NamespaceInventory;
@@ -38,6 +39,8 @@ pub struct Observation {
     pub reports: Vec<MemberReport>,
     /// The warnings and critical findings of the members' diagnosis, which can be a few seconds older than `reports`.
     pub findings: Vec<FindingStatus>,
+    /// The links that `findings` concern.
+    pub broken_links: Vec<DiagnosedLink>,
     /// The result of the linearizable read with which this pass probed the cluster. `None` if no member answered.
     pub probe: Option<Probe>,
     /// The members' authentication status. `None` if no member responded, or below cluster version 0.3.

@@ -71,8 +71,9 @@ fn is_reconnecting(facts: &StatusFacts<'_>, found: &FindingStatus) -> bool {
     if reported.any(|before| before.reason == found.reason && before.member == found.member) {
         return false;
     }
+    let links = &facts.input.observed.broken_links;
     progressing(facts).is_some_and(|(_, since_ms)| facts.input.now_ms.saturating_sub(since_ms) < SETTLING_MS)
-        || facts.view.records.values().any(|record| involves(found, &record.name) && is_changing(facts, record))
+        || facts.view.records.values().any(|record| involves(found, links, &record.name) && is_changing(facts, record))
 }
 
 /// Whether the member is stopped on purpose, or is stopping or starting without a sign of failure.

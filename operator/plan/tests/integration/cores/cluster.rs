@@ -264,6 +264,7 @@ impl Cluster {
             authentication: None,
             unread: Vec::new(),
             findings: Vec::new(),
+            broken_links: Vec::new(),
             objects: self.objects.clone(),
             records,
             volumes: self.volumes.values().cloned().collect(),

@@ -247,16 +247,8 @@ impl Stage {
                 self.report(None)?.replication = Some(health);
             }
             // The subject is a member or `cluster`. The other members appear only in the message.
-            ["finding", reason, subject, ref others @ ..] => {
-                let words: Vec<_> = [reason, subject].iter().chain(others).map(|word| full(word)).collect();
-                self.observed.findings.push(quorate_api::FindingStatus {
-                    reason: reason.to_owned(),
-                    member: if subject == "cluster" { String::new() } else { full(subject) },
-                    message: words.join(" "),
-                    remedy: String::new(),
-                });
-            }
-            ["no-findings"] => self.observed.findings.clear(),
+            ["finding", reason, subject, ref others @ ..] => add_finding(&mut self.observed, reason, subject, others),
+            ["no-findings"] => (self.observed.findings, self.observed.broken_links) = (Vec::new(), Vec::new()),
             ["violation", ref words @ ..] => self.report(None)?.consistency_violation = words.join(" "),
             ["disk-low", name] => self.report(Some(&full(name)))?.disk_low = true,
             ["rot", name, parts] => self.report(Some(&full(name)))?.rot_open = parts.parse().ok()?,
@@ -855,5 +847,21 @@ fn object_step_facts(step: &ObjectStep) -> String {
             format!(" id={member_id}")
         }
         _ => String::new(),
+    }
+}
+
+/// Adds a finding that lists the links between all of `others`. Its message does not name them.
+fn add_finding(observed: &mut Observation, reason: &str, subject: &str, others: &[&str]) {
+    observed.findings.push(quorate_api::FindingStatus {
+        reason: reason.to_owned(),
+        member: if subject == "cluster" { String::new() } else { full(subject) },
+        message: format!("{reason} {}", full(subject)),
+        remedy: String::new(),
+    });
+    for (at, one) in others.iter().enumerate() {
+        for other in &others[..at] {
+            let ends = [full(one), full(other)];
+            observed.broken_links.push(quorate_plan::DiagnosedLink { reason: reason.to_owned(), ends });
+        }
     }
 }

@@ -550,6 +550,7 @@ impl World {
             authentication: None,
             unread: Vec::new(),
             findings: Vec::new(),
+            broken_links: Vec::new(),
             objects: self.objects.clone(),
             records,
             volumes: self.disks.values().map(|d| d.volume.clone()).collect(),
