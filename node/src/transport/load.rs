@@ -68,8 +68,8 @@ impl LoadLinks {
         self.0.to(member).ask(request).await
     }
 
-    pub(crate) fn close_all(&self) {
-        self.0.close_all();
+    pub(crate) async fn renew_all(&self) {
+        self.0.renew_all(PeerLoadRequest::Summary { window_seconds: 1 }).await;
     }
 }
 

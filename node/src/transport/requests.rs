@@ -111,9 +111,26 @@ impl<I: Inquiry> MemberLinks<I> {
         links.entry(member).or_insert_with(|| RequestLink::begin(self.local.clone(), member)).clone()
     }
 
-    /// Closes each connection once its requests have ended.
-    pub(crate) fn close_all(&self) {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    /// Replaces each connection. The old one serves requests until `probe` has succeeded or failed on the new one, so
+    /// that no request waits for the handshakes with a distant member.
+    pub(crate) async fn renew_all(&self, probe: I::Request)
+    where
+        I::Request: Copy,
+    {
+        let mut renewals = Vec::new();
+        for member in self.connected() {
+            renewals.push(async move {
+                let link = RequestLink::<I>::begin(self.local.clone(), member);
+                link.ask(probe).await;
+                self.links.lock().unwrap_or_else(PoisonError::into_inner).insert(member, link);
+            });
+        }
+        futures::future::join_all(renewals).await;
+    }
+
+    fn connected(&self) -> Vec<MemberId> {
+        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links.iter().filter(|(_, link)| !link.is_over()).map(|(member, _)| *member).collect()
     }
 }
 

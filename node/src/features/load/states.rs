@@ -41,8 +41,8 @@ impl LoadService {
 
     /// Makes the next requests use new connections. An open connection hides a certificate, DNS record or firewall rule
     /// that would prevent the next one.
-    pub(crate) fn reconnect(&self) {
-        self.peers.close_all();
+    pub(crate) async fn reconnect(&self) {
+        self.peers.renew_all().await;
     }
 
     /// Returns the states of the other members of `config`. This needs no leader.

@@ -76,7 +76,7 @@ impl DiagnosticsApi {
                     sleep(PAUSE_MIN).await;
                 }
             }
-            self.load.reconnect();
+            self.load.reconnect().await;
         }
     }
 }
