@@ -6,16 +6,16 @@ use quorate_state::ClusterVersion;
 use tonic::{Code, Status};
 
 use super::calls::code_in;
-use crate::api::request::status::{NEEDS_VERSION, VERSION_RULE};
+use crate::api::request::status::NEEDED_VERSION;
 use crate::engine::handle::Shared;
 use crate::transport::Local;
 
 /// Returns the completed error if `headers` hold such a refusal.
 pub(super) fn completed(headers: &HeaderMap, shared: &Shared, local: &Local) -> Option<Status> {
     let code = code_in(headers).filter(|code| matches!(code, Code::FailedPrecondition | Code::Unimplemented))?;
-    let refusal = Status::from_header_map(headers)?;
-    let (_, versions) = refusal.message().strip_suffix(VERSION_RULE)?.rsplit_once(NEEDS_VERSION)?;
-    let (major, minor) = versions.split_once(',')?.0.split_once('.')?;
+    let mut refusal = Status::from_header_map(headers)?;
+    let needed = refusal.metadata_mut().remove(NEEDED_VERSION)?;
+    let (major, minor) = needed.to_str().ok()?.split_once('.')?;
     let needed = ClusterVersion::new(major.parse().ok()?, minor.parse().ok()?);
     let status = shared.status.load_full();
     let obstacles = Vec::from_iter(status.raft.committed_config.config.members.iter().filter_map(|(id, member)| {

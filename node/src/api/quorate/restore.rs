@@ -47,7 +47,7 @@ impl Call<RestoreApi> {
         }
         self.check_voters_started()?;
         let refused = status::not_all_members_can("a restore", Feature::Restore, overview.cluster_version());
-        Err(Status::unimplemented(refused.message()))
+        Err(status::as_unimplemented(refused))
     }
 
     /// Refuses a restore until every voter has started. A cluster that is bootstrapped again with the same flags gets

@@ -133,16 +133,18 @@ pub(crate) fn too_many_learners() -> Status {
     Status::failed_precondition("etcdserver: too many learner members in cluster")
 }
 
-pub(crate) const NEEDS_VERSION: &str = " needs cluster version ";
-pub(crate) const VERSION_RULE: &str = "the version rises automatically once every member is running and supports it";
+/// The trailer that passes the required version to `middleware::version_refusal`, which removes it.
+pub(crate) const NEEDED_VERSION: &str = "needed-cluster-version";
 
 /// `middleware::version_refusal` appends the members that keep the version from rising.
 pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterVersion) -> Status {
-    Status::failed_precondition(format!(
-        "etcdserver: {what}{NEEDS_VERSION}{}, and the cluster has agreed on {agreed}: {VERSION_RULE}",
-        feature.since()
-    ))
-    .not_applied("UNSUPPORTED")
+    let needed = feature.since();
+    let mut refusal = Status::failed_precondition(format!(
+        "etcdserver: {what} needs cluster version {needed}, and the cluster has agreed on {agreed}: the version rises \
+         automatically once every member is running and supports it"
+    ));
+    headers::set_text(refusal.metadata_mut(), NEEDED_VERSION, needed.to_string());
+    refusal.not_applied("UNSUPPORTED")
 }
 
 /// Fails with [`not_all_members_can`] unless the cluster version enables `feature`.
@@ -157,7 +159,7 @@ pub(crate) fn mismatch() -> Status {
 
 /// Changes the code of an error to UNIMPLEMENTED, which members of older releases return for an unknown call.
 pub(crate) fn as_unimplemented(refusal: Status) -> Status {
-    Status::unimplemented(refusal.message())
+    Status::with_metadata(Code::Unimplemented, refusal.message(), refusal.metadata().clone())
 }
 
 /// The error for a lock waiter or election candidate whose lease ended while it waited.
