@@ -215,18 +215,19 @@ impl Slowness {
     }
 
     /// The lowest value that holds for enough peers to form a majority with this member, or 0 if too few have ever
-    /// answered.
-    fn to_majority(&self, voters: usize, value: impl Fn(&ProbedPeer) -> u64) -> u64 {
-        let mut values: Vec<u64> = self.peers.values().map(value).collect();
+    /// answered. A silent peer has no recent delays, so it counts only if the others are too few.
+    fn to_majority(&self, now: Time, voters: usize, value: impl Fn(&ProbedPeer) -> u64) -> u64 {
+        let ranked = |peer: &ProbedPeer| (now.since(peer.answered) >= REPORT_VALID_US, value(peer));
+        let mut values: Vec<(bool, u64)> = self.peers.values().map(ranked).collect();
         values.sort_unstable();
-        majority(voters).checked_sub(2).and_then(|at| values.get(at)).copied().unwrap_or(0)
+        values.get(..majority(voters) - 1).and_then(|nearest| nearest.iter().map(|(_, us)| *us).max()).unwrap_or(0)
     }
 
     /// Updates the report and the mark of the member `own`, and returns the confirmed evidence that it is slow now.
     fn judge(&mut self, now: Time, own: MemberId, voters: usize) -> Option<SlowFinding> {
         let network = DelayFigures {
-            typical_us: self.to_majority(voters, |peer| peer.excess.figures(now).typical_us),
-            worst_us: self.to_majority(voters, |peer| peer.excess.figures(now).worst_us),
+            typical_us: self.to_majority(now, voters, |peer| peer.excess.figures(now).typical_us),
+            worst_us: self.to_majority(now, voters, |peer| peer.excess.figures(now).worst_us),
         };
         self.report.delays = [self.lateness.figures(now), self.flushes.figures(now), network];
         let peers: Vec<DelayReport> = self.responding(now).map(|(_, peer)| peer.report).collect();
@@ -332,8 +333,9 @@ impl Member {
         for to in config.voters.iter().copied().filter(|id| takes_part && *id != own) {
             out.push(MemberEffect::SendPeerMessage { to, message: PeerMessage::Probe { sent: now, is_busy } });
         }
-        let peak_us =
-            self.slowness.to_majority(config.voters.len(), |peer| peer.excess.peak_us(now) + peer.distance.growth_us());
+        let peak_us = self
+            .slowness
+            .to_majority(now, config.voters.len(), |peer| peer.excess.peak_us(now) + peer.distance.growth_us());
         self.check_resting(now);
         let margin_us = peak_us.saturating_mul(MARGIN_FACTOR).min(MARGIN_US_MAX) + self.resting_margin_us();
         self.node_mut().set_timeout_margin(margin_us);

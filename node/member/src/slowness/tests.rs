@@ -122,3 +122,12 @@ fn a_leader_with_a_slow_disk_hands_over_even_after_an_overworked_predecessor() {
     assert_eq!(slowness.successors(Time(5 * SECOND_US), SlowCause::Cpu, false), []);
     assert_eq!(slowness.successors(Time(5 * SECOND_US), SlowCause::Disk, false), [MemberId(3)]);
 }
+
+#[test]
+fn a_silent_peer_does_not_shorten_the_round_trip_to_a_majority() {
+    let (mut slowness, now) = (slow_member(SlowCause::Disk, [DelayReport::default(); 2]), Time(60 * SECOND_US));
+    let peer = slowness.peers.get_mut(&MemberId(3)).unwrap();
+    peer.answered = now;
+    peer.excess.add(now, 300_000);
+    assert_eq!(slowness.to_majority(now, 3, |peer| peer.excess.peak_us(now)), 300_000);
+}
