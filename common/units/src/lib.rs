@@ -1,10 +1,16 @@
-//! Parses the durations and sizes that users write.
+//! Parses the durations and sizes that users write, and formats counts.
 
 pub mod duration;
 pub mod size;
 
 /// The maximum number of fractional digits that are used. Further digits amount to less than a nanosecond or a byte.
 const FRACTION_DIGITS_MAX: usize = 18;
+
+/// Formats a count with a noun that has a regular plural, such as "1 key" or "2 keys".
+pub fn counted(count: impl std::fmt::Display + Copy, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
 
 /// Multiplies a decimal number by `unit`, and rounds down.
 fn scaled(number: &str, unit: u128) -> Option<u64> {

@@ -67,7 +67,8 @@ async fn compare_range(clusters: &Clusters, revision: i64, request: RangeRequest
         clusters.etcd.range_at(revision, request.clone()),
         clusters.quorate.range_at(revision, request)
     )?;
-    let counts = || format!("etcd has {} keys where Quorate has {}", etcd.count, quorate.count);
+    let counts =
+        || format!("etcd has {} where Quorate has {}", quorate_units::counted(etcd.count, "key"), quorate.count);
     match difference(&etcd.kvs, &quorate.kvs).or_else(|| (etcd.count != quorate.count).then(counts)) {
         Some(difference) => Err(diverged(revision, &difference)),
         None => Ok(etcd),

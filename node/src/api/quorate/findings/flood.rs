@@ -21,10 +21,10 @@ pub(super) fn finding_of(top: &TopResponse) -> Option<ClusterFinding> {
     let user = users.iter().find(|user| users.len() > 1 && !user.name.is_empty() && user.load.is_some_and(floods))?;
     let (load, per_second) = (user.load?, |count: u64| count * 1_000 / top.window_ms.max(1));
     let message = format!(
-        "the user {} causes most of the load: {} requests and {} keys per second",
+        "the user {} causes most of the load: {} and {} per second",
         user.name.escape_ascii(),
-        per_second(load.requests),
-        per_second(load.keys_visited)
+        quorate_units::counted(per_second(load.requests), "request"),
+        quorate_units::counted(per_second(load.keys_visited), "key")
     );
     let remedy = "inspect it with `quoratectl top`, and limit it with `quoratectl quota set`";
     Some(finding(Notice, "UserFloods", "", message, remedy))
