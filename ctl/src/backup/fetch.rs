@@ -62,12 +62,7 @@ impl FetchBackupArgs {
         let published = fs::rename(partial, &path).and_then(|()| File::open(parent)?.sync_all());
         published.with_context(|| path.display().to_string())?;
         let (keys, revision) = report.keys.zip(report.revision).unwrap_or_default();
-        let text = format!(
-            "{}: {} at revision {revision}, from {}",
-            self.file.display(),
-            quorate_units::counted(keys, "key"),
-            report.text
-        );
+        let text = format!("{}: {keys} keys at revision {revision}, from {}", self.file.display(), report.text);
         Ok(CommandReport { text, ..report })
     }
 }

@@ -96,7 +96,7 @@ impl CommandReport {
     pub fn of_backup(backup: &StoredBackup) -> CommandReport {
         let reported = ReportedBackup::from(backup);
         let ReportedBackup { name, keys, revision, status, .. } = &reported;
-        let text = format!("{name}: {} at revision {revision}, {status}", quorate_units::counted(keys, "key"));
+        let text = format!("{name}: {keys} keys at revision {revision}, {status}");
         CommandReport {
             text,
             backup: Some(reported),

@@ -67,8 +67,10 @@ impl Contents {
 impl fmt::Display for Contents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Contents { keys, revision, checksum, versions, bytes, .. } = self;
-        let keys = if *keys == 1 { "1 key".to_owned() } else { format!("{keys} keys") };
-        let versions = if *versions == 1 { "1 version".to_owned() } else { format!("{versions} versions") };
-        write!(f, "{keys} at revision {revision}, checksum {checksum:016x} ({versions}, {} kB)", bytes / 1_000)
+        write!(
+            f,
+            "{keys} keys at revision {revision}, checksum {checksum:016x} ({versions} versions, {} kB)",
+            bytes / 1_000
+        )
     }
 }

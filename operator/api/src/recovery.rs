@@ -143,7 +143,7 @@ impl std::fmt::Display for RestoredData {
             self.backup_name.as_ref().map(|name| format!("backup {name}")),
             self.revision.map(|revision| format!("revision {revision}")),
             self.time.as_ref().map(|time| format!("as of {time}")),
-            self.keys.map(|keys| quorate_units::counted(keys, "key")),
+            self.keys.map(|keys| format!("{keys} keys")),
         ];
         let facts: Vec<String> = facts.into_iter().flatten().collect();
         if facts.is_empty() { f.write_str(&self.source) } else { write!(f, "{} ({})", self.source, facts.join(", ")) }

@@ -64,11 +64,9 @@ pub struct Restored {
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_dry_run {
-            let noun = if self.keys == 1 { "key" } else { "keys" };
-            write!(f, "{} {noun} would be restored; nothing was changed", self.keys)?;
+            write!(f, "{} keys would be restored; nothing was changed", self.keys)?;
         } else {
-            let keys_are = if self.keys == 1 { "key is" } else { "keys are" };
-            write!(f, "{} {keys_are} restored, at revision {}", self.keys, self.revision)?;
+            write!(f, "{} keys are restored, at revision {}", self.keys, self.revision)?;
         }
         self.changes.iter().try_for_each(|change| write!(f, "\n  {change}"))
     }
@@ -206,10 +204,9 @@ async fn count_keys(channel: &Connection) -> Result<RangeResponse> {
 
 async fn refuse_keys(channel: &Connection) -> Result<()> {
     let count = count_keys(channel).await?.count;
-    let noun = if count == 1 { "key" } else { "keys" };
     ensure!(
         count == 0,
-        "the cluster has {count} {noun} already: restore into a new cluster, or use --overwrite to replace the keys that are in the backup"
+        "the cluster has {count} keys already: restore into a new cluster, or use --overwrite to replace the keys that are in the backup"
     );
     Ok(())
 }

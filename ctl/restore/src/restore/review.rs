@@ -197,11 +197,7 @@ impl RestoreReview {
             ));
         }
         if target.leases > 0 {
-            let keys = match target.leased_keys {
-                0 => "keys".to_owned(),
-                1 => "1 key".to_owned(),
-                count => format!("{count} keys"),
-            };
+            let keys = if target.leased_keys > 0 { format!("{} keys", target.leased_keys) } else { "keys".to_owned() };
             self.warnings.push(format!(
                 "the cluster's own {} leases cannot be renewed after the restore: every session, lock and election ends, and the \
                  leases expire with their {keys} within their TTL; `quoratectl undo` writes keys back without ending them",

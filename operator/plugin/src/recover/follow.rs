@@ -100,11 +100,7 @@ async fn current_contents(connection: &Connection, cluster: &str) -> String {
         anyhow::Ok(client.range(all).await.map_err(|status| anyhow::anyhow!("{}", status.message()))?.into_inner())
     };
     match tokio::time::timeout(CONTENTS_TIMEOUT, Box::pin(read)).await {
-        Ok(Ok(found)) => format!(
-            "{} at revision {}",
-            quorate_units::counted(found.count, "key"),
-            found.header.unwrap_or_default().revision
-        ),
+        Ok(Ok(found)) => format!("{} keys at revision {}", found.count, found.header.unwrap_or_default().revision),
         Ok(Err(error)) => format!("unknown: {error:#}"),
         Err(_) => format!("unknown: no answer within {} s", CONTENTS_TIMEOUT.as_secs()),
     }

@@ -123,9 +123,8 @@ fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool
         )
     }];
     for (member, CopyContents { keys, .. }) in &others {
-        let keys = quorate_api::units::counted(keys, "key");
         loss.push(format!(
-            "{member} has data of a different history ({keys}), which is not used unless the other members are declared lost"
+            "{member} has data of a different history ({keys} keys), which is not used unless the other members are declared lost"
         ));
     }
     let has_registers = volumes.iter().any(|(_, volume)| volume.registers > 0);
@@ -138,14 +137,11 @@ impl CandidateCopy {
     pub fn status(&self) -> InspectedCopy {
         let summary = match (&self.contents, &self.member) {
             (Err(error), _) => error.clone(),
-            (Ok(c), None) => {
-                format!("backup of {} at revision {}", quorate_api::units::counted(c.keys, "key"), c.revision)
-            }
+            (Ok(c), None) => format!("backup of {} keys at revision {}", c.keys, c.revision),
             (Ok(c), Some(_)) => {
                 let CopyContents { keys, revision, last_index, last_term, .. } = c;
                 let damage = c.log_damage.as_ref().map(|damage| format!("; {damage}")).unwrap_or_default();
-                let keys = quorate_api::units::counted(keys, "key");
-                format!("{keys} at revision {revision}, log index {last_index}, term {last_term}{damage}")
+                format!("{keys} keys at revision {revision}, log index {last_index}, term {last_term}{damage}")
             }
         };
         InspectedCopy { claim_name: self.location.name().to_owned(), usable: self.contents.is_ok(), summary }
