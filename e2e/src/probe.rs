@@ -165,7 +165,8 @@ async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<()> {
             let (verdict, failures) =
                 (if is_met { "met" } else { "**missed**" }, if none_fails { ", 0 failed" } else { "" });
             let target = format!("{verdict}: p50 ≤ {p50}, p99 ≤ {p99}{failures}");
-            table.row(&[kind.name(), side.name, &target], &[&gaps[..], &quiet, &counts].concat());
+            let target = if side.name == "etcd" { "-" } else { target.as_str() };
+            table.row(&[kind.name(), side.name, target], &[&gaps[..], &quiet, &counts].concat());
         }
     }
     Ok(())

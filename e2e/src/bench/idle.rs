@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::OtherServerArgs;
 use super::cluster::BenchCluster;
 use super::rounds::PairedRounds;
 use super::setup::BenchSetup;
@@ -31,9 +32,9 @@ fn totals(cluster: &BenchCluster) -> Result<[f64; 2]> {
     Ok([cpu_ns, written])
 }
 
-pub async fn run(other: &Path, setup: &BenchSetup) -> Result<()> {
+pub async fn run(other: &OtherServerArgs, setup: &BenchSetup) -> Result<()> {
     let mut clusters = Vec::new();
-    for program in [setup.node().as_path(), other] {
+    for program in [setup.node().as_path(), other.program()?] {
         clusters.push(BenchCluster::define(setup, program, 3)?.launch_with_default_timing(&[])?.ready(&[]).await?);
     }
     tokio::time::sleep(SETTLING).await;
@@ -45,7 +46,7 @@ pub async fn run(other: &Path, setup: &BenchSetup) -> Result<()> {
         Ok([(after[0] - before[0]) / 1e6 / seconds, cluster.rss_mib()?, (after[1] - before[1]) / 1024.0 / seconds])
     })
     .await?;
-    let mut table = ResultTable::new("Three members | Quorate | Other");
+    let mut table = ResultTable::new(&format!("Three members | Quorate | {}", other.name()));
     for (at, name) in ["CPU, millicores", "Memory, MiB", "Disk writes, KiB/s"].into_iter().enumerate() {
         table.row(&[name], &rounds.compare(|sample| sample[at])[..2]);
     }

@@ -123,6 +123,11 @@ struct OtherServerArgs {
 }
 
 impl OtherServerArgs {
+    /// The heading of the server's columns.
+    fn name(&self) -> &'static str {
+        if self.against.is_some() { "Baseline" } else { "etcd" }
+    }
+
     fn program(&self) -> Result<&Path> {
         let program = self.against.as_deref().or(self.etcd.as_deref()).context("give --etcd or --against")?;
         ensure!(program.is_file(), "cannot compare with {}: no such file", program.display());
@@ -159,7 +164,7 @@ async fn dispatch(args: &BenchmarkArgs, programs: &Path, dir: &Path) -> Result<(
         Some(Subject::ControlPlane(options)) => control_plane::run(options, &setup(3, 0.0)).await,
         Some(Subject::Du(options)) => du::run(options, &setup(9, 0.0)).await,
         Some(Subject::GoClient(options)) => go_client::run(options, &setup(5, 5.0)).await,
-        Some(Subject::Idle(other)) => idle::run(other.program()?, &setup(3, 10.0)).await,
+        Some(Subject::Idle(other)) => idle::run(other, &setup(3, 10.0)).await,
         Some(Subject::Kwok(options)) => kwok::run(options, &setup(3, 30.0)).await,
         Some(Subject::SlowMachines(options)) => slow_machines::run(options, &setup(1, 5.0)).await,
         Some(Subject::LargeStore(options)) => large_store::run(options, &setup(1, 0.0)).await,

@@ -92,7 +92,8 @@ pub async fn run(options: &ControlPlaneOptions, setup: &BenchSetup) -> Result<()
         Ok(samples)
     })
     .await?;
-    let mut table = ResultTable::new("Row | Quorate | Other | Ratio | CPU ms | Other | Ratio");
+    let other = options.other.name();
+    let mut table = ResultTable::new(&format!("Row | Quorate | {other} | Ratio | CPU ms | {other} | Ratio"));
     for (at, row) in rounds.samples(0).take(1).flatten().enumerate() {
         let figures = [rounds.compare(|rows| rows[at].result), rounds.compare(|rows| rows[at].cpu_ms)];
         table.row(&[&row.name], &figures.concat());

@@ -61,7 +61,7 @@ const ROWS: [&str; 8] = [
 pub async fn run(options: &KwokOptions, setup: &BenchSetup) -> Result<()> {
     let sides = [&setup.node(), options.other.program()?];
     let rounds = PairedRounds::run(setup.rounds, &sides, async |store| measure(options, setup, store).await).await?;
-    let mut table = ResultTable::new("Figure | Quorate | Other | Ratio");
+    let mut table = ResultTable::new(&format!("Figure | Quorate | {} | Ratio", options.other.name()));
     for (at, name) in ROWS.into_iter().enumerate() {
         table.row(&[name], &rounds.compare(|figures| figures[at]));
     }

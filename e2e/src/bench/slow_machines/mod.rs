@@ -146,9 +146,10 @@ pub async fn run(options: &SlowMachineOptions, setup: &BenchSetup) -> Result<()>
     let node = setup.node();
     let programs = [node.as_path(), options.other.program()?];
     faults::prepare_firewall().await?;
-    let mut table = ResultTable::new(
-        "Fault | On | Per second | Other | Failed | Other | Elections | Other | p99 ms of healthy members | Other",
-    );
+    let mut table = ResultTable::new(&format!(
+        "Fault | On | Per second | {0} | Failed | {0} | Elections | {0} | p99 ms of healthy members | {0}",
+        options.other.name()
+    ));
     let is_selected = |name: &str| options.faults.is_empty() || options.faults.iter().any(|given| given == name);
     for (_, label, fault) in FAULTS.into_iter().filter(|(name, ..)| is_selected(name)) {
         let is_baseline = matches!(fault, MachineFault::None | MachineFault::Link { ms: 0 });
