@@ -24,6 +24,7 @@ Benchmarks:
   --levels         The cost of reads by consistency level; updates docs/costs.md
   --redraw         Draws the charts of docs/costs.md from its tables
   control-plane    Large lists, sorted scans, many watchers and memory per key, compared with etcd
+  kubernetes-load  The load of 5,000 or 100,000 Kubernetes nodes through compactions, restarts and backups, compared with etcd
   kwok             API latency and the store's cost under a real control plane with simulated nodes, compared with etcd
   large-store      Put latency, elections and memory during the maintenance of a store of many gigabytes
   request-records  The cost of load accounting, limits, the audit log and tracing
@@ -43,7 +44,7 @@ Flags that this command handles:
   --programs <DIR>             Use the programs in this directory instead of building them
   --release                    Build as in a release instead of incrementally. Benchmarks that update a page always do
   --sections <NAME,...>        With all: measure only these sections
-  --alone                      With failover: leave etcd out
+  --alone                      With failover and kubernetes-load: leave etcd out
 
 `cargo xtask bench -- [BENCHMARK] --help` lists the other flags.";
 
@@ -109,7 +110,12 @@ fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'stat
     Ok(match subject {
         None if is_about_costs => vec![("--checkout", cmd::root())],
         None | Some("control-plane" | "idle") => vec![other_server(words)?],
-        Some("slow-machines") => vec![other_server(words)?, ("--go-load", given_or(words, "--go-load", go_load)?)],
+        Some("kubernetes-load") if words.iter().any(|word| word == "--alone") => {
+            vec![("--go-load", given_or(words, "--go-load", go_load)?)]
+        }
+        Some("slow-machines" | "kubernetes-load") => {
+            vec![other_server(words)?, ("--go-load", given_or(words, "--go-load", go_load)?)]
+        }
         Some("go-client") => {
             tools::apt(&[("strace", "strace")])?;
             vec![

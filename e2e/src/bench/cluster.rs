@@ -43,12 +43,20 @@ impl BenchCluster {
     pub fn with_mutual_tls(setup: &BenchSetup, program: &Path, ca: &TempCa, wrapper: &str) -> Result<BenchCluster> {
         let mut cluster = BenchCluster::define(setup, program, 3)?;
         for member in &mut cluster.members {
+            member.wrapper = wrapper.split_whitespace().map(str::to_owned).collect();
+        }
+        let flags = cluster.use_mutual_tls(ca);
+        cluster.launch(&flags.iter().map(String::as_str).collect::<Vec<_>>())
+    }
+
+    /// Changes the URLs of the members to HTTPS, and returns the flags with which they must be launched.
+    pub(super) fn use_mutual_tls(&mut self, ca: &TempCa) -> Vec<String> {
+        for member in &mut self.members {
             member.serves_admin = false;
             member.set_scheme("https");
             member.peer_url = format!("https://{LOOPBACK}:{}", member.ports.peer);
-            member.wrapper = wrapper.split_whitespace().map(str::to_owned).collect();
         }
-        let identity = ca.issue(&format!("server-{}", cluster.members[0].ports.client));
+        let identity = ca.issue(&format!("server-{}", self.members[0].ports.client));
         let flags = ["", "peer-"].map(|listener| {
             [
                 format!("--{listener}cert-file={}", identity.cert.display()),
@@ -57,7 +65,7 @@ impl BenchCluster {
                 format!("--{listener}client-cert-auth"),
             ]
         });
-        cluster.launch(&flags.iter().flatten().map(String::as_str).collect::<Vec<_>>())
+        flags.concat()
     }
 
     /// Starts the members behind a relay that adds each member's one-way delay from `delays_us`.
@@ -168,15 +176,7 @@ impl BenchCluster {
 
     /// User and system time of all members so far, in microseconds.
     pub fn cpu_us(&self) -> Result<f64> {
-        const TICKS_PER_SECOND: f64 = 100.0;
-        let mut ticks = 0.0;
-        for member in &self.members {
-            let stat = std::fs::read_to_string(format!("/proc/{}/stat", member.pid()?))?;
-            // After the command's closing parenthesis, utime and stime are the 12th and 13th fields.
-            let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-            ticks += fields[11].parse::<f64>()? + fields[12].parse::<f64>()?;
-        }
-        Ok(ticks / TICKS_PER_SECOND * 1e6)
+        self.members.iter().map(|member| process_cpu_us(member.pid()?)).sum()
     }
 
     pub fn rss_mib(&self) -> Result<f64> {
@@ -196,6 +196,24 @@ impl Drop for BenchCluster {
             let _ = std::fs::remove_dir_all(&member.data_dir);
         }
     }
+}
+
+/// User and system time of a process so far, including that of its exited threads, in microseconds.
+pub fn process_cpu_us(pid: u32) -> Result<f64> {
+    const TICKS_PER_SECOND: f64 = 100.0;
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    // After the command's closing parenthesis, utime and stime are the 12th and 13th fields.
+    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+    Ok((fields[11].parse::<f64>()? + fields[12].parse::<f64>()?) / TICKS_PER_SECOND * 1e6)
+}
+
+pub fn reset_peak_rss(pid: u32) -> Result<()> {
+    Ok(std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?)
+}
+
+/// The highest resident memory of a process since its start or the last [`reset_peak_rss`].
+pub fn peak_rss_bytes(pid: u32) -> Result<u64> {
+    proc_bytes(&format!("/proc/{pid}/status"), "VmHWM:")
 }
 
 /// Reads the line of a file under `/proc` that starts with `name` and gives a size in KiB.

@@ -14,6 +14,7 @@ mod du;
 mod fill;
 mod go_client;
 mod idle;
+mod kubernetes_load;
 mod kwok;
 mod lag;
 mod large_store;
@@ -90,6 +91,8 @@ enum Subject {
     GoClient(go_client::GoClientOptions),
     /// The CPU time, memory and disk writes of a cluster without clients, compared with etcd
     Idle(OtherServerArgs),
+    /// The load of a Kubernetes cluster with 5,000 or 100,000 nodes through several compactions, compared with etcd
+    KubernetesLoad(kubernetes_load::KubernetesLoadOptions),
     /// API latency, and the CPU time and memory of the store, under a real control plane with simulated nodes, compared
     /// with etcd
     Kwok(kwok::KwokOptions),
@@ -165,6 +168,7 @@ async fn dispatch(args: &BenchmarkArgs, programs: &Path, dir: &Path) -> Result<(
         Some(Subject::Du(options)) => du::run(options, &setup(9, 0.0)).await,
         Some(Subject::GoClient(options)) => go_client::run(options, &setup(5, 5.0)).await,
         Some(Subject::Idle(other)) => idle::run(other, &setup(3, 10.0)).await,
+        Some(Subject::KubernetesLoad(options)) => kubernetes_load::run(options, &setup(1, 5.0)).await,
         Some(Subject::Kwok(options)) => kwok::run(options, &setup(3, 30.0)).await,
         Some(Subject::SlowMachines(options)) => slow_machines::run(options, &setup(1, 5.0)).await,
         Some(Subject::LargeStore(options)) => large_store::run(options, &setup(1, 0.0)).await,

@@ -1,5 +1,5 @@
 // Benchload generates the load of the benchmarks that use etcd's Go client or this one. It runs one workload and prints
-// the results as a line of JSON.
+// the results as a line of JSON. The workload kubernetes-load reads commands instead; see package kubeload.
 package main
 
 import (
@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	quorate "quorate.dev/client"
+	"quorate.dev/client/internal/benchload/kubeload"
 )
 
 const (
@@ -33,7 +34,7 @@ const (
 var (
 	endpoints   = flag.String("endpoints", "", "comma-separated client URLs, or the URL of kube-apiserver")
 	kind        = flag.String("client", "etcd", "etcd, or quorate, which supports only puts without TLS")
-	name        = flag.String("workload", "put", "put, get, put-get, fan-out, kubernetes or apiserver")
+	name        = flag.String("workload", "put", "put, get, put-get, fan-out, kubernetes, kubernetes-load or apiserver")
 	clients     = flag.Int("clients", 64, "concurrent requests, or the watchers of fan-out")
 	leaderOnly  = flag.Bool("leader", false, "connect only to the leader")
 	duration    = flag.Duration("duration", 3*time.Second, "measured time")
@@ -155,13 +156,21 @@ func prepare(ctx context.Context) (workload, error) {
 	case "kubernetes":
 		return kubernetesMix(ctx, client, *clients)
 	default:
-		return workload{}, fmt.Errorf("-workload is %q: use put, get, put-get, fan-out, kubernetes or apiserver", *name)
+		return workload{}, fmt.Errorf("-workload is %q: use put, get, put-get, fan-out, kubernetes, kubernetes-load or apiserver", *name)
 	}
 }
 
 func run() error {
 	if *endpoints == "" || *clients < 1 || *duration <= 0 {
 		return errors.New("-endpoints is required, and -clients and -duration must be positive")
+	}
+	if *name == "kubernetes-load" {
+		security, err := tlsConfig()
+		if err != nil {
+			return err
+		}
+		config := clientv3.Config{Endpoints: strings.Split(*endpoints, ","), TLS: security, Logger: zap.NewNop()}
+		return kubeload.Serve(config, os.Stdin, os.Stdout)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2**duration+hangLimit)
 	defer cancel()

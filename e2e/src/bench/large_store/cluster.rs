@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, Member
 use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
 
 use super::writer::count_keys;
-use crate::bench::cluster::proc_bytes;
+use crate::bench::cluster::{peak_rss_bytes, reset_peak_rss};
 use crate::chaos::members::{channel, status};
 use crate::poll::until;
 
@@ -115,14 +115,13 @@ impl LargeCluster {
     }
 
     pub fn reset_peak_memory(&self) -> Result<()> {
-        self.pids().iter().try_for_each(|pid| Ok(std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?))
+        self.pids().into_iter().try_for_each(reset_peak_rss)
     }
 
     /// The highest resident memory of any member since the last [`LargeCluster::reset_peak_memory`], or since the
     /// member started.
     pub fn peak_memory_bytes(&self) -> Result<u64> {
-        let peak = |pid: &u32| proc_bytes(&format!("/proc/{pid}/status"), "VmHWM:");
-        self.pids().iter().try_fold(0, |highest: u64, pid| Ok(highest.max(peak(pid)?)))
+        self.pids().iter().try_fold(0, |highest: u64, pid| Ok(highest.max(peak_rss_bytes(*pid)?)))
     }
 
     /// Whether any member has an open file whose path contains `part`.

@@ -17,7 +17,9 @@ const GIB: f64 = (1_u64 << 30) as f64;
 const PREFIX: &str = "fill/";
 const KEY_BYTES: usize = 18;
 /// The overhead per key version that a member includes in the reported size of the store.
-const OVERHEAD_BYTES: usize = 256;
+pub const OVERHEAD_BYTES: usize = 256;
+/// What a member logs at the start of each snapshot transfer from the leader.
+pub const SNAPSHOT_MESSAGE: &str = "receiving a snapshot";
 const BATCH_KEYS_MAX: usize = 1_000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{CompactionRequest, StatusResponse};
 
 use super::cluster::{LargeCluster, POLL_INTERVAL, STEP_TIMEOUT};
 use super::writer::{self, TimedWriters};
-use super::{BATCH_KEYS_MAX, GIB, LargeStoreOptions, LargeStorePhase, PREFIX};
+use super::{BATCH_KEYS_MAX, GIB, LargeStoreOptions, LargeStorePhase, PREFIX, SNAPSHOT_MESSAGE};
 use crate::bench::fill::StoreFill;
 use crate::bench::rounds::percentiles_ms;
 use crate::bench::setup::{BenchSetup, output};
@@ -156,7 +156,7 @@ impl LargeStoreRun {
         self.cluster.members[at].spawn(|command| command)?;
         self.cluster.await_current(at).await?;
         self.cluster.await_checkpoints().await?;
-        let transfers = self.cluster.members[at].log_since(log_offset).matches("receiving a snapshot").count();
+        let transfers = self.cluster.members[at].log_since(log_offset).matches(SNAPSHOT_MESSAGE).count();
         ensure!(transfers == 1, "the follower needed {transfers} snapshot transfers instead of one");
         self.end_row("snapshot", start).await.map(drop)
     }
