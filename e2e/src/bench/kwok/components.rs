@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_testbed::{LOOPBACK, OwnedProcess, TempCa, free_port};
 use serde_json::{Value, json};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::KwokOptions;
 use crate::bench::cluster::BenchCluster;
@@ -33,7 +34,7 @@ pub struct KwokCluster {
     pub api: KubeApi,
     _components: Vec<OwnedProcess>,
     pub store: BenchCluster,
-    _ca: TempCa,
+    ca: TempCa,
 }
 
 impl KwokCluster {
@@ -69,16 +70,41 @@ impl KwokCluster {
         kwok.args(["--manage-all-nodes", "--node-lease-duration-seconds=40", "--cidr=10.128.0.0/10"]);
         kwok.args(STAGES.map(|stage| format!("--config={}", options.stages.join(stage).display())));
         components.push(spawn("kwok", kwok.arg("--kubeconfig").arg(&kubeconfig))?);
-        Ok(KwokCluster { api, _components: components, store, _ca: ca })
+        Ok(KwokCluster { api, _components: components, store, ca })
     }
 
     /// Creates the nodes and Deployments, and waits until every pod runs.
     pub async fn populate(&self, options: &KwokOptions) -> Result<()> {
         self.create("/api/v1/nodes", (0..options.nodes).map(node)).await?;
         self.create(DEPLOYMENTS, (0..options.deployments).map(deployment)).await?;
+        self.await_pods().await
+    }
+
+    /// Takes the pods of one further Deployment through their whole life.
+    pub async fn create_and_delete_deployment(&self, number: usize) -> Result<()> {
+        self.api.post(DEPLOYMENTS, &deployment(number)).await?;
+        self.await_pods().await?;
+        self.api.delete(&format!("{DEPLOYMENTS}/app-{number}"), &json!({})).await?;
+        let pods = format!("/api/v1/pods?labelSelector=app%3Dapp-{number}");
+        poll::until("the pods to be deleted", POPULATE_LIMIT, Duration::from_secs(1), async || {
+            ensure!(self.api.items(&pods).await?.is_empty(), "app-{number} still has pods");
+            Ok(())
+        })
+        .await
+    }
+
+    pub async fn store_channel(&self) -> Result<Channel> {
+        let client = self.ca.issue("observer");
+        let tls = ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(std::fs::read(self.ca.ca())?))
+            .identity(Identity::from_pem(std::fs::read(&client.cert)?, std::fs::read(&client.key)?));
+        Ok(Endpoint::from_shared(self.store.url(0).to_owned())?.tls_config(tls)?.connect().await?)
+    }
+
+    async fn await_pods(&self) -> Result<()> {
         poll::until("all pods to run", POPULATE_LIMIT, Duration::from_secs(1), async || {
             let all = self.api.items(DEPLOYMENTS).await?;
-            let waiting = all.iter().filter(|one| one["status"]["readyReplicas"] != REPLICAS).count();
+            let waiting = all.iter().filter(|one| one["status"]["readyReplicas"] != one["spec"]["replicas"]).count();
             ensure!(waiting == 0, "{waiting} Deployments are not ready");
             Ok(())
         })

@@ -1,10 +1,12 @@
 //! `cargo xtask bench kwok`: a real Kubernetes control plane on three members, with nodes and pods that kwok simulates.
 //!
 //! Each round builds a new control plane for each store, one at a time. It measures API requests that arrive at a fixed
-//! rate, and then repeats them while the members are restarted in turn.
+//! rate, and then repeats them while the members are restarted in turn. Afterwards, the first control plane also
+//! shows what it writes to its store.
 
 mod components;
 mod requests;
+mod writes;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -17,6 +19,7 @@ use super::rounds::{PairedRounds, percentiles_ms};
 use super::setup::BenchSetup;
 use super::table::ResultTable;
 use components::KwokCluster;
+use writes::RegistryWrites;
 
 /// The time for the controllers to finish their work on the new objects.
 const SETTLING: Duration = Duration::from_secs(10);
@@ -60,15 +63,27 @@ const ROWS: [&str; 8] = [
 
 pub async fn run(options: &KwokOptions, setup: &BenchSetup) -> Result<()> {
     let sides = [&setup.node(), options.other.program()?];
-    let rounds = PairedRounds::run(setup.rounds, &sides, async |store| measure(options, setup, store).await).await?;
+    let mut writes = None;
+    let rounds =
+        PairedRounds::run(setup.rounds, &sides, async |store| measure(options, setup, store, &mut writes).await)
+            .await?;
     let mut table = ResultTable::new(&format!("Figure | Quorate | {} | Ratio", options.other.name()));
     for (at, name) in ROWS.into_iter().enumerate() {
         table.row(&[name], &rounds.compare(|figures| figures[at]));
     }
+    if let Some(writes) = writes {
+        println!();
+        writes.print();
+    }
     Ok(())
 }
 
-async fn measure(options: &KwokOptions, setup: &BenchSetup, store: &Path) -> Result<[f64; ROWS.len()]> {
+async fn measure(
+    options: &KwokOptions,
+    setup: &BenchSetup,
+    store: &Path,
+    writes: &mut Option<RegistryWrites>,
+) -> Result<[f64; ROWS.len()]> {
     let mut cluster = KwokCluster::start(options, setup, store).await?;
     let started = Instant::now();
     cluster.populate(options).await?;
@@ -89,5 +104,8 @@ async fn measure(options: &KwokOptions, setup: &BenchSetup, store: &Path) -> Res
     let [restart_p99] = percentiles_ms(restarting.latencies, [99]);
     let figures = [populated, p50, p99, steady.failures, millicores, memory, restart_p99, restarting.failures];
     eprintln!("{}: {figures:.1?}", store.display());
+    if writes.is_none() {
+        *writes = Some(RegistryWrites::record(&cluster, options).await?);
+    }
     Ok(figures)
 }
