@@ -67,7 +67,7 @@ pub mod diagnosis {
     }
 }
 /// Times in this file are Unix milliseconds, or 0 if unknown.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterFinding {
     #[prost(enumeration = "cluster_finding::Severity", tag = "1")]
     pub severity: i32,
@@ -83,6 +83,14 @@ pub struct ClusterFinding {
     pub remedy: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
     pub since_ms: u64,
+    /// Members before release 0.6 do not report the remaining fields.
+    ///
+    /// the finding may end without a repair
+    #[prost(bool, tag = "7")]
+    pub advises_waiting: bool,
+    /// all links that the finding concerns; the message names only the first few
+    #[prost(message, repeated, tag = "8")]
+    pub links: ::prost::alloc::vec::Vec<FailedLink>,
 }
 /// Nested message and enum types in `ClusterFinding`.
 pub mod cluster_finding {
@@ -125,6 +133,14 @@ pub mod cluster_finding {
             }
         }
     }
+}
+/// A member, and a running peer that it cannot reach, by their names.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailedLink {
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub peer: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberState {
@@ -189,6 +205,9 @@ pub struct MemberState {
     /// the earliest expiry in the certificate chains that the member uses or trusts
     #[prost(uint64, tag = "23")]
     pub certificate_expiry_ms: u64,
+    /// what its peers last reported about themselves; only between members
+    #[prost(message, repeated, tag = "24")]
+    pub relayed_findings: ::prost::alloc::vec::Vec<ClusterFinding>,
 }
 /// Whether a member can reach one of its peers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
