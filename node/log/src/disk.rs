@@ -26,6 +26,11 @@ pub trait Disk: fmt::Debug {
     fn create(&mut self, name: &str, len_bytes: u64) -> io::Result<FileId>;
     /// Writes zeros over a range, extending the file when needed.
     fn zero_fill(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<()>;
+    /// Extends the file by a range that reads as zeros and has its space reserved, without writing it. Returns false
+    /// if the file system does not support that.
+    fn allocate(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<bool> {
+        self.zero_fill(file, offset_bytes, len_bytes).map(|()| true)
+    }
     /// Returns the length of the file.
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64>;
     /// Reads enough bytes to fill `buf`. Fails with `UnexpectedEof` if the file is too short.

@@ -134,6 +134,8 @@ pub struct Log<D> {
     removals: VecDeque<u64>,
     last_write: WriteSeq,
     consumed_bytes: u64,
+    /// A moving average of the size of recent batches.
+    mean_batch_bytes: u64,
     buffer: BytesMut,
     stopped: bool,
 }
@@ -205,6 +207,7 @@ impl<D: Disk> Log<D> {
             removals: VecDeque::new(),
             last_write: WriteSeq(0),
             consumed_bytes: 0,
+            mean_batch_bytes: 0,
             buffer: BytesMut::new(),
             stopped: false,
         })
@@ -255,6 +258,7 @@ impl<D: Disk> Log<D> {
             removals: VecDeque::new(),
             last_write: WriteSeq(0),
             consumed_bytes: 0,
+            mean_batch_bytes: 0,
             buffer: BytesMut::new(),
             stopped: false,
         };
@@ -384,6 +388,7 @@ impl<D: Disk> Log<D> {
         self.tail.held = staged.held;
         self.tail.offset_bytes += len_bytes as u64;
         self.consumed_bytes += len_bytes as u64;
+        self.mean_batch_bytes = (63 * self.mean_batch_bytes + len_bytes as u64) / 64;
         self.terms = staged.terms;
         self.hard = staged.hard;
         self.last_write = staged.last_write;

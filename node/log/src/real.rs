@@ -162,6 +162,17 @@ impl Disk for RealDisk {
         Ok(())
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<bool> {
+        use rustix::io::Errno;
+        match rustix::fs::fallocate(self.file(file)?, rustix::fs::FallocateFlags::empty(), offset_bytes, len_bytes) {
+            Ok(()) => Ok(true),
+            // A system call filter returns one of the last two.
+            Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::INTR | Errno::NOSYS | Errno::PERM) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     fn len_bytes(&mut self, file: FileId) -> io::Result<u64> {
         Ok(self.file(file)?.metadata()?.len())
     }

@@ -13,6 +13,9 @@ use super::{Log, RESERVE_NAME, SPARE_NAME, failed, segment_name};
 const IDLE_CHUNK_BYTES: u64 = 1 << 20;
 /// The number of bytes zeroed after each append under load. Zeroing them takes a fraction of the time of one flush.
 const PACE_CHUNK_BYTES: u64 = 256 << 10;
+/// If batches are this large, the next segment is allocated without writing zeros. Each flush must then also write a
+/// few blocks of file system metadata, but that is less than writing every block of the segment twice.
+const LARGE_BATCH_BYTES: u64 = 20 << 10;
 /// The number of background work calls to skip after preallocation ran out of space. This is about 30 seconds on an
 /// idle log.
 const SPARE_PAUSE_CALLS: u32 = 64;
@@ -138,11 +141,11 @@ impl<D: Disk> Log<D> {
     fn fill_spare(&mut self, chunk_bytes: u64) -> Result<bool, LogError> {
         let Some(mut spare) = self.spare.take() else { return self.begin_spare() };
         let left_bytes = self.options.segment_bytes.saturating_sub(spare.filled_bytes);
-        let chunk_bytes = left_bytes.min(chunk_bytes);
-        if chunk_bytes > 0 {
-            if let Err(error) = self.disk.zero_fill(spare.file, spare.filled_bytes, chunk_bytes) {
-                return self.abandon_spare(spare.file, "filling", error);
-            }
+        if left_bytes > 0 {
+            let chunk_bytes = match self.extend_spare(&spare, left_bytes, chunk_bytes) {
+                Ok(bytes) => bytes,
+                Err(error) => return self.abandon_spare(spare.file, "filling", error),
+            };
             // With delayed allocation or a quota, lack of space is reported only by the flush.
             if let Err(error) = self.disk.datasync(spare.file) {
                 return self.abandon_spare(spare.file, "flushing", error);
@@ -153,6 +156,19 @@ impl<D: Disk> Log<D> {
         let more = !spare.synced || !self.has_reserve;
         self.spare = Some(spare);
         Ok(more)
+    }
+
+    /// Returns the number of bytes that were added to the spare segment.
+    fn extend_spare(&mut self, spare: &Spare, left_bytes: u64, chunk_bytes: u64) -> io::Result<u64> {
+        // The reserve file and the segments on a nearly full volume get real zeros, so that they need no new metadata.
+        let may_allocate = self.mean_batch_bytes >= LARGE_BATCH_BYTES
+            && self.has_reserve
+            && self.disk.free_bytes()? >= GROWTH_SEGMENTS * self.options.segment_bytes;
+        if may_allocate && self.disk.allocate(spare.file, spare.filled_bytes, left_bytes)? {
+            return Ok(left_bytes);
+        }
+        let bytes = left_bytes.min(chunk_bytes);
+        self.disk.zero_fill(spare.file, spare.filled_bytes, bytes).map(|()| bytes)
     }
 
     fn begin_spare(&mut self) -> Result<bool, LogError> {

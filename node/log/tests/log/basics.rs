@@ -589,3 +589,26 @@ fn a_log_in_a_real_directory_reopens_and_holds_a_lock() {
     let (_, recovered) = Log::open(RealDisk::open_dir(&path).expect("opens"), options(2), Some(&ID)).expect("opens");
     assert_eq!(Model::of(&recovered), *models().last().expect("not empty"));
 }
+
+#[test]
+fn the_next_segment_is_allocated_at_once_only_for_large_batches() {
+    let options = || quorate_log::Options { segment_bytes: 2 << 20, ..options(1) };
+    for (entry_bytes, count, is_filled_in_steps) in [(12_000, 200, true), (100_000, 70, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = || RealDisk::open_dir(dir.path()).unwrap();
+        let mut log = Log::create(disk(), options(), ID, mark(0, 0)).unwrap();
+        while log.do_background_work().unwrap() {}
+        log.append(&[(WriteSeq(1), Record::HardState(HardState { term: 1, vote: None }))]).unwrap();
+        let payload = Payload::Data(Bytes::from(vec![7; entry_bytes]));
+        let entries: Vec<Entry> = (1..=count).map(|index| Entry { term: 1, index, payload: payload.clone() }).collect();
+        let mut was_partial = false;
+        for entry in &entries {
+            log.append(&[(WriteSeq(entry.index + 1), Record::Append(vec![entry.clone()]))]).unwrap();
+            log.prepare_next_segment().unwrap();
+            was_partial |= !log.space().unwrap().reserved_bytes.is_multiple_of(2 << 20);
+        }
+        assert_eq!(was_partial, is_filled_in_steps, "{entry_bytes}");
+        drop(log);
+        assert!(Log::open(disk(), options(), Some(&ID)).unwrap().1.entries == entries);
+    }
+}
