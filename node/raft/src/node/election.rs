@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use crate::io::{Effect, RaftEvent};
-use crate::quorum::{Tally, tally};
+use crate::quorum::{Tally, majority, tally};
 use crate::types::{HardState, LogPosition, MemberId, Term, Time, WriteSeq};
 use crate::wire::Msg;
 
@@ -237,6 +237,9 @@ impl Node {
         {
             votes.insert(from, granted);
             self.count_votes(out);
+            if matches!(self.role, Role::Candidate { .. }) {
+                self.schedule_early_retry();
+            }
         }
     }
 
@@ -301,6 +304,14 @@ impl Node {
     /// interval grows with the age of the election, so a member that cannot win sends few requests.
     fn schedule_early_retry(&mut self) {
         let Some(age_us) = self.early_election_age_us() else { return };
+        // A candidate waits while a rival could still win without the lost leader. A new term would depose that rival.
+        if let Role::Candidate { votes } = &self.role {
+            let (own, voters) = (self.settings.id, &self.config().voters);
+            let others = voters.iter().filter(|id| **id != own && votes.get(id) != Some(&true)).count();
+            if others > majority(voters.len()) {
+                return;
+            }
+        }
         let least_us = self.settings.heartbeat_us.div_ceil(4).max(age_us / 16);
         let due = self.now.after(self.rng.between(least_us, 2 * least_us));
         self.election_due = self.election_due.min(due.max(self.refuse_until));
