@@ -202,6 +202,12 @@ impl Member {
         if self.space.is_low() == was_low { self.note_fullness(now, out) } else { self.report_space(now, out) }
     }
 
+    pub(crate) fn size_retained_log(&mut self) {
+        let volume_bytes = self.space.own.sizing.map_or(u64::MAX, |sizing| sizing.limits.volume_bytes);
+        let bytes = crate::sizing::retained_log_bytes(volume_bytes, self.overview.size_bytes());
+        self.node_mut().set_retain_bytes_max(bytes);
+    }
+
     pub(crate) fn size_buffers(&mut self) {
         let Space { own, configured_buffers, .. } = self.space;
         let Some(sizing) = own.sizing else { return };

@@ -222,7 +222,7 @@ impl Member {
             MemberInput::WriteFailed => self.step_core(now, core::Input::WriteFailed, out),
             MemberInput::Applied { overview, answered } => self.on_applied(now, overview, &answered, out),
             MemberInput::Persisted { meta } => {
-                self.node.set_retain_bytes_max(retained_log_bytes(self.overview.size_bytes()));
+                self.size_retained_log();
                 self.step_core(now, core::Input::Persisted { meta }, out);
             }
             MemberInput::SnapshotSent { to, index, ok } => {
@@ -448,12 +448,4 @@ impl Member {
         self.tokens += 1;
         Token(self.tokens)
     }
-}
-
-/// Returns how many bytes of log a leader keeps for a lagging member. The limit grows with the size of the state. A
-/// large state takes so long to load that, without the extra log, a restarted member would always need a snapshot. A
-/// small state needs no extra log, because its snapshot is cheap to send.
-fn retained_log_bytes(state_bytes: u64) -> usize {
-    const SMALL_STATE_BYTES: u64 = 256 << 20;
-    usize::try_from(state_bytes.saturating_sub(SMALL_STATE_BYTES) / 8).unwrap_or(usize::MAX)
 }

@@ -92,6 +92,8 @@ pub struct Sizing {
     pub log_bytes_max: u64,
     /// A checkpoint with more obsolete data than this is rewritten.
     pub obsolete_bytes_max: u64,
+    /// With at most this much obsolete data, a checkpoint also fits on a member whose quota the data fills.
+    pub sent_obsolete_bytes_max: u64,
 }
 
 impl Sizing {
@@ -99,6 +101,8 @@ impl Sizing {
     pub fn of(limits: MemberLimits, data_bytes: u64) -> Sizing {
         let (memory, volume) = (limits.memory_bytes, limits.volume_bytes);
         let (data_by_memory, data_by_volume) = data_bounds(limits);
+        let (obsolete_bytes_max, sent_obsolete_bytes_max) =
+            obsolete_bounds(limits, data_bytes - data_bytes % (4 * MIB));
         // Round the size up, so that the result changes rarely.
         let step = (memory / 64).clamp(1, 256 * MIB);
         let data_bytes = data_bytes.div_ceil(step).saturating_mul(step);
@@ -124,8 +128,8 @@ impl Sizing {
             // An entry can be in memory twice, and the entries of two checkpoints can be there at once.
             checkpoint_overlap: LogBytes { memory: (headroom / 6).max(working_bytes / 32), disk: volume / 24 },
             log_bytes_max: volume / 8,
-            // With a quarter of the data, startup reads at most 25% more, and write amplification is about five.
-            obsolete_bytes_max: (data_bytes / 4).max((memory / 4).min(64 * MIB)).min(volume / 16),
+            obsolete_bytes_max,
+            sent_obsolete_bytes_max,
         }
     }
 
@@ -171,6 +175,29 @@ impl Sizing {
             hold_bytes_max: share(8),
         }
     }
+}
+
+/// Obsolete data lengthens a start and a snapshot transfer, but each rewrite costs disk bandwidth. A compaction by
+/// Kubernetes makes about half as much data obsolete as it retains, so every second one causes a rewrite.
+fn obsolete_bounds(limits: MemberLimits, data_bytes: u64) -> (u64, u64) {
+    let (least, volume) = ((limits.memory_bytes / 4).min(64 * MIB), limits.volume_bytes);
+    let sent = (data_bytes / 4).max(least).min(volume / 16);
+    // A member of 0.5 holds obsolete data in memory while it loads a checkpoint.
+    let tolerated = if limits.cluster_version < ClusterVersion::V0_6 { 0 } else { data_bytes / 4 * 3 };
+    (tolerated.min(borrowable_bytes(volume, data_bytes)).max(sent), sent)
+}
+
+/// Half of the volume's share that the data leaves unused. The other half lets the data grow meanwhile.
+fn borrowable_bytes(volume_bytes: u64, data_bytes: u64) -> u64 {
+    (volume_bytes / 3).saturating_sub(data_bytes) / 2
+}
+
+/// Returns how many bytes of log a leader keeps for a lagging member, if [`BufferLimits::hold_bytes_max`] allows it. A
+/// large state takes so long to load that, without the extra log, a restarted member would always need a snapshot. A
+/// small state needs no extra log, because its snapshot is cheap to send.
+pub(crate) fn retained_log_bytes(volume_bytes: u64, data_bytes: u64) -> usize {
+    let excess = data_bytes.saturating_sub(256 * MIB);
+    usize::try_from(borrowable_bytes(volume_bytes, data_bytes).clamp(excess / 8, excess / 2)).unwrap_or(usize::MAX)
 }
 
 /// Returns the most data that the memory allows, and the most that the volume allows.
@@ -252,6 +279,16 @@ mod tests {
             let in_memory = data + data / 4 + BASE_BYTES + 4 * sizing.checkpoint_overlap.memory + kept;
             assert!(in_memory + sizing.reserve_bytes <= memory, "{in_memory} of {sizing:?}");
         }
+    }
+
+    #[test]
+    fn obsolete_data_and_retained_entries_may_use_the_share_of_the_volume_that_the_data_leaves_unused() {
+        let tolerated = |volume, cluster_version| {
+            Sizing::of(MemberLimits { cluster_version, ..pod(16 * GIB, volume) }, 4 * GIB).obsolete_bytes_max / MIB
+        };
+        assert_eq!([12, 24, 100].map(|gib| tolerated(gib * GIB, ClusterVersion::V0_6)), [768, 2048, 3072]);
+        assert_eq!(tolerated(100 * GIB, ClusterVersion::V0_5), 1024);
+        assert_eq!([12, 18, 100].map(|gib| retained_log_bytes(gib * GIB, 4 * GIB) >> 20), [480, 1024, 1920]);
     }
 
     #[test]

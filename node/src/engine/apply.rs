@@ -3,11 +3,8 @@
 //!
 //! The apply thread rarely blocks reads; see [`StateTurn`].
 //!
-//! Above 1 GiB of data, a checkpoint waits for writes of 1/64 of the excess, regardless of
-//! `--snapshot-count`. The leader limits writes if they outrun a checkpoint by a sixth of the data
-//! and at least 256 MiB. Above 256 MiB of data, it keeps log entries of up to an eighth of the data
-//! for an absent member, so that the member needs no snapshot. During a snapshot transfer, it keeps
-//! entries of up to an eighth of its memory.
+//! Above 1 GiB of data, a checkpoint waits for writes of 1/24 of the excess, regardless of `--snapshot-count`. The
+//! leader slows writes only if the log would otherwise outgrow its share of the memory or the volume.
 
 use std::collections::BinaryHeap;
 use std::iter::Peekable;
@@ -171,7 +168,6 @@ impl Applier {
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            let bytes_before = self.applied_bytes;
             let others = std::iter::from_fn(|| inputs.try_recv().ok());
             let mut coming = std::iter::once(first).chain(others).peekable();
             while let Some(next) = coming.peek() {
@@ -182,7 +178,7 @@ impl Applier {
                 }
             }
             if self.is_checkpointing {
-                self.balance_checkpoint(&state, self.applied_bytes.saturating_sub(bytes_before));
+                self.balance_checkpoint(&state);
             }
             self.maybe_checkpoint(&state, false);
         }
@@ -273,6 +269,7 @@ impl Applier {
                 }
                 let author = ChangeAuthor::of(&command, turn.machine().catalog());
                 let replaced_histories = turn.machine().catalog().site().replaced_histories;
+                self.shared.apply_time.note_write(&command);
                 let timed_since = command.searches_store().then(clock::now);
                 let mut applied = turn.apply(index, term, Some(&command));
                 if command.as_on_primary().replaces_keys() && applied.outcome.is_ok() {
@@ -427,22 +424,17 @@ impl Applier {
         bytes.max(self.applied_bytes_min)
     }
 
-    /// Shares disk bandwidth between the running checkpoint and client writes. `turn_bytes` is the size of the entries
-    /// that were just applied.
-    fn balance_checkpoint(&self, state: &StateWriter, turn_bytes: u64) {
+    /// Shares disk bandwidth between the running checkpoint and client writes.
+    fn balance_checkpoint(&self, state: &StateWriter) {
         let (backlog, state_bytes) = (self.applied_bytes, state.reader().overview().size_bytes());
         let sizing = self.shared.memory.sizing();
         // Only the leader pauses, because a pause on a follower would not slow down the clients.
         let is_leader = || self.shared.status.load().raft.role == RoleName::Leader;
         if checkpoint_policy::may_share_disk(backlog, state_bytes, sizing.checkpoint_after.memory) {
             self.pace.share_disk();
-        } else if let Some(delay) = checkpoint_policy::write_delay(backlog, state_bytes, turn_bytes)
-            && is_leader()
-        {
-            std::thread::sleep(delay);
         }
         for _ in (0..PAUSES_MAX).take_while(|_| self.shared.checkpoints.is_outrun(&sizing) && is_leader()) {
-            std::thread::sleep(PAUSE);
+            self.shared.checkpoints.throttle(PAUSE);
         }
     }
 
@@ -458,7 +450,8 @@ impl Applier {
         if index > self.checkpointed && self.shared.checkpoints.backlog().up_to(index).disk >= log_bytes_max {
             return true;
         }
-        self.may_shrink |= disk.shortfall_bytes() > 0 && index > self.reviewed_index;
+        let is_too_large = disk.shortfall_bytes() > 0 || self.shared.checkpoints.has_transfer_failed();
+        self.may_shrink |= is_too_large && index > self.reviewed_index;
         if !self.may_shrink || now.since(self.reviewed) < REVIEW_EVERY_US {
             return false;
         }
@@ -466,7 +459,7 @@ impl Applier {
         let view = state.reader().view();
         let costs = self.shared.snapshots.rewrite_costs(view.size_bytes(), view.full_run_bytes());
         let is_shrunk = index > self.checkpointed && !view.compaction_pending();
-        is_shrunk && costs.should_shrink(&disk.volume(), &sizing)
+        is_shrunk && costs.should_shrink(&disk.volume(), &self.shared.checkpoints.sizing_of_rewrites(sizing))
     }
 
     /// Starts a checkpoint once the entries applied since the last checkpoint reach a count or byte threshold. This

@@ -1,7 +1,8 @@
 //! How far the log is ahead of the checkpoints. The log, apply and checkpoint threads share it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use quorate_datadir::checkpoints::CheckpointPace;
 use quorate_member::checkpointing::LogBacklog;
@@ -24,6 +25,9 @@ pub(crate) struct CheckpointProgress {
     /// Why the last checkpoint failed, until one succeeds.
     failure: Mutex<Option<String>>,
     failures: AtomicU64,
+    /// Whether the last attempt to send the current checkpoint as a snapshot failed.
+    has_transfer_failed: AtomicBool,
+    throttled: Mutex<Duration>,
     /// The free space that the running checkpoint asks the log to provide.
     pub(super) wanted_bytes: AtomicU64,
     /// The log must not wait before it has reached this index, because a checkpoint that fits is waiting for it.
@@ -77,6 +81,33 @@ impl CheckpointProgress {
 
     pub(crate) fn failure_count(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_transfer(&self, has_failed: bool) {
+        self.has_transfer_failed.store(has_failed, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_transfer_failed(&self) -> bool {
+        self.has_transfer_failed.load(Ordering::Relaxed)
+    }
+
+    /// Tolerates less obsolete data after a failed snapshot transfer, because the receiver may have a smaller volume.
+    pub(super) fn sizing_of_rewrites(&self, sizing: Sizing) -> Sizing {
+        if self.has_transfer_failed() {
+            Sizing { obsolete_bytes_max: sizing.sent_obsolete_bytes_max, ..sizing }
+        } else {
+            sizing
+        }
+    }
+
+    /// Pauses the calling thread, so that the running checkpoint gains on the writes.
+    pub(super) fn throttle(&self, pause: Duration) {
+        std::thread::sleep(pause);
+        *locked(&self.throttled) += pause;
+    }
+
+    pub(crate) fn throttled(&self) -> Duration {
+        *locked(&self.throttled)
     }
 
     /// Whether writes must wait for the running checkpoint.

@@ -50,9 +50,10 @@ pub(crate) fn run(
             tracing::warn!("cannot remove an abandoned snapshot transfer: {error:#}");
         }
         let kept = UnwrittenChanges { since: checkpoint.since, index: meta.index, changes: checkpoint.changes.clone() };
-        let written = match await_log_and_space(snapshots, &mut checkpoint, shared, data_dir) {
-            Ok(true) => snapshots.write(checkpoint),
-            Ok(false) => return,
+        let written = match await_log_and_space(snapshots, &checkpoint, shared, data_dir) {
+            Ok(Some(CheckpointPlan::Full)) => snapshots.rewrite(checkpoint).inspect(|_| progress.note_transfer(false)),
+            Ok(Some(_)) => snapshots.write(checkpoint),
+            Ok(None) => return,
             Err(error) => Err(error),
         };
         progress.set_running(None);
@@ -78,25 +79,25 @@ pub(crate) fn run(
 #[error("it needs {} more than is free", size(self.0))]
 struct MissingSpace(u64);
 
-/// Decides whether the checkpoint is full or incremental, and waits until it can be written. Returns false if the
+/// Decides whether the checkpoint is full or incremental, and waits until it can be written. Returns `None` if the
 /// process is exiting.
 fn await_log_and_space(
     snapshots: &Snapshots,
-    checkpoint: &mut Checkpoint,
+    checkpoint: &Checkpoint,
     shared: &Shared,
     data_dir: &Path,
-) -> Result<bool> {
+) -> Result<Option<CheckpointPlan>> {
     let (progress, index, pace) = (&shared.checkpoints, checkpoint.meta.index, checkpoint.pace.clone());
     let costs = snapshots.costs(checkpoint);
     let expect =
         |expected_bytes| progress.set_running(Some(RunningCheckpoint { index, expected_bytes, pace: pace.clone() }));
-    loop {
+    let (plan, bytes) = loop {
         let costs = CheckpointCosts { log_bytes: progress.backlog().up_to(index).disk, ..costs };
         let (retiring_bytes, free_bytes) = (snapshots.retiring_bytes(), shared.memory.volume_free_bytes());
         let volume = VolumeUse { free_bytes, retiring_bytes, ..shared.disk.volume() };
-        match costs.plan(&volume, &shared.memory.sizing()) {
+        match costs.plan(&volume, &progress.sizing_of_rewrites(shared.memory.sizing())) {
             CheckpointPlan::NoSpace(bytes) => return Err(MissingSpace(bytes).into()),
-            _ if shared.is_ending() => return Ok(false),
+            _ if shared.is_ending() => return Ok(None),
             _ if shared.status.load().raft.durable < index => progress.awaited_index.store(index, Ordering::Relaxed),
             CheckpointPlan::AwaitSpace(bytes) => {
                 expect(bytes);
@@ -109,17 +110,17 @@ fn await_log_and_space(
                     return Err(error.into());
                 }
             }
-            CheckpointPlan::Incremental => break expect(costs.incremental_bytes.unwrap_or_default()),
-            CheckpointPlan::Full => {
-                checkpoint.since = None;
-                break expect(costs.full_bytes);
+            plan @ CheckpointPlan::Incremental => break (plan, costs.incremental_bytes.unwrap_or_default()),
+            plan @ CheckpointPlan::Full => {
+                break (plan, costs.full_bytes.saturating_sub(snapshots.reusable_bytes(checkpoint)));
             }
         }
         std::thread::sleep(POLL);
-    }
+    };
+    expect(bytes);
     // The log need not provide more space, but must not take back what it has provided.
     progress.wanted_bytes.fetch_min(1, Ordering::Relaxed);
-    Ok(true)
+    Ok(Some(plan))
 }
 
 fn is_shortage(error: &anyhow::Error) -> bool {

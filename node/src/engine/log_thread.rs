@@ -122,7 +122,7 @@ impl<D: Disk> LogThread<'_, D> {
             has_more_work = false;
             pending.extend(batches.try_iter().flatten());
             if self.must_await_checkpoint(&pending) {
-                std::thread::sleep(CHECKPOINT_PAUSE);
+                self.shared.checkpoints.throttle(CHECKPOINT_PAUSE);
                 self.measure_if_due()?;
                 continue;
             }

@@ -3,7 +3,12 @@
 //! A *run* is either full or incremental. A full run holds the whole state at one index. An incremental run identifies
 //! the previous run and holds the changes since the end of that run. A full run and the incremental runs after it
 //! together give the state at the index of the last run. The cost of a checkpoint is therefore proportional to the
-//! changes since the previous checkpoint, and older runs are never rewritten.
+//! changes since the previous checkpoint.
+//!
+//! From cluster version 0.6, a *base run* can replace the full run and the oldest incremental runs. It holds those of
+//! their versions that a later state still retains. Its header describes that later state, and names the last run that
+//! it replaces, so that the remaining runs follow it unchanged. It has no leases or catalog, and cannot be loaded
+//! without the runs up to that state.
 //!
 //! A run is a sequence of chunks, each with a header of [`CHUNK_HEADER_BYTES`] and a body. The header holds a magic
 //! number, the format version, a last-chunk flag, a sequence number, the body length, the CRC32C of the previous chunk
@@ -56,6 +61,10 @@ const END: u8 = 2;
 const LEASE: u8 = 3;
 /// Catalog records follow the lease records. Like those, they exist only if the cluster version supports them.
 const CATALOG_ENTRY: u8 = 4;
+/// The kinds of run, as the run header stores them.
+const FULL_RUN: u8 = 0;
+const INCREMENTAL_RUN: u8 = 1;
+const BASE_RUN: u8 = 2;
 /// The bytes of a version's record besides its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 57;
 const LEASE_RECORD_BYTES: u64 = 25;
@@ -78,6 +87,8 @@ pub enum RestoreError {
     Order,
     #[error("a snapshot run does not continue the one before it")]
     Chain,
+    #[error("the base run cannot be loaded without the incremental runs up to index {index}")]
+    IncompleteBase { index: u64 },
     #[error("a key belongs to lease {id:x}, which is not in the snapshot")]
     Lease { id: i64 },
     #[error("the snapshot's {field} is {got}, but its header specifies {wanted}")]
@@ -240,8 +251,9 @@ pub struct SnapshotChunks {
 
 #[derive(Clone, Debug)]
 enum Source {
-    /// A full run, which contains all versions in `view`. `after` is the last version that has been written.
-    Whole { view: Box<View>, after: Option<(Bytes, i64)> },
+    /// A full or base run, which contains the versions in `view` that are older than `before`. `after` is the last
+    /// version that has been written.
+    Whole { view: Box<View>, before: ChangePosition, after: Option<(Bytes, i64)> },
     /// An incremental run. `versions` has the changed versions in ascending order of (key, revision). `first_unpruned`
     /// is the position of the oldest change whose replaced version compaction has not yet removed.
     Changes { versions: Peekable<IntoIter<KeyValue>>, first_unpruned: ChangePosition },
@@ -252,7 +264,7 @@ impl SnapshotChunks {
         let mut pending = BytesMut::new();
         RunHeader::of(view.state(), None, Bytes::copy_from_slice(meta)).put(&mut pending);
         let beside = (view.leases().clone(), view.catalog().clone());
-        SnapshotChunks::new(Source::Whole { view: Box::new(view), after: None }, beside, pending)
+        SnapshotChunks::new(Source::Whole { view: Box::new(view), before: AFTER_ALL, after: None }, beside, pending)
     }
 
     pub(crate) fn changes(view: &View, mut versions: Vec<KeyValue>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
@@ -325,10 +337,10 @@ impl SnapshotChunks {
 
     fn fill_with_versions(&mut self, full: usize) -> bool {
         match &mut self.source {
-            Source::Whole { view, after } => {
+            Source::Whole { view, before, after } => {
                 let from = after.take();
                 let from = from.as_ref().map(|(key, revision)| (&key[..], *revision));
-                let mut versions = view.state().store.versions(from);
+                let mut versions = view.state().store.versions(from).filter(|version| version.at() < *before);
                 while self.pending.len() < full {
                     let Some(version) = versions.next() else { return true };
                     put_record(&mut self.pending, version);
@@ -377,8 +389,10 @@ impl Iterator for SnapshotChunks {
 #[derive(Clone, Debug)]
 pub struct RunHeader {
     pub applied_index: u64,
-    /// The end of the previous run, or `None` for a full run.
+    /// The end of the previous run, or `None` for a full or base run.
     pub follows: Option<RunEnd>,
+    /// For a base run, the end of the last run that it replaces.
+    replaces: Option<RunEnd>,
     pub meta: Bytes,
     applied_term: u64,
     revision: i64,
@@ -397,6 +411,7 @@ impl RunHeader {
         RunHeader {
             applied_index: state.applied_index,
             follows,
+            replaces: None,
             meta,
             applied_term: state.applied_term,
             revision: state.revision,
@@ -417,10 +432,14 @@ impl RunHeader {
 
     fn put(&self, out: &mut BytesMut) {
         put_u64(out, self.applied_index);
-        out.put_u8(u8::from(self.follows.is_some()));
-        let follows = self.follows.unwrap_or(RunEnd { index: 0, crc: 0 });
-        put_u64(out, follows.index);
-        put_u64(out, u64::from(follows.crc));
+        let (kind, linked) = match (self.follows, self.replaces) {
+            (Some(end), _) => (INCREMENTAL_RUN, end),
+            (None, Some(end)) => (BASE_RUN, end),
+            (None, None) => (FULL_RUN, RunEnd { index: 0, crc: 0 }),
+        };
+        out.put_u8(kind);
+        put_u64(out, linked.index);
+        put_u64(out, u64::from(linked.crc));
         put_u64(out, self.applied_term);
         put_i64(out, self.revision);
         put_i64(out, self.compact_revision);
@@ -438,8 +457,11 @@ impl RunHeader {
 
     fn get(input: &mut &[u8]) -> Result<RunHeader, DecodeError> {
         let applied_index = get_u64(input, "applied index")?;
-        let has_before = get_u8(input, "has a run before")? != 0;
-        let follows = RunEnd { index: get_u64(input, "index before")?, crc: get_u32(input, "checksum before")? };
+        let kind = get_u8(input, "run kind")?;
+        if kind > BASE_RUN {
+            return Err(DecodeError::Tag { field: "run kind", got: kind });
+        }
+        let linked = RunEnd { index: get_u64(input, "index before")?, crc: get_u32(input, "checksum before")? };
         let applied_term = get_u64(input, "applied term")?;
         let revision = get_i64(input, "revision")?;
         let compact_revision = get_i64(input, "compact revision")?;
@@ -447,7 +469,8 @@ impl RunHeader {
         let first = get_at(input, "first change")?;
         Ok(RunHeader {
             applied_index,
-            follows: has_before.then_some(follows),
+            follows: (kind == INCREMENTAL_RUN).then_some(linked),
+            replaces: (kind == BASE_RUN).then_some(linked),
             applied_term,
             revision,
             compact_revision,
@@ -665,8 +688,10 @@ impl TakenRun {
     }
 }
 
-/// Builds a state machine from decoded checkpoint chunks. Push the incremental runs first, from oldest to newest, and
+/// Builds a state machine from decoded checkpoint chunks. Push the incremental runs first, from newest to oldest, and
 /// then the full run on which they are based. The chunks of the full run are merged with the changes as they arrive.
+/// In this order, a compacted version arrives after the change that replaced it, and can be dropped early. Loading
+/// therefore needs little more memory than the final state, however large the state was in between.
 ///
 /// # Errors
 /// After an error, the restorer must be discarded.
@@ -695,12 +720,12 @@ impl Restorer {
                 return Err(RestoreError::Chunk { sequence, found: ChunkDamage::AfterLast });
             }
             self.end_run();
-            let state_bytes = self.ended.last().map_or(0, |(newest, _)| newest.size_bytes).max(self.pruned_bytes);
-            let is_full_run_next = decoded.header.as_ref().is_some_and(|header| header.follows.is_none());
-            // The margin limits how often the changes are sorted.
-            if is_full_run_next || self.size_bytes > state_bytes + state_bytes / 16 {
-                self.prune_changes();
-            }
+        }
+        let state_bytes = self.ended.first().map_or(0, |(newest, _)| newest.size_bytes).max(self.pruned_bytes);
+        let is_full_run_next = decoded.header.as_ref().is_some_and(|header| header.follows.is_none());
+        // The margin limits how often the changes are sorted.
+        if self.merge.is_none() && (is_full_run_next || self.size_bytes > state_bytes + state_bytes / 16) {
+            self.prune_changes();
         }
         self.run.take(&mut decoded)?;
         self.hash = self.hash.wrapping_add(decoded.hash);
@@ -711,17 +736,20 @@ impl Restorer {
             return Ok(());
         }
         if self.merge.is_none() {
-            let newest = self.ended.last().map_or(header, |(newest, _)| newest);
+            let index = header.applied_index;
+            if header.replaces.is_some() && self.ended.first().is_none_or(|(_, end)| end.index < index) {
+                return Err(RestoreError::IncompleteBase { index });
+            }
+            let newest = self.ended.first().map_or(header, |(newest, _)| newest);
             self.merge = Some(Merge::new(newest.clone(), std::mem::take(&mut self.changes)));
         }
         let merge = self.merge.as_mut().expect("the merge was initialized above");
         decoded.versions.into_iter().try_for_each(|version| merge.push(version))
     }
 
-    /// Sorts the changes, and drops those that compaction had removed by the end of the last run. Loading therefore
-    /// needs little more memory than the member used while it wrote the runs.
+    /// Sorts the changes, and drops those that compaction had removed by the end of the newest run.
     fn prune_changes(&mut self) {
-        let Some((newest, _)) = self.ended.last() else { return };
+        let Some((newest, _)) = self.ended.first() else { return };
         // Use the stable sort, which is fast on input that consists of several sorted sequences.
         self.changes.sort_by(|a, b| (a.key(), a.mod_revision()).cmp(&(b.key(), b.mod_revision())));
         self.changes.dedup_by(|next, version| {
@@ -740,9 +768,8 @@ impl Restorer {
         let run = std::mem::take(&mut self.run);
         let header = run.header.expect("a completed snapshot run has a header");
         let end = RunEnd { index: header.applied_index, crc: run.place.crc };
-        // Keep the leases and the catalog of the newest run. The full run is read last but is the oldest, so use its
-        // values only if there is no incremental run.
-        if header.follows.is_some() || self.ended.is_empty() {
+        // Keep the leases and the catalog of the newest run.
+        if self.ended.is_empty() {
             (self.leases, self.catalog) = (run.leases, run.catalog);
         }
         self.ended.push((header, end));
@@ -755,9 +782,9 @@ impl Restorer {
             return Err(RestoreError::Truncated { chunks });
         };
         self.end_run();
-        let ((_, whole), changes) = self.ended.split_last().expect("end_run added a run");
-        let mut end = *whole;
-        for (header, next) in changes {
+        let ((first, whole), changes) = self.ended.split_last().expect("end_run added a run");
+        let mut end = first.replaces.unwrap_or(*whole);
+        for (header, next) in changes.iter().rev() {
             if header.follows != Some(end) {
                 return Err(RestoreError::Chain);
             }
@@ -920,6 +947,15 @@ impl View {
         SnapshotChunks::whole(self.clone(), meta)
     }
 
+    /// Serializes a base run that replaces all runs up to `replaces`. `before` is the position of the first change
+    /// after that run. Only releases that support cluster version 0.6 can read the result.
+    pub fn base_chunks(&self, replaces: RunEnd, before: ChangePosition) -> SnapshotChunks {
+        let mut pending = BytesMut::new();
+        RunHeader { replaces: Some(replaces), ..RunHeader::of(self.state(), None, Bytes::new()) }.put(&mut pending);
+        let source = Source::Whole { view: Box::new(self.clone()), before, after: None };
+        SnapshotChunks::new(source, (Leases::default(), Catalog::default()), pending)
+    }
+
     /// Serializes an incremental run, which covers the changes between the end of the run `follows` and this view.
     /// `changes` must contain all of those changes, in any order, as reported by [`crate::Applied::events`].
     pub fn change_chunks(&self, changes: Vec<KeyValue>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
@@ -933,18 +969,20 @@ mod tests {
     use crate::{Command, Machine, Put};
 
     #[test]
-    fn loading_drops_compacted_versions_before_it_has_read_all_runs() {
-        let (mut machine, mut restorer) = (Machine::new(), Restorer::default());
+    fn loading_does_not_repeat_an_earlier_peak_of_the_state() {
+        let (mut machine, mut restorer, mut runs) = (Machine::new(), Restorer::default(), Vec::new());
         let whole: Vec<Bytes> = machine.view().snapshot_chunks(b"").collect();
         let mut follows = RunEnd { index: 0, crc: check(&whole[0]).expect("a chunk").crc };
-        for _ in 0..20 {
+        for index in 1..=21 {
             let put = Command::Put(Put { key: "hot".into(), value: vec![0; 10_000].into(), ..Put::default() });
-            let changes =
-                machine.apply(follows.index + 1, 1, Some(&put)).events.into_iter().map(|event| event.kv).collect();
-            machine.apply(follows.index + 2, 1, Some(&Command::Compact { revision: machine.revision() }));
+            let command = if index <= 20 { put } else { Command::Compact { revision: machine.revision() } };
+            let changes = machine.apply(index, 1, Some(&command)).events.into_iter().map(|event| event.kv).collect();
             let mut chunks = machine.view().change_chunks(changes, follows, b"");
-            chunks.by_ref().for_each(|chunk| restorer.push(decode(&chunk, 0).expect("a chunk")).expect("fits"));
-            follows = RunEnd { index: follows.index + 2, crc: chunks.place().crc };
+            runs.push(Vec::from_iter(&mut chunks));
+            follows = RunEnd { index, crc: chunks.place().crc };
+        }
+        for chunk in runs.iter().rev().flatten() {
+            restorer.push(decode(chunk, 0).expect("a chunk")).expect("fits");
             assert!(restorer.changes.len() <= 2, "{} versions are in memory", restorer.changes.len());
         }
         restorer.push(decode(&whole[0], 0).expect("a chunk")).expect("fits");

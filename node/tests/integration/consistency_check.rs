@@ -82,7 +82,7 @@ fn runs(checkpoints: &Path) -> Vec<PathBuf> {
 
 fn restored(whole: &Path, changes: &[PathBuf]) -> RestoredMachine {
     let mut restorer = Restorer::default();
-    for run in changes.iter().map(PathBuf::as_path).chain([whole]) {
+    for run in changes.iter().rev().map(PathBuf::as_path).chain([whole]) {
         let mut rest = &fs::read(run).expect("a run")[..];
         while !rest.is_empty() {
             let (chunk, behind) = rest.split_at(ChunkHeader::parse(rest).expect("a chunk").chunk_bytes());

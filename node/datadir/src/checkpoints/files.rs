@@ -4,7 +4,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// The number of bytes by which a file is truncated at a time while it is being removed.
@@ -40,20 +40,25 @@ impl FlushingFile {
     }
 }
 
-pub(super) fn size_of_chains(dirs: &[PathBuf]) -> u64 {
-    let entries = dirs.iter().flat_map(fs::read_dir).flatten().flatten();
-    entries.filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
+/// The files of a directory, or the path itself if it is not a directory.
+fn files_at(path: &Path) -> Vec<PathBuf> {
+    fs::read_dir(path)
+        .map_or_else(|_| vec![path.to_owned()], |entries| entries.flatten().map(|entry| entry.path()).collect())
 }
 
-/// Removes the directories of obsolete checkpoint chains immediately, and then frees the space of their files
-/// gradually. Blocks while a snapshot transfer reads the files.
-pub(super) fn remove_chains(dirs: &[PathBuf]) {
+pub(super) fn total_bytes(paths: &[PathBuf]) -> u64 {
+    paths.iter().flat_map(|path| files_at(path)).filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+}
+
+/// Unlinks obsolete chains and run files immediately, and then frees their space gradually. Blocks while a snapshot
+/// transfer reads the files.
+pub(super) fn remove_gradually(paths: &[PathBuf]) {
     let mut files = Vec::new();
-    for dir in dirs {
-        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        let large = entries.filter(|entry| entry.metadata().is_ok_and(|found| found.len() > SHRINK_BYTES));
-        files.extend(large.filter_map(|entry| OpenOptions::new().write(true).open(entry.path()).ok()));
-        super::remove(dir);
+    for path in paths {
+        let large =
+            files_at(path).into_iter().filter(|file| file.metadata().is_ok_and(|found| found.len() > SHRINK_BYTES));
+        files.extend(large.filter_map(|file| OpenOptions::new().write(true).open(file).ok()));
+        super::remove(path);
     }
     for file in files {
         // Closing the file frees whatever space `shrink` has not freed.

@@ -142,17 +142,19 @@ impl Claimed {
     /// Lists the run files in `dir`. Returns `None` if there is no full run file, because incremental run files cannot
     /// be loaded without it.
     pub(super) fn list(dir: &Path) -> io::Result<Option<Claimed>> {
-        let (mut whole, mut runs) = (None, Vec::new());
+        let (mut wholes, mut runs) = (Vec::new(), Vec::new());
         for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
             match parse_name(&path) {
-                Some((RunKind::Whole, end)) => whole = Some((end, path)),
+                Some((RunKind::Whole, end)) => wholes.push((end, path)),
                 Some((RunKind::Changes, end)) => runs.push((end, path)),
                 // Ignore unfinished files.
                 None => {}
             }
         }
-        let Some(whole) = whole else { return Ok(None) };
+        // A crash during a rebase leaves the runs that the newest base replaces.
+        let Some(whole) = wholes.into_iter().max_by_key(|(end, _)| end.index) else { return Ok(None) };
+        runs.retain(|(end, _)| end.index > whole.0.index);
         runs.sort_unstable_by_key(|(end, _)| end.index);
         runs.insert(0, whole);
         Ok(Some(Claimed { dir: dir.to_owned(), runs }))
@@ -242,7 +244,7 @@ pub(super) struct Newest {
 /// Loads the newest readable state from these checkpoint chains, and reports the unreadable run files. Changes nothing
 /// on disk.
 pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Result<Newest> {
-    let mut unreadable = Vec::new();
+    let mut unreadable: Vec<Unreadable> = Vec::new();
     loop {
         let Some(chain) = chains.iter_mut().filter(|chain| !chain.runs.is_empty()).max_by_key(|chain| chain.end())
         else {
@@ -259,7 +261,13 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut retries: ReadRetries) -> Resu
             let what = format!("the checkpoint in {} ({})", chain.dir.display(), error.root_cause());
             bail!(why_undecodable(&what));
         }
-        let (at, error) = chain.find_bad(error);
+        let lacks_runs = matches!(error.downcast_ref(), Some(RestoreError::IncompleteBase { .. }));
+        if lacks_runs && unreadable.iter().any(|run| run.path.starts_with(&chain.dir)) {
+            // The base is intact, and the run that it needs has been reported.
+            chain.runs.clear();
+            continue;
+        }
+        let (at, error) = if lacks_runs { (0, error) } else { chain.find_bad(error) };
         let path = chain.runs[at].1.clone();
         let may_pass = is_of_disk(&error);
         if may_pass && retries.wait() {
@@ -329,8 +337,8 @@ fn load(
             (Err(_), Err(error)) if is_of_disk(&error) => return Err(error),
             (Err(refused), Err(error)) => return Err(refused.context(error)),
         };
-        // The full run file was read last. Move it to the front of the list.
-        runs.rotate_right(1);
+        // The files were read from newest to oldest.
+        runs.reverse();
         Ok((restored, runs))
     })
 }
@@ -341,7 +349,7 @@ type Numbered<T> = (u64, T);
 fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>) -> Result<Vec<RunFile>> {
     let mut runs = Vec::new();
     let mut number = 0;
-    for (end, path) in changes.iter().chain([whole]) {
+    for (end, path) in changes.iter().rev().chain([whole]) {
         let mut reader = RunReader::open(path)?;
         let mut bytes = 0;
         while let Some(chunk) = reader.next_chunk().with_context(|| format!("in {}", path.display()))? {

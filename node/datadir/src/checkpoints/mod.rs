@@ -7,6 +7,8 @@
 //! starts a new chain instead. Files and directories get their final names only when they are durable, through one
 //! rename and a directory flush. The directory `incoming` holds a partially received chain from another member.
 //!
+//! A chain whose newer files hold much retained history is rebased instead of replaced; see [`rebase`].
+//!
 //! The checkpoint thread writes from an immutable view of the state, so it does not block reads or the application of
 //! log entries.
 
@@ -14,6 +16,7 @@ mod files;
 mod incoming;
 mod load;
 mod pace;
+mod rebase;
 mod received;
 #[cfg(test)]
 mod testing;
@@ -42,6 +45,7 @@ pub use incoming::{IncomingSnapshot, PushError, Staged};
 use load::{Claimed, Newest, ReadRetries};
 pub use load::{NoMemoryToLoad, RunReader, Unreadable, is_undecodable};
 pub use pace::CheckpointPace;
+use rebase::Increment;
 
 /// Maximum number of run files in a checkpoint chain. Each file is opened at startup and whenever a snapshot is sent.
 pub const RUNS_MAX: usize = 64;
@@ -135,13 +139,15 @@ pub struct Chain {
     /// The estimated size of the data in all run files, including obsolete key versions. It can be compared with the
     /// size of the state.
     stored_bytes: u64,
+    /// Describes the last runs, as far as this process has written them.
+    increments: Vec<Increment>,
 }
 
 impl Chain {
     /// Creates a checkpoint chain. `state_bytes` is the size of the state that is loaded from `runs`.
     fn new(dir: PathBuf, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Chain {
         let stored_bytes = state_bytes.max(runs.iter().map(|run| run.bytes).sum());
-        Chain { dir, meta, runs, stored_bytes }
+        Chain { dir, meta, runs, stored_bytes, increments: Vec::new() }
     }
 
     fn end(&self) -> RunEnd {
@@ -274,17 +280,24 @@ impl Snapshots {
         let Some(current) = self.newest() else { return };
         let mut aside = Vec::new();
         for other in dirs(&self.root, is_chain).unwrap_or_default().into_iter().filter(|other| *other != current.dir) {
-            let unfinished = other.with_extension(UNFINISHED);
-            match std::fs::rename(&other, &unfinished) {
-                Ok(()) => aside.push(unfinished),
-                Err(error) => tracing::warn!("cannot remove the old checkpoint {}: {error}", other.display()),
-            }
+            set_aside(&other, &mut aside);
+        }
+        // A rebase leaves the replaced runs in the directory of the current chain.
+        let is_replaced = |path: &Path| {
+            let first = &current.runs[0];
+            parse_name(path)
+                .is_some_and(|(kind, end)| end.index <= first.end.index && (kind, end) != (first.kind, first.end))
+        };
+        let replaced = dirs(&current.dir, is_replaced).unwrap_or_default();
+        // The previous process may have been killed before the name of the base was durable.
+        if !replaced.is_empty() && sync_dir(&current.dir).is_ok() {
+            replaced.iter().for_each(|run| set_aside(run, &mut aside));
         }
         if !aside.is_empty() {
-            let (bytes, retiring_bytes) = (files::size_of_chains(&aside), self.retiring_bytes.clone());
+            let (bytes, retiring_bytes) = (files::total_bytes(&aside), self.retiring_bytes.clone());
             retiring_bytes.fetch_add(bytes, Ordering::Relaxed);
             beside(move || {
-                files::remove_chains(&aside);
+                files::remove_gradually(&aside);
                 retiring_bytes.fetch_sub(bytes, Ordering::Relaxed);
             });
         }
@@ -319,23 +332,37 @@ impl Snapshots {
     /// Makes a checkpoint durable, as an increment if that is possible. Returns false if a snapshot at the same or a
     /// later index was installed meanwhile.
     pub fn write(&self, checkpoint: Checkpoint) -> Result<bool> {
+        self.unless_late(checkpoint, |checkpoint| match self.extendable(checkpoint.since) {
+            Some(chain) => self.extend(&chain, checkpoint),
+            None => self.begin(checkpoint),
+        })
+    }
+
+    /// Like [`Snapshots::write`], but also frees the obsolete data of the current chain. It needs no more space than a
+    /// full run.
+    pub fn rewrite(&self, checkpoint: Checkpoint) -> Result<bool> {
+        self.unless_late(checkpoint, |checkpoint| match self.plan_rebase(&checkpoint) {
+            Some((chain, plan)) => self.rebase(&chain, &plan, checkpoint),
+            None => self.begin(checkpoint),
+        })
+    }
+
+    fn unless_late(&self, checkpoint: Checkpoint, write: impl FnOnce(Checkpoint) -> Result<bool>) -> Result<bool> {
         let index = checkpoint.meta.index;
         let is_late = || self.current().as_ref().is_some_and(|chain| chain.meta.index >= index);
         if is_late() {
             return Ok(false);
         }
-        let written = match self.extendable(checkpoint.since) {
-            Some(chain) => self.extend(&chain, checkpoint),
-            None => self.begin(checkpoint),
-        };
+        let dir = || self.current().as_ref().map(|chain| chain.dir.clone());
+        let (dir_before, written) = (dir(), write(checkpoint));
         // Ignore a write error if a newer snapshot was installed meanwhile, because that installation may have removed
         // the target directory.
-        if is_late() && written.is_err() { Ok(false) } else { written }
+        if is_late() && written.is_err() && dir() != dir_before { Ok(false) } else { written }
     }
 
     fn extend(&self, chain: &Chain, checkpoint: Checkpoint) -> Result<bool> {
         let Checkpoint { meta, view, changes, pace, .. } = checkpoint;
-        let change_bytes = view.incremental_run_bytes(&changes);
+        let increment = Increment::of(&view, &changes);
         let temporary = chain.dir.join("checkpoint.tmp");
         let chunks = view.change_chunks(changes, chain.end(), &encode_meta(&meta));
         // Drop the view early. While it exists, writes must copy the parts of the key index that they change.
@@ -351,7 +378,8 @@ impl Snapshots {
         match current.as_mut().filter(|current| current.end() == chain.end()) {
             Some(current) => {
                 current.meta = meta;
-                current.stored_bytes += change_bytes.max(run.bytes);
+                current.stored_bytes += increment.bytes().max(run.bytes);
+                current.increments.push(increment);
                 current.runs.push(run);
                 Ok(true)
             }
@@ -414,7 +442,7 @@ impl Snapshots {
             crash_point()?;
             file.append(&chunk, pace.take_flush_bytes())?;
             bytes += chunk.len() as u64;
-            pace.note_written(bytes);
+            pace.add_written(chunk.len() as u64);
             if let Some(pause) = pace.take_pause() {
                 std::thread::sleep(pause);
             }
@@ -453,6 +481,15 @@ fn is_chain(path: &Path) -> bool {
 
 fn is_unfinished(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == UNFINISHED)
+}
+
+/// Renames an obsolete chain or run so that it is never loaded again, and adds its new path to `aside`.
+fn set_aside(path: &Path, aside: &mut Vec<PathBuf>) {
+    let unfinished = path.with_extension(UNFINISHED);
+    match std::fs::rename(path, &unfinished) {
+        Ok(()) => aside.push(unfinished),
+        Err(error) => tracing::warn!("cannot remove the old checkpoint {}: {error}", path.display()),
+    }
 }
 
 /// Removes an obsolete file or directory. A failure is only logged.

@@ -34,8 +34,8 @@ impl CheckpointPace {
         self.0.written_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn note_written(&self, bytes: u64) {
-        self.0.written_bytes.store(bytes, Ordering::Relaxed);
+    pub(super) fn add_written(&self, bytes: u64) {
+        self.0.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Requests one pause in writing the checkpoint. Writing returns to full speed when the requests stop.

@@ -1,7 +1,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_state::{Command, DeleteRange, KeyRange, StateWriter};
+use quorate_state::{ClusterVersion, Command, DeleteRange, KeyRange, StateWriter};
 
 use super::testing::{Member, crash_after, fail_reads, open, small_member};
 use super::*;
@@ -540,7 +540,7 @@ fn removing_a_checkpoint_chain_does_not_affect_open_readers_or_other_hard_links(
     let reader = RunReader::open(&chain.join("read")).expect("opens");
     let length = |file: &File| file.metadata().expect("the file is open").len();
     std::thread::scope(|scope| {
-        scope.spawn(|| files::remove_chains(std::slice::from_ref(&chain)));
+        scope.spawn(|| files::remove_gradually(std::slice::from_ref(&chain)));
         eventually(|| !chain.exists());
         std::thread::sleep(Duration::from_millis(50));
         let while_open = length(&read);
@@ -548,4 +548,96 @@ fn removing_a_checkpoint_chain_does_not_affect_open_readers_or_other_hard_links(
         assert_eq!(while_open, bytes);
     });
     assert_eq!((length(&linked), length(&read)), (bytes, 0));
+}
+
+/// Writes two runs that a compaction makes obsolete, and two runs of history that it retains.
+fn write_history(member: &mut Member) {
+    let mut revisions = Vec::new();
+    for _ in 0..4 {
+        ["a", "b"].iter().for_each(|key| member.put(key, &"v".repeat(200_000)));
+        assert!(member.checkpoint().unwrap());
+        revisions.push(member.machine.revision());
+    }
+    member.apply(&Command::Compact { revision: revisions[1] });
+    member.put("c", "in the last run");
+}
+
+fn member_with_history(version: ClusterVersion) -> Member {
+    let mut member = Member::new();
+    member.apply(&Command::ClusterVersion(version));
+    write_history(&mut member);
+    member
+}
+
+fn rewrite(member: &mut Member) -> Result<bool> {
+    let checkpoint = member.next_checkpoint();
+    member.snapshots.rewrite(checkpoint)
+}
+
+fn await_only_current_runs(member: &Member) {
+    let chain = member.snapshots.newest().unwrap();
+    eventually(|| entries(&chain.dir) == chain.runs.iter().map(RunFile::name).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_rewrite_keeps_the_runs_of_retained_history_and_can_be_sent_as_a_snapshot() {
+    let mut member = member_with_history(ClusterVersion::V0_6);
+    for restarts in [false, true, true] {
+        let before = member.snapshots.newest().unwrap().runs;
+        assert!(rewrite(&mut member).unwrap());
+        let (after, hash) = (member.snapshots.newest().unwrap(), member.machine.state_hash());
+        assert_eq!(after.runs[1..3], before[before.len() - 2..]);
+        assert!(after.file_bytes() < member.machine.view().full_run_bytes());
+        assert!(member.snapshots.rewrite_costs(member.machine.size_bytes(), 0).obsolete_bytes < 100_000);
+        await_only_current_runs(&member);
+        let mut receiver = Member::new();
+        assert_eq!(receive(&receiver, &member).unwrap().adopt().unwrap().state_hash(), hash);
+        receiver.restart();
+        assert_eq!(receiver.machine.state_hash(), hash);
+        if restarts {
+            member.restart();
+            assert_eq!(member.machine.state_hash(), hash);
+        }
+        write_history(&mut member);
+    }
+}
+
+#[test]
+fn a_rewrite_is_a_full_run_while_the_cluster_can_be_rolled_back() {
+    let mut member = member_with_history(ClusterVersion::V0_5);
+    assert!(rewrite(&mut member).unwrap());
+    assert_eq!(run_kinds(&member), [RunKind::Whole]);
+}
+
+#[test]
+fn a_crash_during_a_rebase_leaves_the_old_or_the_new_state() {
+    for points in 0.. {
+        let mut member = member_with_history(ClusterVersion::V0_6);
+        let (old, new) = (member.snapshots.newest().unwrap().meta.index, member.meta().index);
+        crash_after(Some(points));
+        let result = rewrite(&mut member);
+        crash_after(None);
+        assert!(open(member.dir.path()).unreadable.is_empty(), "after {points} crash points");
+        member.restart();
+        assert!(
+            member.meta().index == new || (result.is_err() && member.meta().index == old),
+            "after {points} crash points"
+        );
+        await_only_current_runs(&member);
+        if matches!(result, Ok(true)) {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_base_run_yields_no_state_without_the_runs_that_it_needs() {
+    let mut member = member_with_history(ClusterVersion::V0_6);
+    assert!(rewrite(&mut member).unwrap());
+    let chain = member.snapshots.newest().unwrap();
+    let paths = [chain.dir.join(chain.runs[3].name())];
+    fs::write(&paths[0], b"not a run").unwrap();
+    let found = open(member.dir.path());
+    assert!(found.loaded.is_none());
+    assert_eq!(found.unreadable.into_iter().map(|run| run.path).collect::<Vec<_>>(), paths);
 }

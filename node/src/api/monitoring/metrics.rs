@@ -236,6 +236,11 @@ pub(crate) fn text(api: &Call<MonitoringApi>) -> String {
         "Attempts to write a checkpoint that failed for lack of space.",
         api.handle().checkpoints().failure_count(),
     );
+    page.counter(
+        &["quorate_checkpoint_throttled_seconds_total"],
+        "Time for which writes were paused because they outran a checkpoint.",
+        api.handle().checkpoints().throttled().as_secs_f64(),
+    );
     registers(&mut page, &api.registers);
     let calls = &api.calls;
     calls.collect(&mut page);
@@ -483,7 +488,7 @@ fn registers(page: &mut Page, registers: &Registers) {
     page.counter(
         &["quorate_register_handovers_total"],
         "Register handovers that this member has completed.",
-        of(&counts.handovers),
+        of(&counts.transfers),
     );
     let family =
         page.counters("quorate_register_calls_failed_total", "Register calls that reached no quorum or were refused.");

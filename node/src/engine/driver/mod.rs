@@ -221,8 +221,10 @@ impl Driver {
         self.counts.inputs += 1;
         match input {
             DriverInput::Member(input) => {
-                if let MemberInput::Written { upto } = input {
-                    self.send_what_waited(upto);
+                match input {
+                    MemberInput::Written { upto } => self.send_what_waited(upto),
+                    MemberInput::SnapshotSent { ok, .. } => self.out.shared.checkpoints.note_transfer(!ok),
+                    _ => {}
                 }
                 self.step(now, input)
             }

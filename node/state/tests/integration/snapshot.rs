@@ -174,7 +174,7 @@ impl Chain {
 
     fn restore(&self) -> Result<Machine, RestoreError> {
         let mut restorer = Restorer::default();
-        for chunk in self.changes.iter().flatten().chain(&self.whole) {
+        for chunk in self.changes.iter().rev().flatten().chain(&self.whole) {
             restorer.push(snapshot::decode(chunk, 0)?)?;
         }
         Ok(restorer.finish()?.machine)
@@ -218,6 +218,40 @@ fn a_full_run_and_its_incremental_runs_restore_the_state() {
     for seed in 0..150 {
         let (chain, machine) = chain_and_machine(seed);
         assert_eq!(chain.restore().unwrap().state_hash(), machine.state_hash());
+    }
+}
+
+#[test]
+fn a_base_run_can_replace_the_runs_before_any_change() {
+    for seed in 0..100 {
+        let (mut rng, mut machine) = (Rng::new(seed), Machine::new());
+        // For each incremental run: the end of the previous run, and its own first change.
+        let (mut chain, mut starts) = (Chain::begin(&machine), Vec::new());
+        for _ in 0..30 {
+            let mut changes = Vec::new();
+            for _ in 0..=rng.below(8) {
+                let command = if rng.one_in(8) {
+                    Command::Compact { revision: machine.revision() - i64::try_from(rng.below(12)).unwrap() }
+                } else {
+                    commands::command(&mut rng, machine.revision())
+                };
+                let applied = machine.apply(machine.applied_index() + 1, 1, Some(&command));
+                changes.extend(applied.events.iter().map(|event| event.kv.clone()));
+            }
+            starts.push((chain.end, changes.iter().map(KeyValue::at).min()));
+            chain.extend(&machine, changes);
+            let replaced = usize::try_from(rng.below(8)).unwrap();
+            if let Some(&(replaces, Some(before))) = starts.get(replaced) {
+                chain.whole = machine.view().base_chunks(replaces, before).of_bytes(200).collect();
+                starts.drain(..replaced);
+                chain.changes.drain(..replaced);
+                let last = chain.changes.pop().unwrap();
+                assert_eq!(chain.restore().unwrap_err(), RestoreError::IncompleteBase { index: chain.end.index });
+                chain.changes.push(last);
+            }
+            let restored = chain.restore().unwrap();
+            assert!(restored.view().snapshot_chunks(b"").eq(machine.view().snapshot_chunks(b"")), "seed {seed}");
+        }
     }
 }
 
