@@ -15,13 +15,14 @@ use crate::{baseline, chaos, tools};
 
 const HELP: &str = "\
 Benchmarks:
-  all              Measures every section of docs/performance.md and docs/costs.md, and updates their tables and charts
+  all              Measures every section of docs/performance.md, costs.md and choosing.md, and updates their tables and charts
   (none)           Puts, ranges and keep-alives compared with etcd
   go-client        Puts, reads, watches and Kubernetes workloads through etcd's Go client with mutual TLS, compared with etcd
   slow-machines    Slow disks, CPU quotas, pauses, packet loss and slow links, compared with etcd; needs root
   idle             The CPU time, memory and disk writes of a cluster without clients, compared with etcd
   --policies       The cost of writes by replication policy; updates docs/costs.md
   --levels         The cost of reads by consistency level; updates docs/costs.md
+  --sizes          The cost of 3, 5 and 7 members at four distances; updates docs/choosing.md
   --redraw         Draws the charts of docs/costs.md from its tables
   control-plane    Large lists, sorted scans, many watchers and memory per key, compared with etcd
   kubernetes-load  The load of 5,000 or 100,000 Kubernetes nodes through compactions, restarts and backups, compared with etcd
@@ -75,7 +76,7 @@ fn command(args: &[String]) -> Result<Command> {
     // An earlier release is built with the release profile, so a comparison with it needs the same profile.
     let against = take_value(&mut words.clone(), "--against")?;
     let is_exact = is_exact
-        || has(&["--policies", "--levels"])
+        || has(&["--policies", "--levels", "--sizes"])
         || against.is_some_and(|name| baseline::release_named(&name).is_some());
     let mut provided = if wants_help { Vec::new() } else { provide(subject, &mut words)? };
     let programs = match prebuilt {
@@ -106,7 +107,8 @@ fn command(args: &[String]) -> Result<Command> {
 /// Builds or finds the tools that the benchmark needs besides the current programs. Returns their paths as flags of
 /// `quorate-e2e`.
 fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'static str, PathBuf)>> {
-    let is_about_costs = words.iter().any(|word| ["--policies", "--levels", "--redraw"].contains(&word.as_str()));
+    let is_about_costs =
+        words.iter().any(|word| ["--policies", "--levels", "--sizes", "--redraw"].contains(&word.as_str()));
     Ok(match subject {
         None if is_about_costs => vec![("--checkout", cmd::root())],
         None | Some("control-plane" | "idle") => vec![other_server(words)?],

@@ -37,7 +37,8 @@ pub fn suite(programs: &Programs) -> Result<()> {
     step("clients", "wheel", || suite.install_wheel())?;
     // The tests mostly wait, so both languages run at once.
     std::thread::scope(|scope| {
-        let go = scope.spawn(|| suite.run("go", "go test -vet=off -count=1 -timeout=15m ."));
+        let go =
+            scope.spawn(|| suite.run("go", "go test -vet=off -count=1 -timeout=15m . ./internal/benchload/kubeload"));
         let python = step("clients", "Python tests", || suite.python_tests());
         step("clients", "Go tests", || go.join().expect("a test thread does not panic")).and(python)
     })

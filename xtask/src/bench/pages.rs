@@ -15,10 +15,11 @@ const PAGE: &str = "docs/performance.md";
 const BEGIN: &str = "<!-- measured section: ";
 const COMMAND: &str = " -->\n`cargo xtask bench ";
 const END: &str = "<!-- end of measured section -->";
-/// The sections of docs/costs.md. These benchmarks update that page themselves.
-const COSTS: [(&str, &str); 2] = [
+/// The sections of docs/costs.md and docs/choosing.md. These benchmarks update their page themselves.
+const COSTS: [(&str, &str); 3] = [
     ("writes", "--policies --members 3 --rounds 3 --seconds 0.5"),
     ("reads", "--levels --members 3 --rounds 3 --seconds 0.5"),
+    ("sizes", "--sizes --rounds 3 --seconds 0.5"),
 ];
 
 #[derive(Debug)]
