@@ -134,7 +134,9 @@ impl StateTurn<'_> {
     /// See [`Machine::apply`].
     pub fn apply(&mut self, index: u64, term: u64, command: Option<&Command>) -> Applied {
         if let Some(live) = &mut self.live {
-            let is_brief = !live.machine.compaction_pending() && command.is_none_or(Command::is_brief);
+            // A step of compaction is bounded. On a clone, it would copy a tree path for nearly every version it frees.
+            let is_brief =
+                command.is_none_or(|command| command.is_brief() || matches!(command, Command::Compact { .. }));
             if is_brief && self.shared.waiting.load(Ordering::Relaxed) == 0 {
                 return live.machine.apply(index, term, command);
             }
@@ -238,6 +240,16 @@ mod tests {
         assert_eq!((changes.machine().applied_index(), reader.value_bytes(b"a")), (3, 1));
         changes.publish();
         assert_eq!((reader.view().applied_index(), reader.value_bytes(b"a")), (3, 0));
+    }
+
+    #[test]
+    fn a_compaction_changes_the_state_in_place_while_no_reader_waits() {
+        let mut writer = StateWriter::new(Machine::new());
+        let mut changes = writer.turn();
+        (1..=1_000).for_each(|index| drop(changes.apply(index, 1, Some(&put("a", "1")))));
+        changes.apply(1_001, 1, Some(&Command::Compact { revision: 1_000 }));
+        changes.apply(1_002, 1, Some(&put("a", "2")));
+        assert!(changes.machine().compaction_pending() && changes.aside.is_none());
     }
 
     #[test]

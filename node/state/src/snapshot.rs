@@ -869,6 +869,8 @@ impl Merge {
             self.add(change)?;
         }
         self.end_key();
+        // Inserting in the order of the index avoids most cache misses.
+        self.leased.sort_by_cached_key(KeyValue::lease);
         for version in &self.leased {
             let id = version.lease();
             leases.get(id).ok_or(RestoreError::Lease { id })?;

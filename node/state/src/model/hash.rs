@@ -2,14 +2,17 @@
 //!
 //! The hash detects corruption and divergence. It is not cryptographic and does not resist deliberate collisions.
 
-use super::version::KeyValue;
+use super::version::{KeyValue, KeyValueFields};
 
 const K1: u64 = 0x9E37_79B9_7F4A_7C15;
 const K2: u64 = 0xD6E8_FEB8_6659_FD93;
 const LANES: usize = 4;
 
 pub fn of_version(version: &KeyValue) -> u64 {
-    let version = version.fields();
+    version.cached_hash(|| of_fields(&version.fields()))
+}
+
+fn of_fields(version: &KeyValueFields<'_>) -> u64 {
     let mut hash = bytes(K1, version.key);
     hash = bytes(hash, version.value);
     for number in [

@@ -17,7 +17,7 @@
 //! live version would keep a compacted block in memory.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -68,6 +68,8 @@ enum VersionLayout {
 struct SplitVersion {
     record: Arc<[u8]>,
     value: Bytes,
+    /// Kept so that compaction need not read the value.
+    hash: OnceLock<u64>,
 }
 
 impl KeyValue {
@@ -82,7 +84,11 @@ impl KeyValue {
     }
 
     fn split(fields: &KeyValueFields<'_>, value: Bytes) -> KeyValue {
-        KeyValue(VersionLayout::Split(Arc::new(SplitVersion { record: encode_record(fields, &[]), value })))
+        KeyValue(VersionLayout::Split(Arc::new(SplitVersion {
+            record: encode_record(fields, &[]),
+            value,
+            hash: OnceLock::new(),
+        })))
     }
 
     /// A version with the value of `self` and all other contents from `fields`. A large value is shared instead of
@@ -91,6 +97,14 @@ impl KeyValue {
         match &self.0 {
             VersionLayout::Packed(_) => KeyValue::new(KeyValueFields { value: self.value(), ..fields }),
             VersionLayout::Split(split) => KeyValue::split(&fields, split.value.clone()),
+        }
+    }
+
+    /// Returns the result of `hash`, which is called only once for a large version.
+    pub(super) fn cached_hash(&self, hash: impl FnOnce() -> u64) -> u64 {
+        match &self.0 {
+            VersionLayout::Packed(_) => hash(),
+            VersionLayout::Split(split) => *split.hash.get_or_init(hash),
         }
     }
 
@@ -332,7 +346,7 @@ mod tests {
     #[test]
     fn a_large_value_has_an_allocation_of_its_exact_size_and_is_never_copied_again() {
         let kv = KeyValue::new(KeyValueFields { key: b"key", value: &[0; 1_024], ..KeyValueFields::default() });
-        assert_eq!(kv.allocation_sizes(), [64, 33, 1_024]);
+        assert_eq!(kv.allocation_sizes(), [80, 33, 1_024]);
         assert_eq!(kv.shared_value().as_ptr(), kv.value().as_ptr());
         assert_eq!(kv.with_same_value(KeyValueFields::default()).value().as_ptr(), kv.value().as_ptr());
         assert_eq!(kv.without_value().key().as_ptr(), kv.key().as_ptr());

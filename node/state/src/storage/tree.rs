@@ -303,7 +303,9 @@ impl Leaf {
     }
 
     fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        self.heads.search(key, |at| self.newest[at].key())
+        // Finding a key that exists does not need the first key of the leaf, which is rarely in the processor's cache.
+        let key_at = |at: usize| self.newest[at].key();
+        self.heads.find(key, key_at).map_or_else(|| self.heads.search(key, key_at), Ok)
     }
 
     /// Inserts the first version of a key.
