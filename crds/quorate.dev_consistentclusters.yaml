@@ -68,23 +68,30 @@ spec:
               approval:
                 default: Automatic
                 description: |-
-                  Which changes need your approval. To approve a change, set the annotation quorate.dev/approve to the value of status.planHash.
-                  Automatic: no change needs approval. Disruptive: changes that restart or remove a healthy voter, or move leadership, need
-                  approval, but repairs do not. Manual: every change to members and volumes needs approval, including repairs.
+                  Which changes need your approval. To approve a change, set the annotation quorate.dev/approve to the value of
+                  status.planHash. Automatic: no change needs approval. Disruptive: changes that restart or remove a healthy
+                  voter, or move leadership, need approval, but repairs do not. Manual: every change to members and volumes needs
+                  approval, including repairs.
                 enum:
                 - Automatic
                 - Disruptive
                 - Manual
                 type: string
               authentication:
-                description: Whether clients must authenticate. While this is absent, the operator neither enables nor disables authentication.
+                description: |-
+                  Whether clients must authenticate. While this is absent, the operator neither enables nor disables
+                  authentication.
                 nullable: true
                 properties:
                   enabled:
-                    description: Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires cluster version 0.3.
+                    description: |-
+                      Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires
+                      cluster version 0.3.
                     type: boolean
                   grants:
-                    description: The other namespaces whose ConsistentUsers may use this cluster, and their limits. Removing an entry revokes its users.
+                    description: |-
+                      The other namespaces whose ConsistentUsers may use this cluster, and their limits. Removing an entry revokes its
+                      users.
                     items:
                       properties:
                         maxUsers:
@@ -142,8 +149,9 @@ spec:
                               x-kubernetes-int-or-string: true
                             historyBytes:
                               description: |-
-                                Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
-                                until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at least 1Mi.
+                                Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts
+                                are refused until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at
+                                least 1Mi.
                               maxLength: 20
                               nullable: true
                               pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -171,8 +179,8 @@ spec:
                               type: integer
                             prefixes:
                               description: |-
-                                The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the prefixes,
-                                regardless of which user wrote them. Defaults to the prefixes that the user may write.
+                                The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the
+                                prefixes, regardless of which user wrote them. Defaults to the prefixes that the user may write.
                               items:
                                 maxLength: 1024
                                 type: string
@@ -188,8 +196,8 @@ spec:
                             reportOnly:
                               default: false
                               description: |-
-                                If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and are neither
-                                refused nor delayed.
+                                If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and
+                                are neither refused nor delayed.
                               type: boolean
                             sessions:
                               description: Number of sessions. A session is a lease under which the cluster stores request IDs.
@@ -236,7 +244,9 @@ spec:
                     - namespace
                     x-kubernetes-list-type: map
                   participants:
-                    description: The keys that transactions coordinated by other clusters may access while authentication is enabled. By default, none.
+                    description: |-
+                      The keys that transactions coordinated by other clusters may access while authentication is enabled. By default,
+                      none.
                     items:
                       properties:
                         name:
@@ -297,11 +307,15 @@ spec:
                 nullable: true
                 properties:
                   restore:
-                    description: Backup to install before the first client is served. It is ignored if the cluster already has data, including retained volumes.
+                    description: |-
+                      Backup to install before the first client is served. It is ignored if the cluster already has data, including
+                      retained volumes.
                     nullable: true
                     properties:
                       acceptDataLoss:
-                        description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                        description: |-
+                          If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a
+                          source is refused.
                         type: boolean
                       backupName:
                         description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
@@ -310,12 +324,16 @@ spec:
                         pattern: ^[-._a-zA-Z0-9]+$
                         type: string
                       claimName:
-                        description: PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
+                        description: |-
+                          PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local
+                          mode.
                         maxLength: 253
                         minLength: 1
                         type: string
                       history:
-                        description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
+                        description: |-
+                          Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the
+                          folder.
                         maxLength: 253
                         minLength: 1
                         nullable: true
@@ -330,19 +348,21 @@ spec:
                         type: string
                       path:
                         description: |-
-                          With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
-                          relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
-                          cluster's folder, which defaults to NAMESPACE/NAME.
+                          With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode,
+                          the path is relative to the manifest. If the path is a directory of backups, the newest backup is used. With
+                          repository, the path is the cluster's folder, which defaults to NAMESPACE/NAME.
                         maxLength: 1024
                         type: string
                       repository:
-                        description: The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+                        description: |-
+                          The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is
+                          used.
                         nullable: true
                         properties:
                           caSecretRef:
                             description: |-
-                              A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-                              defaults to ca.crt.
+                              A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+                              the Secret defaults to ca.crt.
                             nullable: true
                             properties:
                               key:
@@ -379,8 +399,8 @@ spec:
                             type: object
                           encryptionSecretRef:
                             description: |-
-                              A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-                              them are used to decrypt. The key within the Secret defaults to encryption.key.
+                              A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+                              encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
                             nullable: true
                             properties:
                               key:
@@ -404,7 +424,9 @@ spec:
                             pattern: ^https?://[^@\s]+$
                             type: string
                           pathStyle:
-                            description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                            description: |-
+                              Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+                              set.
                             nullable: true
                             type: boolean
                           region:
@@ -446,7 +468,9 @@ spec:
                         - message: object storage needs credentialsSecretRef or workloadIdentity
                           rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
                       resources:
-                        description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                        description: |-
+                          Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the
+                          download.
                         nullable: true
                         properties:
                           limits:
@@ -556,8 +580,8 @@ spec:
                   maxLength: 63
                   type: string
                 description: |-
-                  Labels for the objects that the operator creates for this cluster. A change restarts the members one at a time. Existing volume
-                  claims keep their labels, and Secrets get new labels when they are renewed.
+                  Labels for the objects that the operator creates for this cluster. A change restarts the members one at a time.
+                  Existing volume claims keep their labels, and Secrets get new labels when they are renewed.
                 maxProperties: 32
                 type: object
                 x-kubernetes-validations:
@@ -570,17 +594,19 @@ spec:
               consistency:
                 default: {}
                 description: |-
-                  How members answer the reads that etcd calls serializable. Other reads are always linearizable, unless they request a consistency
-                  level.
+                  How members answer the reads that etcd calls serializable. Other reads are always linearizable, unless they request
+                  a consistency level.
                 properties:
                   followerReads:
                     description: |-
-                      Whether any member may answer serializable reads from its own state. If false, they are answered like linearizable reads. Defaults
-                      to true.
+                      Whether any member may answer serializable reads from its own state. If false, they are answered like
+                      linearizable reads. Defaults to true.
                     nullable: true
                     type: boolean
                   serializableReads:
-                    description: 'How stale the result of a serializable read may be: eventual (any age), bounded=5s, or linearizable. Defaults to eventual.'
+                    description: |-
+                      How stale the result of a serializable read may be: eventual (any age), bounded=5s, or linearizable. Defaults to
+                      eventual.
                     maxLength: 64
                     minLength: 1
                     nullable: true
@@ -597,8 +623,8 @@ spec:
                   podDisruptionBudget:
                     default: Enabled
                     description: |-
-                      Whether the operator maintains a PodDisruptionBudget. With the budget, a node drain evicts at most one voter at a time, and
-                      never evicts a voter that the quorum needs.
+                      Whether the operator maintains a PodDisruptionBudget. With the budget, a node drain evicts at most one voter at
+                      a time, and never evicts a voter that the quorum needs.
                     enum:
                     - Enabled
                     - Disabled
@@ -606,8 +632,8 @@ spec:
                 type: object
               image:
                 description: |-
-                  Container image of the members. Defaults to the image of the operator that created the cluster, and does not change when the
-                  operator is upgraded. A new image is rolled out one member at a time, the leader last.
+                  Container image of the members. Defaults to the image of the operator that created the cluster, and does not
+                  change when the operator is upgraded. A new image is rolled out one member at a time, the leader last.
                 maxLength: 255
                 type: string
                 x-kubernetes-validations:
@@ -638,16 +664,18 @@ spec:
                 type: array
               maxClusterVersion:
                 description: |-
-                  Highest cluster version that the members may enable, such as "0.3". Set it before an upgrade to keep a rollback possible, and remove
-                  it to enable the new features. It never lowers the cluster version. A change restarts the members one at a time. Defaults to the
-                  annotation quorate.dev/max-cluster-version, or to no limit.
+                  Highest cluster version that the members may enable, such as "0.3". Set it before an upgrade to keep a rollback
+                  possible, and remove it to enable the new features. It never lowers the cluster version. A change restarts the
+                  members one at a time. Defaults to the annotation quorate.dev/max-cluster-version, or to no limit.
                 maxLength: 11
                 nullable: true
                 pattern: ^[0-9]+\.[0-9]+$
                 type: string
               network:
                 default: {}
-                description: Which sources may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
+                description: |-
+                  Which sources may connect to the members. The operator turns this into a NetworkPolicy that denies all other
+                  connections.
                 properties:
                   allowFrom:
                     description: The sources that may connect to the client port. Defaults to every pod in the cluster's namespace.
@@ -752,8 +780,8 @@ spec:
                     type: array
                   clientService:
                     description: |-
-                      The Service with the cluster's name, through which clients reach the ready members. You can edit the Service itself for anything that is
-                      not set here.
+                      The Service with the cluster's name, through which clients reach the ready members. You can edit the Service itself
+                      for anything that is not set here.
                     properties:
                       annotations:
                         additionalProperties:
@@ -769,8 +797,8 @@ spec:
                           rule: self.all(key, key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                       externalTrafficPolicy:
                         description: |-
-                          Cluster: a node forwards clients to any member. Local: a node forwards clients only to members that run on it, which keeps the
-                          clients' addresses. Only with type NodePort or LoadBalancer.
+                          Cluster: a node forwards clients to any member. Local: a node forwards clients only to members that run on it,
+                          which keeps the clients' addresses. Only with type NodePort or LoadBalancer.
                         enum:
                         - Cluster
                         - Local
@@ -805,7 +833,9 @@ spec:
                         maxItems: 64
                         type: array
                       nodePort:
-                        description: The port that every node opens for clients. Kubernetes chooses one by default. Only with type NodePort or LoadBalancer.
+                        description: |-
+                          The port that every node opens for clients. Kubernetes chooses one by default. Only with type NodePort or
+                          LoadBalancer.
                         format: int32
                         maximum: 65535.0
                         minimum: 1.0
@@ -813,8 +843,8 @@ spec:
                         type: integer
                       type:
                         description: |-
-                          Type of the Service. NodePort and LoadBalancer admit clients from outside the Kubernetes cluster, and open the client port to everyone
-                          unless allowFrom is set. Defaults to ClusterIP.
+                          Type of the Service. NodePort and LoadBalancer admit clients from outside the Kubernetes cluster, and open the
+                          client port to everyone unless allowFrom is set. Defaults to ClusterIP.
                         enum:
                         - ClusterIP
                         - NodePort
@@ -830,9 +860,9 @@ spec:
                       rule: (!has(self.loadBalancerClass) && (!has(self.loadBalancerSourceRanges) || size(self.loadBalancerSourceRanges) == 0)) || (has(self.type) && self.type == 'LoadBalancer')
                   endpointServices:
                     description: |-
-                      Whether the operator maintains the Services NAME-endpoint-0 to NAME-endpoint-2. Each leads to a different voter, and their names
-                      stay valid when members are replaced. Defaults to Enabled, except for clusters created before release 0.5 and clusters with
-                      spec.tls.client.secretRef.
+                      Whether the operator maintains the Services NAME-endpoint-0 to NAME-endpoint-2. Each leads to a different voter,
+                      and their names stay valid when members are replaced. Defaults to Enabled, except for clusters created before
+                      release 0.5 and clusters with spec.tls.client.secretRef.
                     enum:
                     - Enabled
                     - Disabled
@@ -841,8 +871,9 @@ spec:
                     type: string
                   monitoringFrom:
                     description: |-
-                      The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in the
-                      namespaces of the cluster and of the operator, or in any namespace for clusters created before release 0.6.
+                      The sources that may read metrics, in addition to the operator. Defaults to pods labelled
+                      app.kubernetes.io/name=prometheus in the namespaces of the cluster and of the operator, or in any namespace for
+                      clusters created before release 0.6.
                     items:
                       description: Either pods, named by selectors, or a range of IP addresses.
                       properties:
@@ -944,8 +975,8 @@ spec:
                     type: array
                   policy:
                     description: |-
-                      Whether the operator creates a NetworkPolicy. Defaults to Enabled. For clusters that were created before Enabled became the
-                      default, the default remains Disabled.
+                      Whether the operator creates a NetworkPolicy. Defaults to Enabled. For clusters that were created before Enabled
+                      became the default, the default remains Disabled.
                     enum:
                     - Enabled
                     - Disabled
@@ -959,8 +990,8 @@ spec:
                 properties:
                   auditLogLevel:
                     description: |-
-                      Requests that members record in the audit log, which is part of their container log. admin: administrative actions, logins and
-                      denials. writes: also requests that change data. all: also reads. Defaults to admin.
+                      Requests that members record in the audit log, which is part of their container log. admin: administrative
+                      actions, logins and denials. writes: also requests that change data. all: also reads. Defaults to admin.
                     enum:
                     - admin
                     - writes
@@ -970,8 +1001,8 @@ spec:
                     type: string
                   auditLogPrefixes:
                     description: |-
-                      Limits the reads and writes in the audit log to keys with these prefixes. A prefix cannot contain a comma or white space.
-                      Defaults to all keys.
+                      Limits the reads and writes in the audit log to keys with these prefixes. A prefix cannot contain a comma or
+                      white space. Defaults to all keys.
                     items:
                       maxLength: 256
                       minLength: 1
@@ -988,8 +1019,9 @@ spec:
                     type: string
                   autoCompactionRetention:
                     description: |-
-                      How much key history is kept, such as 30m; a plain number is in hours. Members compact older versions automatically. With 0, they
-                      keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
+                      How much key history is kept, such as 30m; a plain number is in hours. Members compact older versions
+                      automatically. With 0, they keep everything until a client compacts. Defaults to 30m. Clusters created before
+                      this field existed keep everything.
                     maxLength: 20
                     nullable: true
                     type: string
@@ -998,9 +1030,9 @@ spec:
                       rule: self.matches('^([0-9]{1,9}|[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+))$')
                   leaseReads:
                     description: |-
-                      Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as its leader
-                      lease is valid. This is faster, but it is safe only if the clocks of all nodes run at the same speed to within 5 % and do not
-                      stop when a machine is paused.
+                      Lets the leader answer reads with the consistency level `lease` without contacting the other members, as long as
+                      its leader lease is valid. This is faster, but it is safe only if the clocks of all nodes run at the same speed
+                      to within 5 % and do not stop when a machine is paused.
                     type: boolean
                   logFormat:
                     description: Format of the members' log lines. Defaults to text.
@@ -1023,8 +1055,8 @@ spec:
                     type: string
                   maxBatchDelay:
                     description: |-
-                      Longest time that a write waits for its batch to fill, both on the member that received it and on the leader. At most 1s. Defaults
-                      to 10ms.
+                      Longest time that a write waits for its batch to fill, both on the member that received it and on the leader. At
+                      most 1s. Defaults to 10ms.
                     maxLength: 20
                     nullable: true
                     type: string
@@ -1060,9 +1092,9 @@ spec:
                     type: integer
                   quotaBackendBytes:
                     description: |-
-                      The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is reached, writes that
-                      add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of the volume size or a third of the
-                      memory limit, whichever is less. From a memory limit of 2Gi, its share is 60%.
+                      The maximum amount of data that the cluster may hold. Members keep all data in memory. When this quota is
+                      reached, writes that add data fail until data is deleted and compacted. At least 16Mi. Defaults to a third of
+                      the volume size or a third of the memory limit, whichever is less. From a memory limit of 2Gi, its share is 60%.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -1073,7 +1105,9 @@ spec:
                     - message: must be at least 16Mi, such as 8Gi
                       rule: '!isQuantity(string(self)) || (quantity(string(self)).compareTo(quantity(''16Mi'')) >= 0 && quantity(string(self)).compareTo(quantity(''7Ei'')) <= 0)'
                   slowRequestThreshold:
-                    description: Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off. Defaults to 300ms.
+                    description: |-
+                      Members log each request that takes at least this long, such as 100ms. 0s turns the slow-request log off.
+                      Defaults to 300ms.
                     maxLength: 20
                     nullable: true
                     type: string
@@ -1082,8 +1116,8 @@ spec:
                       rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   snapshotCatchupEntries:
                     description: |-
-                      Number of log entries that are kept after a checkpoint, so that a slow member can catch up without a copy of all data. Defaults to
-                      10000.
+                      Number of log entries that are kept after a checkpoint, so that a slow member can catch up without a copy of all
+                      data. Defaults to 10000.
                     format: int64
                     maximum: 100000000.0
                     minimum: 1000.0
@@ -1865,21 +1899,23 @@ spec:
                     type: string
                   securityContext:
                     description: |-
-                      User, group and SELinux options of the members. Defaults to user and group 65532, as in the image. If set, it replaces these defaults
-                      as a whole: {} lets the platform choose, which OpenShift needs.
+                      User, group and SELinux options of the members. Defaults to user and group 65532, as in the image. If set, it
+                      replaces these defaults as a whole: {} lets the platform choose, which OpenShift needs.
                     nullable: true
                     properties:
                       fsGroup:
                         description: |-
-                          Group that owns the volume and the mounted certificates. If it is not set, the platform must choose one, or members cannot read
-                          these files.
+                          Group that owns the volume and the mounted certificates. If it is not set, the platform must choose one, or
+                          members cannot read these files.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 0.0
                         nullable: true
                         type: integer
                       fsGroupChangePolicy:
-                        description: Whether the kubelet changes the owner of the files at every mount (Always), or only if the root directory differs (OnRootMismatch).
+                        description: |-
+                          Whether the kubelet changes the owner of the files at every mount (Always), or only if the root directory
+                          differs (OnRootMismatch).
                         enum:
                         - OnRootMismatch
                         - Always
@@ -1935,7 +1971,9 @@ spec:
                         type: array
                     type: object
                   serviceAccountName:
-                    description: Name of an existing ServiceAccount. Defaults to the namespace's default account. Its token is not mounted into the pods.
+                    description: |-
+                      Name of an existing ServiceAccount. Defaults to the namespace's default account. Its token is not mounted into
+                      the pods.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -1968,7 +2006,9 @@ spec:
                           - Exists
                           type: string
                         tolerationSeconds:
-                          description: How many seconds a pod stays on a node after the node gets the taint. Defaults to forever. Only with effect NoExecute.
+                          description: |-
+                            How many seconds a pod stays on a node after the node gets the taint. Defaults to forever. Only with effect
+                            NoExecute.
                           format: int64
                           maximum: 31536000.0
                           minimum: 0.0
@@ -2044,8 +2084,8 @@ spec:
                           type: integer
                         nodeAffinityPolicy:
                           description: |-
-                            Whether the skew includes nodes that do not match the pod's nodeSelector or affinity. Honor: these nodes are excluded. Ignore:
-                            they are included. Defaults to Honor.
+                            Whether the skew includes nodes that do not match the pod's nodeSelector or affinity. Honor: these nodes are
+                            excluded. Ignore: they are included. Defaults to Honor.
                           enum:
                           - Honor
                           - Ignore
@@ -2054,8 +2094,8 @@ spec:
                           type: string
                         nodeTaintsPolicy:
                           description: |-
-                            Whether the skew includes nodes with taints that the pod does not tolerate. Honor: these nodes are excluded. Ignore: they are
-                            included. Defaults to Ignore.
+                            Whether the skew includes nodes with taints that the pod does not tolerate. Honor: these nodes are excluded.
+                            Ignore: they are included. Defaults to Ignore.
                           enum:
                           - Honor
                           - Ignore
@@ -2063,7 +2103,9 @@ spec:
                           nullable: true
                           type: string
                         topologyKey:
-                          description: A node label. Nodes with the same value form one domain. A constraint replaces the rule of spec.topology for the same label.
+                          description: |-
+                            A node label. Nodes with the same value form one domain. A constraint replaces the rule of spec.topology for the
+                            same label.
                           maxLength: 316
                           minLength: 1
                           type: string
@@ -2084,8 +2126,8 @@ spec:
               progressDeadline:
                 default: 10m
                 description: |-
-                  How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the condition Stalled
-                  becomes True.
+                  How long one step of an operation, or the addition of one voter, may take, such as 10m. After this time, the
+                  condition Stalled becomes True.
                 maxLength: 20
                 type: string
                 x-kubernetes-validations:
@@ -2100,8 +2142,8 @@ spec:
                 properties:
                   replaceSlowAfter:
                     description: |-
-                      How long a member may be much slower than the others before it is replaced by a new one, such as 30m. At least 1m. By default, a
-                      slow member is only reported.
+                      How long a member may be much slower than the others before it is replaced by a new one, such as 30m. At least
+                      1m. By default, a slow member is only reported.
                     maxLength: 20
                     nullable: true
                     type: string
@@ -2113,8 +2155,9 @@ spec:
                   replaceUnhealthyAfter:
                     default: 10m
                     description: |-
-                      How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this off. A member is
-                      replaced only while the others form a quorum. A member whose volume is lost is replaced at once.
+                      How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this
+                      off. A member is replaced only while the others form a quorum. A member whose volume is lost is replaced at
+                      once.
                     maxLength: 20
                     type: string
                     x-kubernetes-validations:
@@ -2125,14 +2168,15 @@ spec:
                 type: object
               replica:
                 description: |-
-                  Makes this cluster a read-only replica of a source, or the primary of such a replica. While this field is absent, the operator
-                  does not change the cluster's role and runs no follower pod to copy a source. To set the number of members, use spec.replicas.
+                  Makes this cluster a read-only replica of a source, or the primary of such a replica. While this field is
+                  absent, the operator does not change the cluster's role and runs no follower pod to copy a source. To set the
+                  number of members, use spec.replicas.
                 nullable: true
                 properties:
                   delay:
                     description: |-
-                      How long the replica waits before it applies each write from a Quorate cluster or a repository, such as 1h. Defaults to no
-                      delay.
+                      How long the replica waits before it applies each write from a Quorate cluster or a repository, such as 1h.
+                      Defaults to no delay.
                     maxLength: 20
                     nullable: true
                     type: string
@@ -2211,9 +2255,9 @@ spec:
                     type: object
                   role:
                     description: |-
-                      Whether this cluster accepts writes (Primary) or follows its source (Replica). To switch over, exchange the roles of the two
-                      clusters, in any order. A replica becomes the primary only after the old primary has handed over all writes, or after you request
-                      a failover with the annotation quorate.dev/failover.
+                      Whether this cluster accepts writes (Primary) or follows its source (Replica). To switch over, exchange the
+                      roles of the two clusters, in any order. A replica becomes the primary only after the old primary has handed
+                      over all writes, or after you request a failover with the annotation quorate.dev/failover.
                     enum:
                     - Primary
                     - Replica
@@ -2244,8 +2288,8 @@ spec:
                     type: object
                   source:
                     description: |-
-                      The source that this cluster follows while it is a replica. On a primary, set this to the replica that takes over in a
-                      switchover.
+                      The source that this cluster follows while it is a replica. On a primary, set this to the replica that takes
+                      over in a switchover.
                     nullable: true
                     properties:
                       clusterName:
@@ -2281,8 +2325,9 @@ spec:
                             type: array
                           tlsSecretRef:
                             description: |-
-                              A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It can be a copy of
-                              the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the role root.
+                              A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It
+                              can be a copy of the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the
+                              role root.
                             nullable: true
                             properties:
                               name:
@@ -2303,7 +2348,9 @@ spec:
                         - endpoints
                         type: object
                       history:
-                        description: Selects one backup history in the folder. This field is needed if unrelated clusters have used the folder. Only with repository.
+                        description: |-
+                          Selects one backup history in the folder. This field is needed if unrelated clusters have used the folder. Only
+                          with repository.
                         maxLength: 253
                         minLength: 1
                         nullable: true
@@ -2341,8 +2388,9 @@ spec:
                             type: array
                           tlsSecretRef:
                             description: |-
-                              A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It can be a copy of
-                              the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the role root.
+                              A Secret in this namespace with ca.crt and, if the source requires a client certificate, tls.crt and tls.key. It
+                              can be a copy of the Secret of a ConsistentUser. If the source has authentication enabled, the user needs the
+                              role root.
                             nullable: true
                             properties:
                               name:
@@ -2368,8 +2416,8 @@ spec:
                         properties:
                           caSecretRef:
                             description: |-
-                              A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-                              defaults to ca.crt.
+                              A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+                              the Secret defaults to ca.crt.
                             nullable: true
                             properties:
                               key:
@@ -2406,8 +2454,8 @@ spec:
                             type: object
                           encryptionSecretRef:
                             description: |-
-                              A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-                              them are used to decrypt. The key within the Secret defaults to encryption.key.
+                              A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+                              encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
                             nullable: true
                             properties:
                               key:
@@ -2431,7 +2479,9 @@ spec:
                             pattern: ^https?://[^@\s]+$
                             type: string
                           pathStyle:
-                            description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                            description: |-
+                              Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+                              set.
                             nullable: true
                             type: boolean
                           region:
@@ -2489,8 +2539,8 @@ spec:
               replicas:
                 default: 3
                 description: |-
-                  Number of voters, from 0 to 9. Use an odd number. Setting this to 0 stops every member and keeps the volumes. A later change to
-                  a nonzero number starts the same members with their data.
+                  Number of voters, from 0 to 9. Use an odd number. Setting this to 0 stops every member and keeps the volumes. A
+                  later change to a nonzero number starts the same members with their data.
                 format: int32
                 maximum: 9.0
                 minimum: 0.0
@@ -2498,13 +2548,13 @@ spec:
               replication:
                 default: {}
                 description: |-
-                  Which members must have a write before it is acknowledged, in addition to the majority that always has it. A client can choose another
-                  policy for one request with the header quorate-ack.
+                  Which members must have a write before it is acknowledged, in addition to the majority that always has it. A client
+                  can choose another policy for one request with the header quorate-ack.
                 properties:
                   clientOverrides:
                     description: |-
-                      Which replication policies a client may choose for a request. Any: the client may choose any policy. Stricter: a request with a
-                      weaker policy than this one is denied. Stricter requires cluster version 0.3. Defaults to Any.
+                      Which replication policies a client may choose for a request. Any: the client may choose any policy. Stricter: a
+                      request with a weaker policy than this one is denied. Stricter requires cluster version 0.3. Defaults to Any.
                     enum:
                     - Any
                     - Stricter
@@ -2513,8 +2563,9 @@ spec:
                     type: string
                   onTimeout:
                     description: |-
-                      What happens when the timeout expires. Report: the write remains in effect, and the response names the members that lack it.
-                      Rollback: the write never takes effect and is never visible; each write then costs two commits. Defaults to Report.
+                      What happens when the timeout expires. Report: the write remains in effect, and the response names the members
+                      that lack it. Rollback: the write never takes effect and is never visible; each write then costs two commits.
+                      Defaults to Report.
                     enum:
                     - Report
                     - Rollback
@@ -2522,8 +2573,8 @@ spec:
                     type: string
                   onUnavailable:
                     description: |-
-                      What happens while a required member is unreachable. Block: writes wait for it. Degrade: writes proceed without it, and the
-                      condition ReplicationSatisfied reports this. Defaults to Block.
+                      What happens while a required member is unreachable. Block: writes wait for it. Degrade: writes proceed without
+                      it, and the condition ReplicationSatisfied reports this. Defaults to Block.
                     enum:
                     - Block
                     - Degrade
@@ -2531,8 +2582,9 @@ spec:
                     type: string
                   synchronous:
                     description: |-
-                      Which members must have a write on disk before it is acknowledged, in PostgreSQL's syntax: MAJORITY, ALL, FIRST 2 (zone-a, zone-b,
-                      zone-c) or ANY 2 (zone-a, zone-b, zone-c). The names are zones, or nodes if zones are unknown. Defaults to MAJORITY.
+                      Which members must have a write on disk before it is acknowledged, in PostgreSQL's syntax: MAJORITY, ALL, FIRST
+                      2 (zone-a, zone-b, zone-c) or ANY 2 (zone-a, zone-b, zone-c). The names are zones, or nodes if zones are
+                      unknown. Defaults to MAJORITY.
                     maxLength: 1024
                     minLength: 1
                     nullable: true
@@ -2542,8 +2594,8 @@ spec:
                       rule: self.matches('(?is)^[^[:graph:]]*(MAJORITY|ALL|(FIRST|ANY)[^[:graph:]]+[+]?0*[1-9][0-9]?[^[:graph:]]*[(].+[)])[^[:graph:]]*$')
                   synchronousCommit:
                     description: |-
-                      How far the required members must have processed a write. RemoteFlush: they have it on disk, which PostgreSQL calls `on`.
-                      RemoteApply: they also serve it to readers. Defaults to RemoteFlush.
+                      How far the required members must have processed a write. RemoteFlush: they have it on disk, which PostgreSQL
+                      calls `on`. RemoteApply: they also serve it to readers. Defaults to RemoteFlush.
                     enum:
                     - RemoteFlush
                     - RemoteApply
@@ -2565,9 +2617,9 @@ spec:
                   limits: {}
                   requests: {}
                 description: |-
-                  CPU and memory of each member. Members hold all data in memory, so the memory limit bounds how much they can store. A resource
-                  with neither a request nor a limit gets a request of 100m for CPU and 256Mi for memory. Where Kubernetes can, running members are
-                  resized without a restart.
+                  CPU and memory of each member. Members hold all data in memory, so the memory limit bounds how much they can
+                  store. A resource with neither a request nor a limit gets a request of 100m for CPU and 256Mi for memory. Where
+                  Kubernetes can, running members are resized without a restart.
                 properties:
                   limits:
                     default: {}
@@ -2648,15 +2700,17 @@ spec:
                   changePolicy:
                     default: Expand
                     description: |-
-                      Which changes of volume size and storage class are allowed. Expand: volumes can only grow, and they are expanded in place.
-                      Replace: also allows a smaller size, another class, or a larger size on a class that cannot expand. For these changes, members
-                      are replaced one at a time by new members with new volumes.
+                      Which changes of volume size and storage class are allowed. Expand: volumes can only grow, and they are expanded
+                      in place. Replace: also allows a smaller size, another class, or a larger size on a class that cannot expand.
+                      For these changes, members are replaced one at a time by new members with new volumes.
                     enum:
                     - Expand
                     - Replace
                     type: string
                   metadata:
-                    description: Additional labels and annotations of new volume claims, for policies that require them. Existing claims are not changed.
+                    description: |-
+                      Additional labels and annotations of new volume claims, for policies that require them. Existing claims are not
+                      changed.
                     properties:
                       annotations:
                         additionalProperties:
@@ -2688,8 +2742,8 @@ spec:
                   onClusterDelete:
                     default: Retain
                     description: |-
-                      Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret. A
-                      new ConsistentCluster of the same name adopts the retained volumes and the CA Secret.
+                      Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps
+                      the CA Secret. A new ConsistentCluster of the same name adopts the retained volumes and the CA Secret.
                     enum:
                     - Retain
                     - Delete
@@ -2704,8 +2758,8 @@ spec:
                   size:
                     default: 1Gi
                     description: |-
-                      Size of each member's volume, such as 20Gi. The size can be raised if the storage class allows expansion. While no volume has
-                      reached the new size, it can be lowered again as far as status.expandingFrom.
+                      Size of each member's volume, such as 20Gi. The size can be raised if the storage class allows expansion. While
+                      no volume has reached the new size, it can be lowered again as far as status.expandingFrom.
                     maxLength: 20
                     nullable: false
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -2715,8 +2769,8 @@ spec:
                       rule: isQuantity(string(self)) && !string(self).endsWith('m')
                   storageClassName:
                     description: |-
-                      StorageClass of the volumes. Defaults to the default class of the Kubernetes cluster. An empty string binds to volumes without a
-                      class, which you create yourself.
+                      StorageClass of the volumes. Defaults to the default class of the Kubernetes cluster. An empty string binds to
+                      volumes without a class, which you create yourself.
                     maxLength: 253
                     nullable: true
                     type: string
@@ -2731,8 +2785,8 @@ spec:
                 properties:
                   election:
                     description: |-
-                      How long a follower waits without a heartbeat before it calls an election, such as 150ms. Each follower waits a random time between
-                      this and twice this. At least 3 heartbeats, at most 50s. Only with profile Custom.
+                      How long a follower waits without a heartbeat before it calls an election, such as 150ms. Each follower waits a
+                      random time between this and twice this. At least 3 heartbeats, at most 50s. Only with profile Custom.
                     maxLength: 20
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$
@@ -2756,8 +2810,9 @@ spec:
                   profile:
                     default: LAN
                     description: |-
-                      LAN: the leader sends a heartbeat every 50 ms, and an election starts after 150 to 300 ms without a heartbeat. WAN: the
-                      heartbeat interval is 100 ms, and the election timeout is 1 to 2 s. Custom: the fields heartbeat and election set these values.
+                      LAN: the leader sends a heartbeat every 50 ms, and an election starts after 150 to 300 ms without a heartbeat.
+                      WAN: the heartbeat interval is 100 ms, and the election timeout is 1 to 2 s. Custom: the fields heartbeat and
+                      election set these values.
                     enum:
                     - LAN
                     - WAN
@@ -2774,8 +2829,8 @@ spec:
                   client: {}
                   peer: {}
                 description: |-
-                  TLS settings for client connections and for connections between members. The TLS modes can be changed while the cluster runs. The
-                  operator's own connections to members use the client mode or the peer mode, whichever is stricter.
+                  TLS settings for client connections and for connections between members. The TLS modes can be changed while the
+                  cluster runs. The operator's own connections to members use the client mode or the peer mode, whichever is stricter.
                 properties:
                   client:
                     default: {}
@@ -2783,9 +2838,10 @@ spec:
                     properties:
                       additionalCASecretRef:
                         description: |-
-                          Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients. Their certificates
-                          need no role, and their common name is the user. The holder of such an authority's key can act as any user. Requires members of
-                          release 0.5. Members are not restarted when the content of the Secret changes.
+                          Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients.
+                          Their certificates need no role, and their common name is the user. The holder of such an authority's key can
+                          act as any user. Requires members of release 0.5. Members are not restarted when the content of the Secret
+                          changes.
                         nullable: true
                         properties:
                           name:
@@ -2801,7 +2857,9 @@ spec:
                         nullable: true
                         properties:
                           issuerRef:
-                            description: The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each certificate's role.
+                            description: |-
+                              The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each
+                              certificate's role.
                             properties:
                               group:
                                 default: cert-manager.io
@@ -2836,8 +2894,8 @@ spec:
                         type: object
                       extraNames:
                         description: |-
-                          Additional DNS names and IP addresses for the members' certificates, such as db.example.com, *.example.com or 192.0.2.7. Add the
-                          names by which clients reach a load balancer. Members are not restarted for a change.
+                          Additional DNS names and IP addresses for the members' certificates, such as db.example.com, *.example.com or
+                          192.0.2.7. Add the names by which clients reach a load balancer. Members are not restarted for a change.
                         items:
                           maxLength: 253
                           minLength: 1
@@ -2846,8 +2904,9 @@ spec:
                         type: array
                       mode:
                         description: |-
-                          Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the other two. Required:
-                          only TLS with certificates on both sides. Defaults to Required. Clusters created before TLS was the default keep Disabled.
+                          Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the
+                          other two. Required: only TLS with certificates on both sides. Defaults to Required. Clusters created before TLS was
+                          the default keep Disabled.
                         enum:
                         - Disabled
                         - Preferred
@@ -2855,13 +2914,16 @@ spec:
                         nullable: true
                         type: string
                       operatorIssued:
-                        description: The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is the default source.
+                        description: |-
+                          The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is
+                          the default source.
                         nullable: true
                         type: object
                       revocationListSecretRef:
                         description: |-
-                          A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members refuse the listed
-                          certificates and close their connections. Members are not restarted when the content of the Secret changes.
+                          A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members
+                          refuse the listed certificates and close their connections. Members are not restarted when the content of the
+                          Secret changes.
                         nullable: true
                         properties:
                           name:
@@ -2874,8 +2936,8 @@ spec:
                         type: object
                       secretRef:
                         description: |-
-                          You provide the certificate: a Secret in this namespace with tls.crt, tls.key and ca.crt. The certificate must be valid for every
-                          member.
+                          You provide the certificate: a Secret in this namespace with tls.crt, tls.key and ca.crt. The certificate must
+                          be valid for every member.
                         nullable: true
                         properties:
                           name:
@@ -2902,9 +2964,10 @@ spec:
                     properties:
                       additionalCASecretRef:
                         description: |-
-                          Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients. Their certificates
-                          need no role, and their common name is the user. The holder of such an authority's key can act as any user. Requires members of
-                          release 0.5. Members are not restarted when the content of the Secret changes.
+                          Only for client: a Secret in this namespace whose key ca.crt holds further certificate authorities of clients.
+                          Their certificates need no role, and their common name is the user. The holder of such an authority's key can
+                          act as any user. Requires members of release 0.5. Members are not restarted when the content of the Secret
+                          changes.
                         nullable: true
                         properties:
                           name:
@@ -2920,7 +2983,9 @@ spec:
                         nullable: true
                         properties:
                           issuerRef:
-                            description: The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each certificate's role.
+                            description: |-
+                              The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each
+                              certificate's role.
                             properties:
                               group:
                                 default: cert-manager.io
@@ -2955,8 +3020,8 @@ spec:
                         type: object
                       extraNames:
                         description: |-
-                          Additional DNS names and IP addresses for the members' certificates, such as db.example.com, *.example.com or 192.0.2.7. Add the
-                          names by which clients reach a load balancer. Members are not restarted for a change.
+                          Additional DNS names and IP addresses for the members' certificates, such as db.example.com, *.example.com or
+                          192.0.2.7. Add the names by which clients reach a load balancer. Members are not restarted for a change.
                         items:
                           maxLength: 253
                           minLength: 1
@@ -2965,8 +3030,9 @@ spec:
                         type: array
                       mode:
                         description: |-
-                          Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the other two. Required:
-                          only TLS with certificates on both sides. Defaults to Required. Clusters created before TLS was the default keep Disabled.
+                          Whether connections use TLS. Disabled: plain text only. Preferred: both plain text and TLS, as a step between the
+                          other two. Required: only TLS with certificates on both sides. Defaults to Required. Clusters created before TLS was
+                          the default keep Disabled.
                         enum:
                         - Disabled
                         - Preferred
@@ -2974,13 +3040,16 @@ spec:
                         nullable: true
                         type: string
                       operatorIssued:
-                        description: The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is the default source.
+                        description: |-
+                          The operator issues and renews the certificates, with a certificate authority for this cluster alone. This is
+                          the default source.
                         nullable: true
                         type: object
                       revocationListSecretRef:
                         description: |-
-                          A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members refuse the listed
-                          certificates and close their connections. Members are not restarted when the content of the Secret changes.
+                          A Secret in this namespace whose key ca.crl holds certificate revocation lists, in PEM or DER format. Members
+                          refuse the listed certificates and close their connections. Members are not restarted when the content of the
+                          Secret changes.
                         nullable: true
                         properties:
                           name:
@@ -2993,8 +3062,8 @@ spec:
                         type: object
                       secretRef:
                         description: |-
-                          You provide the certificate: a Secret in this namespace with tls.crt, tls.key and ca.crt. The certificate must be valid for every
-                          member.
+                          You provide the certificate: a Secret in this namespace with tls.crt, tls.key and ca.crt. The certificate must
+                          be valid for every member.
                         nullable: true
                         properties:
                           name:
@@ -3029,8 +3098,8 @@ spec:
                     - topology.kubernetes.io/zone
                     - kubernetes.io/hostname
                     description: |-
-                      Node labels that name failure domains. Members are spread evenly over the domains of each label, and the operator never adds a
-                      member that would give one domain a majority of the voters.
+                      Node labels that name failure domains. Members are spread evenly over the domains of each label, and the
+                      operator never adds a member that would give one domain a majority of the voters.
                     items:
                       description: A label of nodes whose value names a failure domain.
                       enum:
@@ -3052,12 +3121,14 @@ spec:
                 - message: 'spec.topology: podAntiAffinity Required needs kubernetes.io/hostname in failureDomainKeys; add it, or set Preferred'
                   rule: self.podAntiAffinity != 'Required' || self.failureDomainKeys.exists(key, key == 'kubernetes.io/hostname')
               transactions:
-                description: The other clusters that can share transactions with this cluster. A transaction takes effect in all of its clusters or in none.
+                description: |-
+                  The other clusters that can share transactions with this cluster. A transaction takes effect in all of its clusters
+                  or in none.
                 properties:
                   allowedNamespaces:
                     description: |-
-                      Other namespaces whose clusters may list this cluster as a participant without being listed in this cluster's participants.
-                      Clusters in the same namespace must always list each other.
+                      Other namespaces whose clusters may list this cluster as a participant without being listed in this cluster's
+                      participants. Clusters in the same namespace must always list each other.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -3067,8 +3138,8 @@ spec:
                     x-kubernetes-list-type: set
                   participants:
                     description: |-
-                      The other clusters. Each of them must list this cluster as a participant too, or allow this cluster's namespace. The condition
-                      ParticipantsReady reports missing configuration.
+                      The other clusters. Each of them must list this cluster as a participant too, or allow this cluster's namespace.
+                      The condition ParticipantsReady reports missing configuration.
                     items:
                       description: Either a ConsistentCluster, or a cluster outside Kubernetes with its endpoints.
                       properties:
@@ -3082,8 +3153,8 @@ spec:
                           type: array
                         name:
                           description: |-
-                            Name of the ConsistentCluster, or any name for a cluster outside Kubernetes. Transactions refer to the participant by this name, or
-                            by NAME.NAMESPACE if it is in another namespace.
+                            Name of the ConsistentCluster, or any name for a cluster outside Kubernetes. Transactions refer to the
+                            participant by this name, or by NAME.NAMESPACE if it is in another namespace.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -3094,7 +3165,9 @@ spec:
                           nullable: true
                           type: string
                         tls:
-                          description: How the members of a cluster outside Kubernetes are authenticated. Required if its endpoints begin with https://.
+                          description: |-
+                            How the members of a cluster outside Kubernetes are authenticated. Required if its endpoints begin with
+                            https://.
                           nullable: true
                           properties:
                             authorities:
@@ -3139,8 +3212,8 @@ spec:
                 properties:
                   since:
                     description: |-
-                      When the cluster began to need a new voter, or when the set of voters last changed. spec.progressDeadline is measured from this
-                      time, regardless of how many learners are tried.
+                      When the cluster began to need a new voter, or when the set of voters last changed. spec.progressDeadline is
+                      measured from this time, regardless of how many learners are tried.
                     type: string
                   votersHash:
                     description: Hash of the IDs of the voters at that time.
@@ -3154,7 +3227,9 @@ spec:
                 nullable: true
                 type: string
               clusterVersion:
-                description: The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier version.
+                description: |-
+                  The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier
+                  version.
                 nullable: true
                 type: string
               conditions:
@@ -3220,16 +3295,16 @@ spec:
                 type: object
               datasetID:
                 description: |-
-                  Identifies the cluster's data, and stays the same across restores and recoveries. The first backup assigns this ID. The name of
-                  each backup history starts with it.
+                  Identifies the cluster's data, and stays the same across restores and recoveries. The first backup assigns this
+                  ID. The name of each backup history starts with it.
                 nullable: true
                 type: string
               defaults:
                 additionalProperties:
                   type: string
                 description: |-
-                  The values in effect for unset fields whose default depends on the release that created the cluster. Each key is the
-                  path of a field.
+                  The values in effect for unset fields whose default depends on the release that created the cluster. Each key is
+                  the path of a field.
                 type: object
               expandingFrom:
                 description: Capacity of the largest volume in bytes, while it is less than spec.storage.size.
@@ -3288,8 +3363,8 @@ spec:
                 type: integer
               lastAppliedSpec:
                 description: |-
-                  The spec that all members had before the change in progress, as JSON. Its limits apply again if the data outgrows
-                  the new ones. Not set while no change is in progress.
+                  The spec that all members had before the change in progress, as JSON. Its limits apply again if the data
+                  outgrows the new ones. Not set while no change is in progress.
                 nullable: true
                 type: string
               lastObservedTime:
@@ -3334,8 +3409,8 @@ spec:
                     type: string
                   time:
                     description: |-
-                      The time at which the source had this revision. Not set if the source does not record the time. For example, a member's volume
-                      does not record it.
+                      The time at which the source had this revision. Not set if the source does not record the time. For example, a
+                      member's volume does not record it.
                     nullable: true
                     type: string
                 required:
@@ -3344,7 +3419,9 @@ spec:
                 - source
                 type: object
               lastValidSpec:
-                description: The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or unsafe.
+                description: |-
+                  The last spec that the operator accepted, as JSON. It stays in effect while the current spec is invalid or
+                  unsafe.
                 nullable: true
                 type: string
               leader:
@@ -3418,8 +3495,8 @@ spec:
                       type: string
                     source:
                       description: |-
-                        The source of this information. Direct: the member itself reported it. Leader: only the leader reported it, because the member
-                        did not answer. None: no member reported it.
+                        The source of this information. Direct: the member itself reported it. Leader: only the leader reported it,
+                        because the member did not answer. None: no member reported it.
                       type: string
                     version:
                       description: The release that the member runs.
@@ -3490,8 +3567,8 @@ spec:
                 type: object
               operator:
                 description: |-
-                  The operator installation that manages this cluster. Other installations do not change the cluster as long as the managing
-                  operator keeps renewing this entry.
+                  The operator installation that manages this cluster. Other installations do not change the cluster as long as
+                  the managing operator keeps renewing this entry.
                 nullable: true
                 properties:
                   namespace:
@@ -3505,7 +3582,9 @@ spec:
                 - renewTime
                 type: object
               participantHashes:
-                description: A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to these participants.
+                description: |-
+                  A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to
+                  these participants.
                 items:
                   type: string
                 type: array
@@ -3583,7 +3662,9 @@ spec:
                     format: int32
                     type: integer
                   survives:
-                    description: Whether the cluster would survive the loss of any one node or zone now. Not set while the locations of members are unknown.
+                    description: |-
+                      Whether the cluster would survive the loss of any one node or zone now. Not set while the locations of members
+                      are unknown.
                     nullable: true
                     properties:
                       node:
@@ -3614,7 +3695,9 @@ spec:
                     format: int64
                     type: integer
                   elections:
-                    description: Largest number of elections that one of the running members has seen since it started, including those without a winner.
+                    description: |-
+                      Largest number of elections that one of the running members has seen since it started, including those without a
+                      winner.
                     format: int64
                     type: integer
                   lastApplied:
@@ -3656,9 +3739,9 @@ spec:
                     type: string
                   failoverToken:
                     description: |-
-                      Set while spec.replica.role is Primary but the source has not handed over and does not respond. To make this cluster the primary
-                      without the source, set the annotation quorate.dev/failover to this value. The value expires when it is used, when the source
-                      responds, or when the spec is edited.
+                      Set while spec.replica.role is Primary but the source has not handed over and does not respond. To make this
+                      cluster the primary without the source, set the annotation quorate.dev/failover to this value. The value expires
+                      when it is used, when the source responds, or when the spec is edited.
                     nullable: true
                     type: string
                   followerPod:
@@ -3672,8 +3755,9 @@ spec:
                     type: integer
                   reseedToken:
                     description: |-
-                      Set while the cluster cannot follow its source with the data that it has. To discard that data and copy the source again, set the
-                      annotation quorate.dev/reseed to this value. The value expires when it is used or the spec is edited.
+                      Set while the cluster cannot follow its source with the data that it has. To discard that data and copy the
+                      source again, set the annotation quorate.dev/reseed to this value. The value expires when it is used or the spec
+                      is edited.
                     nullable: true
                     type: string
                   revision:
@@ -3682,7 +3766,9 @@ spec:
                     nullable: true
                     type: integer
                   role:
-                    description: Primary accepts writes. Replica follows a source. Demoted has stopped accepting writes, and does not follow its successor yet.
+                    description: |-
+                      Primary accepts writes. Replica follows a source. Demoted has stopped accepting writes, and does not follow its
+                      successor yet.
                     enum:
                     - Primary
                     - Replica
@@ -3699,8 +3785,8 @@ spec:
                     type: integer
                   successorClusterID:
                     description: |-
-                      On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica is ready to
-                      take over.
+                      On a primary, the status.clusterID of the replica that would take over in a switchover. Not set while no replica
+                      is ready to take over.
                     nullable: true
                     type: string
                 required:

@@ -57,7 +57,9 @@ spec:
                 - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
                   rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
               podMetadata:
-                description: Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
+                description: |-
+                  Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's
+                  spec.podTemplate.
                 properties:
                   annotations:
                     additionalProperties:
@@ -91,8 +93,8 @@ spec:
                 properties:
                   caSecretRef:
                     description: |-
-                      A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-                      defaults to ca.crt.
+                      A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+                      the Secret defaults to ca.crt.
                     nullable: true
                     properties:
                       key:
@@ -129,8 +131,8 @@ spec:
                     type: object
                   encryptionSecretRef:
                     description: |-
-                      A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-                      them are used to decrypt. The key within the Secret defaults to encryption.key.
+                      A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+                      encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
                     nullable: true
                     properties:
                       key:
@@ -154,7 +156,9 @@ spec:
                     pattern: ^https?://[^@\s]+$
                     type: string
                   pathStyle:
-                    description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                    description: |-
+                      Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+                      set.
                     nullable: true
                     type: boolean
                   region:
@@ -197,8 +201,8 @@ spec:
                   rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
               resources:
                 description: |-
-                  Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
-                  verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
+                  Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member,
+                  because verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
                   cluster's storage quota.
                 nullable: true
                 properties:
@@ -267,8 +271,8 @@ spec:
                 type: object
               retention:
                 description: |-
-                  Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last verified backup
-                  is always kept.
+                  Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last
+                  verified backup is always kept.
                 nullable: true
                 properties:
                   keep:
@@ -288,9 +292,9 @@ spec:
                       rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   keepHistoriesFor:
                     description: |-
-                      How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
-                      earlier histories are removed after this period. The period starts with the first verified backup of the current history that is
-                      taken with this field set. By default, earlier histories are kept.
+                      How long to keep the backups and the log archive from before a restore. Each restore begins a new backup
+                      history, and the earlier histories are removed after this period. The period starts with the first verified
+                      backup of the current history that is taken with this field set. By default, earlier histories are kept.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -324,8 +328,8 @@ spec:
                 type: object
               togetherWith:
                 description: |-
-                  Other clusters in this namespace to back up together with this cluster. The backups are consistent with each other, so a
-                  transaction among these clusters is restored either completely or not at all.
+                  Other clusters in this namespace to back up together with this cluster. The backups are consistent with each
+                  other, so a transaction among these clusters is restored either completely or not at all.
                 items:
                   maxLength: 40
                   minLength: 1
@@ -382,7 +386,9 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Ready is true while the backup is verified and in the repository, and unknown if the repository cannot be checked.
+                description: |-
+                  Ready is true while the backup is verified and in the repository, and unknown if the repository cannot be
+                  checked.
                 items:
                   properties:
                     lastTransitionTime:
@@ -434,7 +440,9 @@ spec:
                     nullable: true
                     type: string
                   reason:
-                    description: Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be checked.
+                    description: |-
+                      Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be
+                      checked.
                     type: string
                   time:
                     description: When the check began.
@@ -445,8 +453,8 @@ spec:
                 type: object
               phase:
                 description: |-
-                  Pending, Running, Completed or Failed. Completed and Failed are final. The phase therefore does not show whether a completed
-                  backup still exists; the condition Ready does.
+                  Pending, Running, Completed or Failed. Completed and Failed are final. The phase therefore does not show whether
+                  a completed backup still exists; the condition Ready does.
                 enum:
                 - Pending
                 - Running

@@ -42,8 +42,8 @@ spec:
             properties:
               acceptDataLoss:
                 description: |-
-                  If a volume's log is damaged, uses the entries before the damage and reports the loss in status.possibleLoss. By default, such a
-                  volume is unusable.
+                  If a volume's log is damaged, uses the entries before the damage and reports the loss in status.possibleLoss. By
+                  default, such a volume is unusable.
                 type: boolean
               approve:
                 description: Set this to status.planHash to accept status.possibleLoss and rebuild the cluster.
@@ -55,7 +55,9 @@ spec:
                 nullable: true
                 properties:
                   acceptDataLoss:
-                    description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                    description: |-
+                      If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a
+                      source is refused.
                     type: boolean
                   backupName:
                     description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
@@ -64,12 +66,16 @@ spec:
                     pattern: ^[-._a-zA-Z0-9]+$
                     type: string
                   claimName:
-                    description: PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
+                    description: |-
+                      PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local
+                      mode.
                     maxLength: 253
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
+                    description: |-
+                      Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the
+                      folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -84,19 +90,21 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
-                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
-                      cluster's folder, which defaults to NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode,
+                      the path is relative to the manifest. If the path is a directory of backups, the newest backup is used. With
+                      repository, the path is the cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
-                    description: The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+                    description: |-
+                      The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is
+                      used.
                     nullable: true
                     properties:
                       caSecretRef:
                         description: |-
-                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-                          defaults to ca.crt.
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+                          the Secret defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -133,8 +141,8 @@ spec:
                         type: object
                       encryptionSecretRef:
                         description: |-
-                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-                          them are used to decrypt. The key within the Secret defaults to encryption.key.
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+                          encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -158,7 +166,9 @@ spec:
                         pattern: ^https?://[^@\s]+$
                         type: string
                       pathStyle:
-                        description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                        description: |-
+                          Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+                          set.
                         nullable: true
                         type: boolean
                       region:
@@ -200,7 +210,9 @@ spec:
                     - message: object storage needs credentialsSecretRef or workloadIdentity
                       rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
                   resources:
-                    description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                    description: |-
+                      Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the
+                      download.
                     nullable: true
                     properties:
                       limits:
@@ -314,7 +326,9 @@ spec:
                 nullable: true
                 properties:
                   acceptDataLoss:
-                    description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                    description: |-
+                      If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a
+                      source is refused.
                     type: boolean
                   backupName:
                     description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
@@ -323,12 +337,16 @@ spec:
                     pattern: ^[-._a-zA-Z0-9]+$
                     type: string
                   claimName:
-                    description: PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
+                    description: |-
+                      PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local
+                      mode.
                     maxLength: 253
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
+                    description: |-
+                      Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the
+                      folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -343,19 +361,21 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
-                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
-                      cluster's folder, which defaults to NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode,
+                      the path is relative to the manifest. If the path is a directory of backups, the newest backup is used. With
+                      repository, the path is the cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
-                    description: The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+                    description: |-
+                      The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is
+                      used.
                     nullable: true
                     properties:
                       caSecretRef:
                         description: |-
-                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-                          defaults to ca.crt.
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+                          the Secret defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -392,8 +412,8 @@ spec:
                         type: object
                       encryptionSecretRef:
                         description: |-
-                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-                          them are used to decrypt. The key within the Secret defaults to encryption.key.
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+                          encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -417,7 +437,9 @@ spec:
                         pattern: ^https?://[^@\s]+$
                         type: string
                       pathStyle:
-                        description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                        description: |-
+                          Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+                          set.
                         nullable: true
                         type: boolean
                       region:
@@ -459,7 +481,9 @@ spec:
                     - message: object storage needs credentialsSecretRef or workloadIdentity
                       rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
                   resources:
-                    description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                    description: |-
+                      Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the
+                      download.
                     nullable: true
                     properties:
                       limits:
@@ -565,8 +589,8 @@ spec:
                   rule: has(self.claimName) != has(self.repository)
               fromCluster:
                 description: |-
-                  Allows recovery from a backup of another cluster. Set this to the ID that status.message reports for that cluster. It is not
-                  needed if spec.backup names a backup history or the folder of the other cluster.
+                  Allows recovery from a backup of another cluster. Set this to the ID that status.message reports for that
+                  cluster. It is not needed if spec.backup names a backup history or the folder of the other cluster.
                 maxLength: 16
                 minLength: 1
                 nullable: true
@@ -574,8 +598,8 @@ spec:
                 type: string
               lostMembers:
                 description: |-
-                  Members that you confirm are permanently down, for example because their node was destroyed. The operator neither waits for their
-                  pods to stop nor reads their volumes.
+                  Members that you confirm are permanently down, for example because their node was destroyed. The operator
+                  neither waits for their pods to stop nor reads their volumes.
                 items:
                   maxLength: 63
                   minLength: 1
@@ -583,7 +607,9 @@ spec:
                 maxItems: 15
                 type: array
               replaceData:
-                description: Restores spec.backup over the data of a cluster that still has a quorum. The cluster serves clients until the plan is approved.
+                description: |-
+                  Restores spec.backup over the data of a cluster that still has a quorum. The cluster serves clients until the
+                  plan is approved.
                 type: boolean
             required:
             - clusterName
@@ -689,7 +715,9 @@ spec:
                 nullable: true
                 properties:
                   acceptDataLoss:
-                    description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                    description: |-
+                      If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a
+                      source is refused.
                     type: boolean
                   backupName:
                     description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
@@ -698,12 +726,16 @@ spec:
                     pattern: ^[-._a-zA-Z0-9]+$
                     type: string
                   claimName:
-                    description: PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
+                    description: |-
+                      PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local
+                      mode.
                     maxLength: 253
                     minLength: 1
                     type: string
                   history:
-                    description: Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the folder.
+                    description: |-
+                      Selects one backup history in the cluster's folder. This field is needed if unrelated clusters have used the
+                      folder.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -718,19 +750,21 @@ spec:
                     type: string
                   path:
                     description: |-
-                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode, the path is
-                      relative to the manifest. If the path is a directory of backups, the newest backup is used. With repository, the path is the
-                      cluster's folder, which defaults to NAMESPACE/NAME.
+                      With claimName, the path of the backup within the volume, which defaults to the volume's root. In local mode,
+                      the path is relative to the manifest. If the path is a directory of backups, the newest backup is used. With
+                      repository, the path is the cluster's folder, which defaults to NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
                   repository:
-                    description: The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+                    description: |-
+                      The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is
+                      used.
                     nullable: true
                     properties:
                       caSecretRef:
                         description: |-
-                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-                          defaults to ca.crt.
+                          A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+                          the Secret defaults to ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -767,8 +801,8 @@ spec:
                         type: object
                       encryptionSecretRef:
                         description: |-
-                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-                          them are used to decrypt. The key within the Secret defaults to encryption.key.
+                          A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+                          encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
                         nullable: true
                         properties:
                           key:
@@ -792,7 +826,9 @@ spec:
                         pattern: ^https?://[^@\s]+$
                         type: string
                       pathStyle:
-                        description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                        description: |-
+                          Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+                          set.
                         nullable: true
                         type: boolean
                       region:
@@ -834,7 +870,9 @@ spec:
                     - message: object storage needs credentialsSecretRef or workloadIdentity
                       rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
                   resources:
-                    description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                    description: |-
+                      Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the
+                      download.
                     nullable: true
                     properties:
                       limits:

@@ -62,7 +62,9 @@ spec:
                     - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
                       rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   maxLag:
-                    description: Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests. Defaults to 10s.
+                    description: |-
+                      Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests.
+                      Defaults to 10s.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -151,7 +153,9 @@ spec:
                 - message: must be a duration such as 30s, 10m or 1h30m; the units are ms, s, m, h and d
                   rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
               podMetadata:
-                description: Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's spec.podTemplate.
+                description: |-
+                  Labels and annotations of the backup, archiver and scan pods, in addition to those in the cluster's
+                  spec.podTemplate.
                 properties:
                   annotations:
                     additionalProperties:
@@ -181,7 +185,9 @@ spec:
                       rule: self.all(key, self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$'))
                 type: object
               pointInTime:
-                description: Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version is below 0.3.
+                description: |-
+                  Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version
+                  is below 0.3.
                 nullable: true
                 type: boolean
               repository:
@@ -189,8 +195,8 @@ spec:
                 properties:
                   caSecretRef:
                     description: |-
-                      A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within the Secret
-                      defaults to ca.crt.
+                      A Secret with PEM certificates that are trusted for the endpoint, in addition to the public CAs. The key within
+                      the Secret defaults to ca.crt.
                     nullable: true
                     properties:
                       key:
@@ -227,8 +233,8 @@ spec:
                     type: object
                   encryptionSecretRef:
                     description: |-
-                      A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to encrypt, and all of
-                      them are used to decrypt. The key within the Secret defaults to encryption.key.
+                      A Secret with encryption keys of at least 32 characters, one per line. The first encryption key is used to
+                      encrypt, and all of them are used to decrypt. The key within the Secret defaults to encryption.key.
                     nullable: true
                     properties:
                       key:
@@ -252,7 +258,9 @@ spec:
                     pattern: ^https?://[^@\s]+$
                     type: string
                   pathStyle:
-                    description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                    description: |-
+                      Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is
+                      set.
                     nullable: true
                     type: boolean
                   region:
@@ -295,8 +303,8 @@ spec:
                   rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
               resources:
                 description: |-
-                  Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member, because
-                  verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
+                  Resources of the backup, archiver and scan pods. By default, a backup pod gets the same resources as a member,
+                  because verification loads all data. Without scratchVolume, it also gets ephemeral storage in proportion to the
                   cluster's storage quota.
                 nullable: true
                 properties:
@@ -365,8 +373,8 @@ spec:
                 type: object
               retention:
                 description: |-
-                  Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last verified backup
-                  is always kept.
+                  Which backups are kept in the repository after a successful backup. By default, all backups are kept. The last
+                  verified backup is always kept.
                 nullable: true
                 properties:
                   keep:
@@ -386,9 +394,9 @@ spec:
                       rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   keepHistoriesFor:
                     description: |-
-                      How long to keep the backups and the log archive from before a restore. Each restore begins a new backup history, and the
-                      earlier histories are removed after this period. The period starts with the first verified backup of the current history that is
-                      taken with this field set. By default, earlier histories are kept.
+                      How long to keep the backups and the log archive from before a restore. Each restore begins a new backup
+                      history, and the earlier histories are removed after this period. The period starts with the first verified
+                      backup of the current history that is taken with this field set. By default, earlier histories are kept.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -397,7 +405,9 @@ spec:
                       rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                 type: object
               schedule:
-                description: Five-field cron expression, or @hourly, @daily, @weekly, @monthly or @yearly. The first backup starts immediately.
+                description: |-
+                  Five-field cron expression, or @hourly, @daily, @weekly, @monthly or @yearly. The first backup starts
+                  immediately.
                 maxLength: 256
                 type: string
               scratchVolume:
@@ -436,8 +446,8 @@ spec:
                 type: string
               togetherWith:
                 description: |-
-                  Other clusters in this namespace to back up together with this cluster. The backups are consistent with each other, so a
-                  transaction among these clusters is restored either completely or not at all.
+                  Other clusters in this namespace to back up together with this cluster. The backups are consistent with each
+                  other, so a transaction among these clusters is restored either completely or not at all.
                 items:
                   maxLength: 40
                   minLength: 1
@@ -457,7 +467,9 @@ spec:
             nullable: true
             properties:
               conditions:
-                description: Ready is true if the latest backup is verified and still in the repository. Archiving is true if the log is being archived.
+                description: |-
+                  Ready is true if the latest backup is verified and still in the repository. Archiving is true if the log is
+                  being archived.
                 items:
                   properties:
                     lastTransitionTime:
@@ -501,7 +513,9 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               lastCheck:
-                description: The latest check of the repository. It refers to lostBackup if that field is set, and to lastVerifiedBackup otherwise.
+                description: |-
+                  The latest check of the repository. It refers to lostBackup if that field is set, and to lastVerifiedBackup
+                  otherwise.
                 nullable: true
                 properties:
                   message:
@@ -509,7 +523,9 @@ spec:
                     nullable: true
                     type: string
                   reason:
-                    description: Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be checked.
+                    description: |-
+                      Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be
+                      checked.
                     type: string
                   time:
                     description: When the check began.
@@ -524,8 +540,8 @@ spec:
                 type: string
               lastVerifiedBackup:
                 description: |-
-                  The newest verified backup that has not been lost. A backup is verified by restoring it into a temporary member and checking the
-                  hash of the data.
+                  The newest verified backup that has not been lost. A backup is verified by restoring it into a temporary member
+                  and checking the hash of the data.
                 nullable: true
                 properties:
                   backupName:
@@ -563,8 +579,8 @@ spec:
                     type: array
                   sourceHash:
                     description: |-
-                      A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new backup starts
-                      immediately.
+                      A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new
+                      backup starts immediately.
                     type: string
                   time:
                     description: When the backup was started. It contains every write that was acknowledged before then.
@@ -577,8 +593,8 @@ spec:
                 type: object
               lostBackup:
                 description: |-
-                  The schedule's newest backup, if that backup is damaged or no longer in the repository. The field is cleared when another backup
-                  is verified.
+                  The schedule's newest backup, if that backup is damaged or no longer in the repository. The field is cleared
+                  when another backup is verified.
                 nullable: true
                 properties:
                   backupName:
@@ -616,8 +632,8 @@ spec:
                     type: array
                   sourceHash:
                     description: |-
-                      A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new backup starts
-                      immediately.
+                      A hash of the repository and of each cluster's backup history. If the repository or a history changes, a new
+                      backup starts immediately.
                     type: string
                   time:
                     description: When the backup was started. It contains every write that was acknowledged before then.
@@ -638,8 +654,8 @@ spec:
                 type: integer
               overdueTime:
                 description: |-
-                  The time at which the next verified backup becomes overdue. This is the first scheduled time after the last verified backup,
-                  plus spec.deadline.
+                  The time at which the next verified backup becomes overdue. This is the first scheduled time after the last
+                  verified backup, plus spec.deadline.
                 nullable: true
                 type: string
               window:

@@ -53,8 +53,8 @@ spec:
                 type: string
               clusterNamespace:
                 description: |-
-                  Namespace of the ConsistentCluster. Defaults to this namespace. A cluster in another namespace must list this one in
-                  spec.authentication.grants, which limits the user.
+                  Namespace of the ConsistentCluster. Defaults to this namespace. A cluster in another namespace must list this
+                  one in spec.authentication.grants, which limits the user.
                 maxLength: 63
                 minLength: 1
                 nullable: true
@@ -62,8 +62,8 @@ spec:
                 type: string
               method:
                 description: |-
-                  How the user authenticates. Defaults to Certificate if the operator issues the cluster's client certificates, and to Password
-                  otherwise. The JSON API needs Password. A change rotates the credentials.
+                  How the user authenticates. Defaults to Certificate if the operator issues the cluster's client certificates,
+                  and to Password otherwise. The JSON API needs Password. A change rotates the credentials.
                 enum:
                 - Certificate
                 - Password
@@ -102,8 +102,8 @@ spec:
                 type: array
               quota:
                 description: |-
-                  Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the usage. Requires
-                  cluster version 0.4.
+                  Limits on the cluster resources that the user may consume. An empty quota sets no limits and only reports the
+                  usage. Requires cluster version 0.4.
                 nullable: true
                 properties:
                   bytes:
@@ -117,8 +117,9 @@ spec:
                       rule: isQuantity(string(self)) && !string(self).endsWith('m')
                   historyBytes:
                     description: |-
-                      Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts are refused
-                      until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at least 1Mi.
+                      Total size of the replaced and deleted versions that have not been compacted. When this limit is exceeded, puts
+                      are refused until the next compaction. In clusters created by release 0.6 or later, it defaults to bytes, but at
+                      least 1Mi.
                     maxLength: 20
                     nullable: true
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -149,8 +150,8 @@ spec:
                     type: integer
                   prefixes:
                     description: |-
-                      The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the prefixes,
-                      regardless of which user wrote them. Defaults to the prefixes that the user may write.
+                      The key prefixes to which bytes, historyBytes and registerBytes apply. These limits count all keys under the
+                      prefixes, regardless of which user wrote them. Defaults to the prefixes that the user may write.
                     items:
                       maxLength: 1024
                       type: string
@@ -169,8 +170,8 @@ spec:
                   reportOnly:
                     default: false
                     description: |-
-                      If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and are neither
-                      refused nor delayed.
+                      If true, the limits are not enforced. Requests that exceed a limit are only counted in the members' metrics, and
+                      are neither refused nor delayed.
                     type: boolean
                   sessions:
                     description: Number of sessions. A session is a lease under which the cluster stores request IDs.
@@ -226,8 +227,8 @@ spec:
                       rule: self.matches('^[+]?(0|(([0-9]+[.]?[0-9]*|[.][0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$')
                   interval:
                     description: |-
-                      Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By default,
-                      credentials are not rotated automatically.
+                      Time between automatic rotations, such as 30d. It must be at least 1m, and at least as long as gracePeriod. By
+                      default, credentials are not rotated automatically.
                     maxLength: 20
                     nullable: true
                     type: string
@@ -346,8 +347,8 @@ spec:
             properties:
               conditions:
                 description: |-
-                  Ready is True when the cluster and the Secret match the spec. Stalled is True while an edit is needed. WithinQuota is False while
-                  the user has reached a limit.
+                  Ready is True when the cluster and the Secret match the spec. Stalled is True while an edit is needed.
+                  WithinQuota is False while the user has reached a limit.
                 items:
                   properties:
                     lastTransitionTime:
@@ -427,8 +428,8 @@ spec:
                       format: int64
                       type: integer
                     description: |-
-                      The current usage, with the same field names as spec.quota. The operator reads it about every 15 seconds. The usage of rates,
-                      watchers and lock waiters is reported only in the members' metrics.
+                      The current usage, with the same field names as spec.quota. The operator reads it about every 15 seconds. The
+                      usage of rates, watchers and lock waiters is reported only in the members' metrics.
                     type: object
                 type: object
               secretName:
