@@ -1,11 +1,11 @@
 //! Controls the load generator. `clients/go/internal/benchload/kubeload` describes its commands.
 
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use quorate_testbed::{OwnedProcess, TempCa};
+use quorate_testbed::OwnedProcess;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -57,12 +57,11 @@ pub struct MixGenerator {
 }
 
 impl MixGenerator {
-    pub fn spawn(program: &Path, endpoints: &str, ca: Option<&TempCa>) -> Result<MixGenerator> {
+    pub fn spawn(program: &Path, endpoints: &str, tls_files: Option<&[PathBuf; 3]>) -> Result<MixGenerator> {
         let mut command = Command::new(program);
         command.args(["-workload=kubernetes-load", "-endpoints", endpoints]);
-        if let Some(ca) = ca {
-            let client = ca.issue("client");
-            command.arg("-cacert").arg(ca.ca()).arg("-cert").arg(&client.cert).arg("-key").arg(&client.key);
+        if let Some([ca, cert, key]) = tls_files {
+            command.arg("-cacert").arg(ca).arg("-cert").arg(cert).arg("-key").arg(key);
         }
         let ((input, commands), (answers, output)) = (std::io::pipe()?, std::io::pipe()?);
         let process = OwnedProcess::spawn(command.stdin(input).stdout(output))?;

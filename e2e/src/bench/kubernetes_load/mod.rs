@@ -169,7 +169,11 @@ fn measure(
         flags.extend(cluster.use_mutual_tls(ca));
     }
     let cluster = cluster.launch_with_default_timing(&flags.iter().map(String::as_str).collect::<Vec<_>>())?;
-    let generator = MixGenerator::spawn(&options.go_load, &cluster.endpoints(), ca.as_ref())?;
+    let client = ca.as_ref().map(|ca| (ca, ca.issue("client")));
+    let tls_files =
+        client.as_ref().map(|(ca, client)| [ca.ca().to_path_buf(), client.cert.clone(), client.key.clone()]);
+    let spawn = || MixGenerator::spawn(&options.go_load, &cluster.endpoints(), tls_files.as_ref());
+    let (generator, backup_client) = (spawn()?, spawn()?);
     let (compactions, is_etcd, figures) = (options.compactions, side.is_etcd, MixFigures::default());
-    MixRun { generator, cluster, setup, mix, compactions, is_etcd, figures }.measure(&side.phases)
+    MixRun { generator, backup_client, cluster, setup, mix, compactions, is_etcd, figures }.measure(&side.phases)
 }

@@ -19,11 +19,14 @@ const START_LIMIT: Duration = Duration::from_secs(600);
 const SETTLING_LIMIT: Duration = Duration::from_secs(30);
 /// Long enough for the clients to reconnect to a restarted member.
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
+const WRITE_P99: &str = "Write p99, ms";
 const RAMP_P99_MS: f64 = 100.0;
 
 #[derive(Debug)]
 pub struct MixRun<'a> {
     pub generator: MixGenerator,
+    /// Reads backups, which would otherwise delay the requests of the generator.
+    pub backup_client: MixGenerator,
     pub cluster: BenchCluster,
     pub setup: &'a BenchSetup,
     pub mix: &'a KubernetesMix,
@@ -126,7 +129,7 @@ impl MixRun<'_> {
         figures.add("Writes that a watch missed", load.unwatched);
         figures.add("Watch lag at the end, ms", load.watch_lag);
         figures.add("Write p50, ms", load.p50);
-        figures.add("Write p99, ms", load.p99);
+        figures.add(WRITE_P99, load.p99);
         figures.add("Write p99 during compactions, ms", load.compacting_p99);
         figures.add("List p50, ms", load.list_p50);
         figures.add("Compactions", load.compactions);
@@ -144,16 +147,20 @@ impl MixRun<'_> {
     }
 
     fn backup(&mut self) -> Result<()> {
-        let (normal, at) = (self.load(1.0, 2 * self.setup.duration)?, self.follower()?);
+        let at = self.follower()?;
+        let normal_p99 = match self.figures.row(WRITE_P99) {
+            steady if steady.is_nan() => self.load(1.0, 2 * self.setup.duration)?.p99,
+            steady => Some(steady),
+        };
         self.generator.start(1.0)?;
         let began = Instant::now();
-        let bytes: f64 = self.generator.call(&format!("backup {}", self.cluster.url(at)))?;
+        let bytes: f64 = self.backup_client.call(&format!("backup {}", self.cluster.url(at)))?;
         let (seconds, load) = (began.elapsed().as_secs_f64(), self.generator.stop()?);
         self.figures.add("Backup: MB", bytes / 1e6);
         self.figures.add("Backup: MB/s", bytes / 1e6 / seconds);
-        self.figures.add("Backup: write p99 before, ms", normal.p99);
+        self.figures.add("Backup: write p99 before, ms", normal_p99);
         self.figures.add("Backup: write p99, ms", load.p99);
-        self.figures.add("Backup: p99 × normal", load.p99.zip(normal.p99).map(|(during, before)| during / before));
+        self.figures.add("Backup: p99 × normal", load.p99.zip(normal_p99).map(|(during, before)| during / before));
         self.figures.add("Backup: failed requests", load.failures);
         Ok(())
     }

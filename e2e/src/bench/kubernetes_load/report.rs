@@ -21,7 +21,7 @@ impl MixFigures {
         self.rows.push((name, figure));
     }
 
-    fn row(&self, name: &str) -> f64 {
+    pub fn row(&self, name: &str) -> f64 {
         self.rows.iter().find(|row| row.0 == name).map_or(f64::NAN, |row| row.1)
     }
 

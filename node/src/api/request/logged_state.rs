@@ -152,7 +152,8 @@ mod tests {
     use quorate_member::salvage::salvage;
     use quorate_raft::types::{Entry, MemberId, Payload, Recovered, Token};
     use quorate_state::AuthCommand::{self, AddRole, AddUser, DeleteUser, Disable, Enable, GrantRole, SetPassword};
-    use quorate_state::{ClusterVersion, Command, Machine, PasswordHash};
+    use quorate_state::auth::PasswordHash;
+    use quorate_state::{ClusterVersion, Command, Machine};
 
     use super::*;
 
