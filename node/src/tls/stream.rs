@@ -34,13 +34,6 @@ impl Stream {
         connection.check()?;
         Ok(Stream::Tls(connection))
     }
-
-    pub(crate) fn socket(&self) -> &TcpStream {
-        match self {
-            Stream::Plain(stream) => stream,
-            Stream::Tls(connection) => connection.stream.get_ref().0,
-        }
-    }
 }
 
 impl TlsConnection {

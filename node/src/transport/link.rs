@@ -19,7 +19,6 @@ use tokio::sync::mpsc;
 
 use super::contact::ContactError;
 use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
-use super::loss::PROBE_GAPS_MS;
 use super::shared::SharedSocket;
 use super::{ConnectionLine, Local, Queued, Refused};
 use crate::config::urls::host_and_port;
@@ -307,7 +306,6 @@ async fn carry(
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut out = BytesMut::with_capacity(64 << 10);
     let mut nothing = [0; 1];
-    let mut probe_gaps_ms: &[u64] = &[];
     loop {
         tokio::select! {
             biased;
@@ -338,32 +336,8 @@ async fn carry(
                 Ok(_) => return anyhow::anyhow!("the peer sent unexpected data"),
                 Err(error) => return error.into(),
             },
-            () = line.needs_probes.notified() => probe_gaps_ms = &PROBE_GAPS_MS,
-            Some(later) = await_first_gap(probe_gaps_ms) => {
-                probe_gaps_ms = later;
-                if let Err(error) = write_probe(&mut writer, line).await {
-                    return error;
-                }
-            }
         }
     }
-}
-
-/// Waits for the first gap and returns the others. Returns `None` at once if there is no gap.
-async fn await_first_gap(gaps_ms: &[u64]) -> Option<&[u64]> {
-    let (first, later) = gaps_ms.split_first()?;
-    tokio::time::sleep(Duration::from_millis(*first)).await;
-    Some(later)
-}
-
-/// Writes a loss probe, unless other data is being written. The probe could otherwise split a frame.
-async fn write_probe(writer: &mut (impl AsyncWrite + Unpin), line: &ConnectionLine) -> Result<()> {
-    if !line.try_reserve() {
-        return Ok(());
-    }
-    let written = write_frame(writer, &Frame::Msgs(Vec::new())).await;
-    line.release();
-    written
 }
 
 async fn write_all(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
@@ -388,27 +362,6 @@ mod tests {
     use super::*;
     use crate::tls::Role;
     use tokio::net::TcpListener;
-
-    #[tokio::test]
-    async fn loss_probes_are_empty_frames_and_never_interrupt_a_write() {
-        let (line, mut written) = (ConnectionLine::default(), Vec::<u8>::new());
-        assert!(line.try_reserve());
-        write_probe(&mut written, &line).await.expect("nothing is written");
-        assert!(written.is_empty());
-        line.release();
-
-        let ((near, mut far), (_sender, mut queued)) = (tokio::io::duplex(1_024), mpsc::unbounded_channel());
-        line.needs_probes.notify_one();
-        let receive = async move {
-            for _ in PROBE_GAPS_MS {
-                assert!(matches!(read_frame(&mut far).await, Ok(Frame::Msgs(msgs)) if msgs.is_empty()));
-            }
-            drop(far);
-        };
-        let (ended, ()) = tokio::join!(carry(near, &line, &mut queued), receive);
-        assert_eq!(ended.to_string(), "closed by the peer");
-        assert!(line.try_reserve());
-    }
 
     #[tokio::test]
     async fn an_unresponsive_peer_address_does_not_block_the_next_address() {

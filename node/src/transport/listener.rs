@@ -19,7 +19,6 @@ use tokio::sync::{Semaphore, oneshot};
 use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::link::{read_frame, read_small_frame, tune, write_frame};
 use super::refusal_log::RefusalLog;
-use super::shared::SharedSocket;
 use super::{Local, Refused, checks, holds, leases, load, registers, repairs, restores, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
 use crate::system::connections::{ConnectionSlot, ConnectionSlots};
@@ -152,7 +151,7 @@ async fn connection(
         ConnectionPurpose::Control | ConnectionPurpose::Bulk => {
             let is_control = hello.purpose == ConnectionPurpose::Control;
             let _known = is_control.then(|| local.versions.connected(hello.member, hello.version));
-            let ended = messages(&SharedSocket::new(stream), local, &hello).await;
+            let ended = messages(&mut stream, local, &hello).await;
             // Report both connections, because a dead leader's last message can follow the end of the other one.
             local.inbox.post(MemberInput::PeerGone { peer: hello.member });
             ended
@@ -274,10 +273,10 @@ async fn members(stream: &mut Stream, local: &Local) -> Result<()> {
     write_frame(stream, &answer).await
 }
 
-async fn messages(socket: &SharedSocket, local: &Local, hello: &Hello) -> Result<()> {
+async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<()> {
     let from = hello.member;
     let traffic = local.traffic.of(from);
-    let mut stream = tokio::io::BufReader::with_capacity(64 << 10, traffic.counted(socket));
+    let mut stream = tokio::io::BufReader::with_capacity(64 << 10, traffic.counted(stream));
     let buffer_permit = Arc::new(Semaphore::new(WAITING_KIB_MAX as usize));
     loop {
         let (mut inputs, mut bytes) = (Vec::new(), 0);
@@ -286,8 +285,6 @@ async fn messages(socket: &SharedSocket, local: &Local, hello: &Hello) -> Result
             let frame = read_frame(&mut stream).await?;
             bytes += frame.size_bytes();
             inputs.push(match frame {
-                // A loss probe has no content for the driver.
-                Frame::Msgs(msgs) if msgs.is_empty() => continue,
                 Frame::Msgs(msgs) => {
                     msgs.iter().for_each(|msg| traffic.note_received(msg));
                     PeerInput::Msgs(msgs)
@@ -300,7 +297,6 @@ async fn messages(socket: &SharedSocket, local: &Local, hello: &Hello) -> Result
             bail!("member {from} has another data directory, or has started again");
         }
         traffic.contact().note_heard(clock::now());
-        socket.note_use(&traffic.loss);
         let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(WAITING_KIB_MAX);
         let buffer_permit = buffer_permit.clone().acquire_many_owned(kib).await?;
         local.inbox.send(DriverInput::Peer { from, inputs, buffer_permit })?;

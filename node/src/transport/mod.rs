@@ -21,7 +21,6 @@ mod leases;
 mod link;
 mod listener;
 mod load;
-mod loss;
 mod peer_restarts;
 mod refusal_log;
 mod registers;
@@ -46,7 +45,7 @@ use quorate_member::{ForwardRefusal, MemberInput, PeerMessage, PeerVersions};
 use quorate_process::locked;
 use quorate_raft::types::{ConfigId, Index, MemberId, Membership, Term, Time};
 use quorate_raft::wire::Msg;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 pub(crate) use checks::ask_check;
@@ -172,19 +171,6 @@ pub(crate) struct ConnectionLine {
     /// The connection's writer, or `None` while there is no connection.
     pub stream: ArcSwapOption<SharedSocket>,
     pub traffic: Arc<PeerTraffic>,
-    /// Asks the task to follow the latest write with [loss probes](loss).
-    needs_probes: Notify,
-}
-
-impl ConnectionLine {
-    /// Takes the exclusive right to write, unless data is queued or being written. The right counts as one queued byte.
-    fn try_reserve(&self) -> bool {
-        self.queued_bytes.compare_exchange(0, 1, Ordering::Acquire, Ordering::Relaxed).is_ok()
-    }
-
-    fn release(&self) {
-        self.queued_bytes.fetch_sub(1, Ordering::Release);
-    }
 }
 
 /// The driver's end of one connection's queue. The connection's task has the other end, and exits when this value is
@@ -206,7 +192,7 @@ impl Queue {
     }
 
     /// Returns whether the frames were written or queued. Only the driver adds frames to the queue, so nothing can be
-    /// queued during a direct write.
+    /// queued between the check of `queued_bytes` and a direct write.
     fn is_taken(&self, frames: Vec<Frame>) -> bool {
         let bytes: usize = frames.iter().map(Frame::size_bytes).sum();
         let queued = self.line.queued_bytes.load(Ordering::Acquire);
@@ -215,14 +201,8 @@ impl Queue {
         if queued + bytes > QUEUED_BYTES_MAX {
             return false;
         }
-        stream.note_use(&self.line.traffic.loss);
-        if self.line.traffic.loss.is_recent(crate::system::clock::now()) {
-            self.line.needs_probes.notify_one();
-        }
-        if bytes <= DIRECT_BYTES_MAX && self.line.try_reserve() {
-            let is_taken = self.write(stream, &frames);
-            self.line.release();
-            is_taken
+        if queued == 0 && bytes <= DIRECT_BYTES_MAX {
+            self.write(stream, &frames)
         } else {
             frames.into_iter().all(|frame| self.enqueue(Queued::Frame(frame)))
         }

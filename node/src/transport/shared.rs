@@ -1,39 +1,26 @@
 //! A connection that the driver and the connection's task both write to.
 
 use std::io;
-use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::loss::{LossSampler, PacketLoss};
-use crate::system::clock;
 use crate::tls::Stream;
 
 /// A stream that two threads write to. The lock protects the TLS state, and is held for only one non-blocking operation
 /// at a time.
 #[derive(Debug)]
-pub(crate) struct SharedSocket {
-    stream: Mutex<Stream>,
-    sampler: LossSampler,
-}
+pub(crate) struct SharedSocket(Mutex<Stream>);
 
 impl SharedSocket {
     pub(super) fn new(stream: Stream) -> SharedSocket {
-        SharedSocket { stream: Mutex::new(stream), sampler: LossSampler::default() }
-    }
-
-    /// Counts one read or write, and records in `loss` if the connection is losing packets.
-    pub(super) fn note_use(&self, loss: &PacketLoss) {
-        if self.sampler.finds_loss(|| quorate_process::tcp_loss_count(self.lock().socket().as_fd())) {
-            loss.note(clock::now());
-        }
+        SharedSocket(Mutex::new(stream))
     }
 
     fn lock(&self) -> MutexGuard<'_, Stream> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes without waiting. Returns the number of bytes that the stream accepted, and whether all of `bytes` were
@@ -42,7 +29,7 @@ impl SharedSocket {
     ///
     /// The connection's task must not be writing at the same time, because this call can replace the task's waker.
     pub(super) fn write_now(&self, bytes: &[u8]) -> (usize, bool) {
-        let Ok(mut stream) = self.stream.try_lock() else { return (0, false) };
+        let Ok(mut stream) = self.0.try_lock() else { return (0, false) };
         let mut context = Context::from_waker(Waker::noop());
         let Poll::Ready(Ok(written)) = Pin::new(&mut *stream).poll_write(&mut context, bytes) else {
             return (0, false);

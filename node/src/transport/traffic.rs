@@ -13,7 +13,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{InspectReader, InspectWriter};
 
 use super::contact::ContactRecord;
-use super::loss::PacketLoss;
 use crate::system::clock;
 use crate::system::durations::Durations;
 
@@ -59,7 +58,6 @@ pub(crate) struct PeerTraffic {
     /// Messages dropped because there was no connection or its queue was full.
     pub unsent: AtomicU64,
     contact: Mutex<ContactRecord>,
-    pub(super) loss: PacketLoss,
     pub round_trips: Durations,
     awaited: Mutex<Option<AwaitedHeartbeat>>,
 }
