@@ -84,8 +84,12 @@ impl LoadService {
             return Some(self.last_error(member));
         }
         let agreed = self.handle.overview().cluster_version();
-        // The cluster version is outdated after a restart, and stays low until every initial member has started.
-        let is_binding = self.handle.read_needed_after_start().is_none()
+        let own = &self.local.hello;
+        let announced = |id: &MemberId| if *id == own.member { Some(own.version) } else { self.version_of(*id).ok() };
+        let is_supported_by_all = config.members.keys().all(|id| announced(id) >= Some(ClusterVersion::V0_5));
+        // The cluster version is outdated after a restart, and rises only shortly after the last member has started.
+        let is_binding = !is_supported_by_all
+            && self.handle.read_needed_after_start().is_none()
             && config.members.values().all(|info| !info.client_urls.is_empty());
         match self.version_of(member) {
             Ok(announced) if announced >= ClusterVersion::V0_5 && !is_binding => None,
