@@ -1,6 +1,4 @@
-//! The calls to glibc that no safe library wraps.
-
-use std::os::fd::BorrowedFd;
+//! Configures glibc.
 
 /// Makes a statically linked program resolve names only through the files in `/etc` and DNS. A dynamically linked
 /// program keeps using the system's configuration. Call this function before the first lookup.
@@ -27,49 +25,18 @@ pub(crate) fn limit_heaps() {
     glibc::mallopt(glibc::M_ARENA_MAX, 2);
 }
 
-/// The number of segments that a TCP connection has retransmitted or received out of order. The count wraps around.
-/// Linux reports the second kind since 5.4.
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub fn tcp_loss_count(socket: BorrowedFd<'_>) -> u32 {
-    let info = glibc::tcp_info(socket);
-    info[glibc::TCPI_TOTAL_RETRANS].wrapping_add(info[glibc::TCPI_RCV_OOOPACK])
-}
-
-/// Returns 0, because the count is read only on Linux with glibc.
-#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-pub fn tcp_loss_count(_socket: BorrowedFd<'_>) -> u32 {
-    0
-}
-
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[expect(unsafe_code, reason = "no safe library wraps these functions of glibc")]
 mod glibc {
-    use std::ffi::{CStr, c_char, c_int, c_void};
-    use std::os::fd::{AsRawFd, BorrowedFd};
+    use std::ffi::{CStr, c_char, c_int};
 
     pub(super) const M_ARENA_MAX: c_int = -8;
-    const IPPROTO_TCP: c_int = 6;
-    const TCP_INFO: c_int = 11;
-    /// Positions in `struct tcp_info` of `<linux/tcp.h>`, in 32-bit words.
-    pub(super) const TCPI_TOTAL_RETRANS: usize = 25;
-    pub(super) const TCPI_RCV_OOOPACK: usize = 56;
-    const TCP_INFO_WORDS: u32 = 57;
 
     unsafe extern "C" {
         /// Declared in `<malloc.h>`. It ignores values that it does not know.
         pub(super) safe fn mallopt(parameter: c_int, value: c_int) -> c_int;
         /// Declared in `<nss.h>`.
         fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
-        /// Declared in `<sys/socket.h>`.
-        fn getsockopt(socket: c_int, level: c_int, name: c_int, value: *mut c_void, bytes: *mut u32) -> c_int;
-    }
-
-    /// Returns the start of `struct tcp_info`. The fields that the kernel does not report are 0.
-    pub(super) fn tcp_info(socket: BorrowedFd<'_>) -> [u32; TCP_INFO_WORDS as usize] {
-        let (mut info, mut bytes) = ([0_u32; TCP_INFO_WORDS as usize], 4 * TCP_INFO_WORDS);
-        // SAFETY: Both pointers are valid during the call, and the kernel writes at most `bytes` bytes to `info`.
-        unsafe { getsockopt(socket.as_raw_fd(), IPPROTO_TCP, TCP_INFO, info.as_mut_ptr().cast(), &raw mut bytes) };
-        info
     }
 
     pub(super) fn configure(database: &'static CStr, sources: &'static CStr) {

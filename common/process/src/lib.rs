@@ -4,7 +4,7 @@ mod c_library;
 mod log;
 mod text;
 
-pub use c_library::{restrict_name_services, tcp_loss_count};
+pub use c_library::restrict_name_services;
 pub use log::{Log, log, lost_lines};
 pub use text::{printable, printable_line};
 
