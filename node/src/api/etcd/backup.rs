@@ -9,7 +9,7 @@ use quorate_member::Consistency;
 use quorate_member::salvage::Salvaged;
 use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_state::request::query::ReadQuery;
-use quorate_state::{Command, Feature, RestoreCommand, View};
+use quorate_state::{Caller, Command, Feature, RestoreCommand, View};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -132,9 +132,18 @@ impl Call<MaintenanceApi> {
     /// restart without a quorum it contains only the last checkpoint.
     async fn salvage(&self) -> Result<Salvaged, Status> {
         let (data_dir, applied) = (self.options().data_dir.clone(), self.handle().view());
-        blocking(move || survivor::salvage_running(&data_dir, &applied)).await?.map_err(|why| {
+        let is_authenticated = applied.catalog().auth().is_enabled() || *self.caller() == Caller::System;
+        let salvaged = blocking(move || survivor::salvage_running(&data_dir, &applied)).await?.map_err(|why| {
             Status::unavailable(format!("there is no quorum, and this member's log cannot be backed up: {why:#}"))
-        })
+        })?;
+        // The log enables authentication and then disables it. Only the first of those entries may be committed.
+        if !is_authenticated && salvaged.first_auth_revision.is_some() && !salvaged.view.catalog().auth().is_enabled() {
+            return Err(Status::failed_precondition(
+                "there is no quorum, and this member cannot confirm that authentication was disabled: use the admin \
+                 port, or run `quoratectl backup save --data-dir DIRECTORY FILE` on the stopped member",
+            ));
+        }
+        Ok(salvaged)
     }
 }
 

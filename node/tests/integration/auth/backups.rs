@@ -136,3 +136,18 @@ async fn only_an_administrator_can_back_up_a_member_that_has_no_quorum() {
     backup_tool(&bed.members[0].admin_url, &["save", "--consistency=eventual", &file]);
     assert_protected(&Testbed::start(1, &["--restore-from", &file]), &app).await;
 }
+
+#[tokio::test]
+async fn a_disable_that_may_be_uncommitted_admits_no_anonymous_backup() {
+    let Secured { mut bed, admin, .. } = secured(3, &[]).await;
+    admin.ok("Auth/AuthDisable", json!({})).await;
+    admin.with("quorate-ack", "ALL").ok("KV/Put", key("app/k")).await;
+    (0..3).for_each(|at| bed.members[at].kill());
+    bed.members[0].start();
+    quorate_testbed::wait_for("the survivor", || bed.members[0].get("/metrics"));
+    let anonymous = RpcCaller::to(&bed.members[0].client_url).with("quorate-consistency", "eventual");
+    let refusal = anonymous.error("Maintenance/Snapshot", json!({})).await;
+    assert!(refusal.contains("cannot confirm that authentication was disabled"), "{refusal}");
+    let file = bed.dir().join("salvaged.db").display().to_string();
+    backup_tool(&bed.members[0].admin_url, &["save", "--consistency=eventual", &file]);
+}
