@@ -14,6 +14,7 @@ mod guarantees;
 mod held_edits;
 mod integrations;
 mod issuer;
+mod manual;
 mod manual_requests;
 mod nodes;
 mod obstacles;
@@ -257,6 +258,7 @@ pub const TABLE: &[Scenario] = &[
     more("status_leader_consistent_10k_samples", |c| Box::pin(status_accuracy::samples(c))),
     blind(on_nodes("status_truth_when_unreachable", |c| Box::pin(status_accuracy::unreachable(c)))),
     on_nodes("one_wedged_cluster_does_not_delay_50", |c| Box::pin(operators::crowd(c))),
+    by_plugin(more("manual_shows_real_output", |c| Box::pin(manual::examples(c)))),
     by_plugin(more("kubectl_quorate_shows_and_asks", |c| Box::pin(plugin::tour(c)))),
     by_plugin(more("kubectl_quorate_replaces_a_member", |c| Box::pin(plugin::replace(c)))),
     on_nodes("data_dir_corrupt_one_member", |c| Box::pin(disks::damaged(c))),
