@@ -3,6 +3,7 @@
 
 mod connections;
 mod crashes;
+mod manual;
 mod protocol;
 mod security;
 mod shop;

@@ -14,6 +14,7 @@ fn a_failed_statement_aborts_the_transaction_in_cluster_and_database_and_reports
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     shop.config["statements"]["large"] = json!({"sql": "SELECT repeat('x', 1000) FROM generate_series(1, 300)"});
     shop.restart_adapter();
+    crate::manual::check_examples(&shop);
     for (name, parameters, message, expected) in [
         ("charge#2", r#"["alice",100]"#, "accounts_balance_check", (StatementFailed, "charge", "23514")),
         (
