@@ -3,7 +3,9 @@
 
 use std::process::Command;
 
-use quorate_testbed::{ShiftedClock, TcpProxy, Testbed, TestbedMember, program, wait_for};
+use quorate_testbed::{ManualExample, ShiftedClock, TcpProxy, Testbed, TestbedMember, program, wait_for};
+
+use crate::manual::output_of;
 
 fn await_series<'a>(members: impl IntoIterator<Item = &'a TestbedMember>, series: &str) {
     for member in members {
@@ -51,6 +53,10 @@ async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
     clock.set_offset_ms(-60_000);
     await_series(&cluster.members, r#"quorate_finding{reason="ClockSkew",severity="warning",subject="m1"} 1"#);
     wait_for("the warning", || (warnings(&cluster.members[0], "the clock of m1 is") > 0).then_some(()));
+    let example = ManualExample::new("operate/clocks.md", "ClockSkew");
+    // The finding is different while a member responds late.
+    let is_complete = |output: &String| output.contains(", since") && output.contains("most members");
+    example.check(&wait_for("the finding", || Some(output_of(&example, &cluster)).filter(is_complete)));
     clock.set_offset_ms(0);
     await_series(&cluster.members, "quorate_health 0");
     assert_eq!(warnings(&cluster.members[0], "the clock of m1 is"), 1);

@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
-use quorate_testbed::{Testbed, program, wait_for};
+use quorate_testbed::{ManualExample, Testbed, program, wait_for};
 
 use super::draft::{Draft, UTF8, common_name, pem};
+use crate::manual::output_of;
 
 /// Writes `NAME.crt`.
 fn write(bed: &Testbed, name: &str, certificates: &[Vec<u8>]) {
@@ -64,6 +65,9 @@ fn the_command_finds_each_certificate_that_stops_working() {
     check("--offline --cacert renewed.crt --peer-cert 2.crt", 0, "same name: remove this certificate");
     check("--offline --cacert 0.key", 2, "0.key: expected");
     check("--offline", 2, "nothing to check");
+    std::fs::copy(dir.join("expired.crt"), dir.join("peer-ca.crt")).unwrap();
+    let example = ManualExample::new("operate/upgrades.md", "--peer-cacert peer-ca.crt");
+    example.check(&output_of(&example, &bed));
     bed.members[2].kill();
     check("--peer-cacert renewed.crt", 1, &format!("unchecked  peer    {peer}"));
 }
