@@ -10,6 +10,7 @@ use quorate_proto::quorate::v1::participant_client::ParticipantClient;
 use quorate_proto::quorate::v1::{IdentifyRequest, PrepareRequest, Share};
 use quorate_testbed::{TempCa, Testbed, wait_for};
 
+use super::manual::runner::{NO_MACHINE_FINDINGS, example};
 use super::{check, shell};
 
 const USERS: &str = "for name in root shop; do echo $name-pw | quoratectl user add $name && quoratectl role add $name && \
@@ -137,6 +138,12 @@ fn a_member_with_a_slow_disk_is_named() {
         1,
         &["WARNING MemberSlow", &format!("{} is slow: its log writes", cluster.members[2].name)],
     );
+    // The remedy differs until the member has handed over its leadership.
+    let as_follower = ["MemberSlow, since", "m2 is slow: its log writes", "Remedy: repair the cause, or"];
+    example(&cluster, "operate/slow-members.md", "MemberSlow")
+        .after("quoratectl put k v")
+        .failing()
+        .check_eventually(&as_follower);
 }
 
 #[test]
@@ -169,6 +176,11 @@ fn a_slow_write_and_a_full_store_are_explained_and_the_report_has_no_data() {
     );
     let has_stages = |line: &str| line.contains(r#""flush_ms":"#) && line.contains(r#""waited_for":""#);
     wait_for("the stages of a slow write", || cluster.members[0].log().lines().any(has_stages).then_some(()));
+    example(&cluster, "operate/troubleshooting.md", "catalog.json")
+        .after("set +e; printf %0600000d 0 > catalog.json")
+        .with("--cluster", NO_MACHINE_FINDINGS)
+        .failing()
+        .check_eventually(&["space exceeded", "StoreFull, since", "quoratectl du"]);
 }
 
 #[test]

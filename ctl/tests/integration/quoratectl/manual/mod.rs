@@ -1,7 +1,7 @@
 //! Checks the manual's `quoratectl` commands: all of them are parsed, and those of the main procedures run on real
 //! members. `UPDATE=1` rewrites the sample output that differs from theirs.
 
-mod runner;
+pub(super) mod runner;
 mod samples;
 
 use std::path::{Path, PathBuf};

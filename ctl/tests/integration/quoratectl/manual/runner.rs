@@ -6,7 +6,11 @@ use quorate_testbed::{LOOPBACK, ManualExample, Testbed, wait_for};
 
 use super::shell;
 
-pub(super) struct ExampleRun<'a> {
+/// Omits the findings that the test machine causes, such as a slow or nearly full disk.
+pub(crate) const NO_MACHINE_FINDINGS: &str =
+    "--cluster 2>&1 | awk '/^[^ ]/ { omit = /^(WARNING|NOTICE) / && !/MemberDown/ } !omit' | cat -s";
+
+pub(crate) struct ExampleRun<'a> {
     cluster: &'a Testbed,
     pub example: ManualExample,
     values: Vec<(String, String)>,
@@ -15,7 +19,7 @@ pub(super) struct ExampleRun<'a> {
 }
 
 /// Selects the first `sh` block of `page` that contains `part`.
-pub(super) fn example<'a>(cluster: &'a Testbed, page: &str, part: &str) -> ExampleRun<'a> {
+pub(crate) fn example<'a>(cluster: &'a Testbed, page: &str, part: &str) -> ExampleRun<'a> {
     let example = ManualExample::new(page, part);
     ExampleRun { cluster, example, values: Vec::new(), prelude: String::new(), status: 0 }
 }

@@ -1,8 +1,8 @@
 //! Creates the situation that each example of the manual describes, and checks its sample output.
 
-use quorate_testbed::{LOOPBACK, Testbed, free_port, wait_for};
+use quorate_testbed::{LOOPBACK, TempCa, Testbed, free_port, wait_for};
 
-use super::runner::example;
+use super::runner::{NO_MACHINE_FINDINGS, example};
 use super::{check, shell};
 
 const AS_ROOT: &str = "export ETCDCTL_USER=root:pw";
@@ -14,9 +14,10 @@ const FILL_SHOP: &str = "export ETCDCTL_USER=root:pw
     for n in 1 2 3; do ETCDCTL_USER=shop:pw quoratectl txn $(printf 'put shop/orders/%s=paid ' ${n}{100..199}); done
     for n in {1..8}; do printf %030000d 0 | quoratectl put metrics/latest; done";
 
-/// Omits the findings that the test machine causes, such as a slow or nearly full disk.
-const ONLY_MEMBER_DOWN: &str =
-    "--cluster 2>&1 | awk '/^[^ ]/ { omit = /^(WARNING|NOTICE) / && !/MemberDown/ } !omit' | cat -s";
+/// Stops the console once it has printed its link.
+const UNTIL_CONSOLE_LISTENS: &str = "&> console.log &
+    until grep -qs Ctrl-C console.log || ! kill -0 $!; do sleep 0.1; done
+    cat console.log; kill $!; wait $!";
 
 /// Starts the members `m3`, `m1` and `m2`, in this order, because the manual counts from one.
 fn three_members() -> Testbed {
@@ -33,11 +34,11 @@ fn the_status_of_a_healthy_and_a_degraded_cluster_is_as_shown() {
     example(&cluster, "operate/standalone-production.md", "status --cluster")
         .with("export QUORATE_SECRET_DIR=/root/pki/root\nuntil ", "")
         .with("; do sleep 2; done", "")
-        .with("--cluster", ONLY_MEMBER_DOWN)
+        .with("--cluster", NO_MACHINE_FINDINGS)
         .check_eventually(&["3 of 3"]);
     cluster.members[0].kill();
     example(&cluster, "operate/status.md", "quoratectl status")
-        .with("--cluster", ONLY_MEMBER_DOWN)
+        .with("--cluster", NO_MACHINE_FINDINGS)
         .failing()
         .check_eventually(&["degraded", "Leader", "Follower", "MemberDown", "refused"]);
 }
@@ -83,6 +84,21 @@ fn users_usage_undo_and_quotas_are_as_shown() {
     let is_record = |line: &&str| line.contains(r#""log":"audit""#) && line.contains("blog/1") && line.ends_with('}');
     let record = wait_for("the audit record", || cluster.members[0].log().lines().find(is_record).map(str::to_owned));
     denied.example.check(&record);
+
+    let compaction = example(&cluster, "operate/storage.md", "compact --physical").after(AS_ROOT);
+    let output = compaction.output();
+    assert!(output.contains(" 0 B "), "the history remains:\n{output}");
+    compaction.example.check(&output);
+}
+
+#[test]
+fn a_certificate_from_the_wrong_ca_is_reported_as_shown() {
+    let (files, ca, peer_ca) = (Testbed::configure(1, "http", &[]), TempCa::generate(), TempCa::generate());
+    let [server, peer] = ["server", "peer"].map(|name| ca.issue(name).cert);
+    for (name, source) in [("ca", ca.ca()), ("peer-ca", peer_ca.ca()), ("server", server), ("peer", peer)] {
+        std::fs::copy(source, files.dir().join(format!("{name}.crt"))).expect("the certificate is copied");
+    }
+    example(&files, "operate/tls.md", "check-certificates").failing().check();
 }
 
 #[test]
@@ -102,6 +118,17 @@ fn the_examples_for_developers_are_as_shown() {
         check(cluster, &[(&list, 0, "OK\n")]);
     }
     example(&stock, "develop/transactions.md", "tx execute").after("quoratectl put apples 5").check();
+
+    example(&billing, "develop/clients.md", "quoratectl put").with("http://127.0.0.1:2379", second).check();
+    let retries = example(&billing, "develop/retries.md", "--request-id").failing();
+    let output = retries.output();
+    // The comparison with the sample ignores repeated lines.
+    assert_eq!(output, "SUCCESS\nSUCCESS\nFAILURE\n");
+    retries.example.check(&output);
+    example(&billing, "operate/console.md", "quoratectl console")
+        .with("kubectl quorate console", "")
+        .with("--endpoints 10.0.1.1:2379,10.0.1.2:2379,10.0.1.3:2379", UNTIL_CONSOLE_LISTENS)
+        .check();
 }
 
 #[test]
@@ -113,5 +140,10 @@ fn the_http_responses_are_as_shown() {
     curl("operate/monitoring.md", "/readyz").check_eventually(&["ok"]);
     wait_for("registers", || (shell(&cluster, "quoratectl register get r").0 == 0).then_some(()));
     curl("develop/http.md", "/register/write").check();
+    // The names of the day and the month are not masked.
+    example(&cluster, "develop/connecting.md", "/v3/kv/put")
+        .with("http://127.0.0.1:2379", &cluster.members[0].client_url)
+        .with("\n", " | grep -v ^date:")
+        .check();
     curl("operate/corruption.md", "ACTIVATE").failing().check();
 }
