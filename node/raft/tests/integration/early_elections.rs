@@ -1,10 +1,10 @@
 //! Followers that lose their connections to a killed leader elect another one without an election timeout.
 
 use bytes::Bytes;
-use quorate_raft::Settings;
 use quorate_raft::io::{Effect, Input};
 use quorate_raft::types::MemberId;
 use quorate_raft::wire::Msg;
+use quorate_raft::{RoleName, Settings};
 
 use crate::net::{Net, bootstrap, id};
 
@@ -80,8 +80,8 @@ fn every_order_of_noticing_ends_without_a_timeout() {
     }
 }
 
-#[test]
-fn a_split_vote_is_repeated_without_a_timeout() {
+/// Members 2 and 3 of five have won their pre-votes, and have not yet sent their vote requests for term 2.
+fn with_two_candidates() -> Net {
     let mut net = after_kill(5, &[], 0);
     (2..=5).for_each(|member| notice(&mut net, member));
     net.now = net.now.after(50_000);
@@ -90,6 +90,31 @@ fn a_split_vote_is_repeated_without_a_timeout() {
     for _ in 0..2 {
         deliver(&mut net, |from, to| from.0.max(to.0) == 3);
     }
+    net
+}
+
+#[test]
+fn a_candidate_waits_while_its_rival_can_still_win() {
+    let mut net = with_two_candidates();
+    let is_cut = |from: MemberId, to: MemberId| from == id(2) || to == id(2);
+    net.settle(is_cut);
+    assert_eq!(net.leader(), Some(id(3)));
+    // Neither silence nor refusals show that the vote is split.
+    for voter in 3..=5 {
+        net.run(TIMEOUT_US / 10, is_cut);
+        net.step(id(2), Input::Msg { from: id(voter), msg: Msg::VoteReply { term: 2, granted: false } });
+    }
+    net.run(TIMEOUT_US / 10, is_cut);
+    assert_eq!(net.member(id(2)).node().status().role, RoleName::Candidate);
+
+    net.run(TIMEOUT_US / 4, |_, _| false);
+    let loser = net.member(id(2)).node();
+    assert_eq!((loser.term(), loser.leader()), (2, Some(id(3))));
+}
+
+#[test]
+fn a_split_vote_is_repeated_without_a_timeout() {
+    let mut net = with_two_candidates();
     net.settle(|from, to| from.0 % 2 != to.0 % 2);
     let votes = [2, 3, 4, 5].map(|member| net.member(id(member)).node().status().vote);
     assert_eq!(votes, [2, 3, 2, 3].map(|member| Some(id(member))));
