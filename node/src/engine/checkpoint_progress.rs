@@ -123,3 +123,31 @@ impl CheckpointProgress {
         is_failing && self.backlog().is_full(sizing)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_member::checkpointing::{CheckpointCosts, CheckpointPlan, VolumeUse};
+    use quorate_member::sizing::{ClusterVersion, MemberLimits};
+
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn a_failed_transfer_causes_a_rewrite_only_if_the_checkpoint_has_much_obsolete_data() {
+        let limits =
+            MemberLimits { volume_bytes: 64 * GIB, cluster_version: ClusterVersion::V0_6, ..MemberLimits::default() };
+        let volume = VolumeUse { free_bytes: 50 * GIB, ..VolumeUse::default() };
+        let costs = CheckpointCosts { full_bytes: 4 * GIB, incremental_bytes: Some(1), ..CheckpointCosts::default() };
+        let progress = CheckpointProgress::default();
+        let plans = || {
+            let sizing = progress.sizing_of_rewrites(Sizing::of(limits, costs.full_bytes));
+            [GIB / 2, 2 * GIB].map(|obsolete_bytes| CheckpointCosts { obsolete_bytes, ..costs }.plan(&volume, &sizing))
+        };
+        assert_eq!(plans(), [CheckpointPlan::Incremental; 2]);
+        progress.note_transfer(true);
+        assert_eq!(plans(), [CheckpointPlan::Incremental, CheckpointPlan::Full]);
+        progress.note_transfer(false);
+        assert_eq!(plans(), [CheckpointPlan::Incremental; 2]);
+    }
+}
