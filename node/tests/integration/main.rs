@@ -4,6 +4,7 @@ mod api;
 mod auth;
 mod backups;
 mod certificates;
+mod checkpoints;
 mod clients;
 mod cluster;
 mod common;
