@@ -73,8 +73,9 @@ async fn a_compaction_writes_a_base_run_from_which_a_killed_member_recovers_its_
     let compacted = member.put("hot", "at the compaction revision").await.unwrap();
     let replaced = await_checkpoint(member).await;
     member.kv().delete_range(DeleteRangeRequest { key: "deleted".into(), ..Default::default() }).await.unwrap();
+    // Runs are kept only if their changes are much larger than their estimated overhead.
     for letter in ["a", "b"] {
-        member.put_surely("hot", &letter.repeat(100_000)).await;
+        member.put_surely("hot", &letter.repeat(1_000_000)).await;
     }
     let kept = await_checkpoint(member).await;
 
@@ -93,7 +94,8 @@ async fn a_compaction_writes_a_base_run_from_which_a_killed_member_recovers_its_
     cluster.run(0, "new");
     let member = &cluster.members[0];
     until("the member serves", || async { member.get("hot").await.ok() }).await;
-    assert_eq!(history(member, compacted, last).await, before);
+    let is_same = history(member, compacted, last).await == before;
+    assert!(is_same, "the history or its hashes differ after the restart");
     assert_eq!(member.put("hot", "after the restart").await.unwrap(), last + 1);
     // A member does not extend a chain that it could not load.
     assert_eq!(await_checkpoint(member).await.parent(), base.parent());
