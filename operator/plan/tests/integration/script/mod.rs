@@ -159,7 +159,8 @@ impl Stage {
         match *words {
             ["cluster", ref rest @ ..] => self.cluster(rest),
             ["settings", ref rest @ ..] => {
-                let pair = |word: &&str| word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+                let pair =
+                    |word: &&str| word.split_once('=').map(|(name, value)| (name.to_owned(), value.replace('_', " ")));
                 let settings: std::collections::BTreeMap<_, _> = rest.iter().map(pair).collect::<Option<_>>()?;
                 self.observed.reports.iter_mut().for_each(|report| report.settings = Some(settings.clone()));
             }
