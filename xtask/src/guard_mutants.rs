@@ -53,7 +53,7 @@ const GROUPS: [MutantGroup; 7] = [
         package: "quorate-plan",
         mutants: "/edits/",
         programs: &["--test=integration"],
-        tests: &["edits::", "scripts::"],
+        tests: &["script::edits::", "scripts::"],
     },
     MutantGroup {
         name: "successor",
