@@ -90,7 +90,7 @@ pub(crate) struct Applier {
     /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
     checkpoint_began: Time,
-    /// When to repeat the last checkpoint, if it has failed.
+    /// When to repeat the last checkpoint, if it has failed or is damaged.
     retry_at: Option<Time>,
     /// Whether the state may have become much smaller than the current checkpoint since the last review.
     may_shrink: bool,
@@ -213,6 +213,7 @@ impl Applier {
                 let pause_us = (RETRY_FACTOR * now.since(self.checkpoint_began)).max(REVIEW_EVERY_US);
                 (self.is_checkpointing, self.retry_at) = (false, has_failed.then(|| now.after(pause_us)));
             }
+            ApplyInput::CheckpointDamaged => self.retry_at = self.retry_at.or(Some(clock::now())),
             ApplyInput::Install(_) => unreachable!("a snapshot install is never part of a batch of inputs"),
         }
     }

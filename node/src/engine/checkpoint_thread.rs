@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -20,6 +20,7 @@ use crate::mailbox::channels::{ApplyInput, DriverInput};
 use crate::mailbox::inbox::Inbox;
 
 const POLL: Duration = Duration::from_millis(20);
+const CHECK_FILES_EVERY: Duration = Duration::from_secs(2);
 
 /// The changes of a checkpoint that did not fit. The next checkpoint includes them, so that it can still be
 /// incremental.
@@ -40,7 +41,7 @@ pub(crate) fn run(
     data_dir: &Path,
 ) {
     let (progress, mut unwritten) = (&shared.checkpoints, None::<UnwrittenChanges>);
-    while let Ok(mut checkpoint) = inputs.recv() {
+    while let Some(mut checkpoint) = next_checkpoint(snapshots, inputs, apply, data_dir) {
         let meta = checkpoint.meta.clone();
         if let Some(mut earlier) = unwritten.take().filter(|earlier| Some(earlier.index) == checkpoint.since) {
             earlier.changes.append(&mut checkpoint.changes);
@@ -72,6 +73,30 @@ pub(crate) fn run(
             Err(error) => inbox.post(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
         }
         let _ = apply.send(ApplyInput::CheckpointDone { has_failed });
+    }
+}
+
+/// Waits for the next checkpoint, and requests one if the current checkpoint is damaged.
+fn next_checkpoint(
+    snapshots: &Snapshots,
+    inputs: &Receiver<Checkpoint>,
+    apply: &Sender<ApplyInput>,
+    data_dir: &Path,
+) -> Option<Checkpoint> {
+    loop {
+        let next = inputs.recv_timeout(CHECK_FILES_EVERY);
+        // If the whole data directory is lost, the log thread stops the member. The directory must then stay empty.
+        let has_log = super::repair::log_dir(data_dir).exists();
+        if has_log {
+            snapshots.check_files();
+        }
+        match next {
+            Err(RecvTimeoutError::Timeout) if has_log && snapshots.is_damaged() => {
+                apply.send(ApplyInput::CheckpointDamaged).ok()?;
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Ok(_) | Err(RecvTimeoutError::Disconnected) => return next.ok(),
+        }
     }
 }
 

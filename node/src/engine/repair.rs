@@ -4,6 +4,7 @@
 //! fetches the entries. At startup it does so for the whole log, and during a periodic scrub for the finished segments.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -121,7 +122,7 @@ fn log_repairs(rewritten: &[RepairNote]) {
 }
 
 /// Rereads the finished log segments once per `interval`, and repairs corruption if some member still has the affected
-/// entries in memory.
+/// entries in memory. Then rereads the checkpoint.
 pub(crate) struct Scrubber {
     pub dir: PathBuf,
     pub interval: Duration,
@@ -144,7 +145,14 @@ impl Scrubber {
             if let Err(error) = self.pass(&mut known_bad) {
                 tracing::warn!("the periodic check of the log for corruption could not finish: {error:#}");
             }
+            self.local.snapshots.scrub(|bytes| self.pace(bytes));
         }
+    }
+
+    /// Limits the read rate. Breaks if the process is exiting.
+    fn pace(&self, bytes: u64) -> ControlFlow<()> {
+        let pause = Duration::from_micros(bytes * 1_000_000 / SCRUB_BYTES_PER_SECOND);
+        if self.sleep(pause) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     /// Sleeps for `pause`. Returns true if the process is exiting.
@@ -166,7 +174,7 @@ impl Scrubber {
             match scrub.step(&mut disk) {
                 Ok(Scrubbed::Bytes(bytes)) => {
                     health.scrub_bytes.fetch_add(bytes, Ordering::Relaxed);
-                    if self.sleep(Duration::from_micros(bytes * 1_000_000 / SCRUB_BYTES_PER_SECOND)) {
+                    if self.pace(bytes).is_break() {
                         return Ok(());
                     }
                 }

@@ -170,6 +170,8 @@ pub(crate) enum ApplyInput {
     CheckpointDone {
         has_failed: bool,
     },
+    /// The last checkpoint can no longer be read, and must be written again.
+    CheckpointDamaged,
 }
 
 /// The events of one revision, in order.

@@ -62,10 +62,18 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
             Err(error) => return (index, Err(error)),
         };
         let before = held;
-        let error = match attempt(&mut local.traffic.of(to).counted(&mut stream), term, &chain, &mut held).await {
+        let mut error = match attempt(&mut local.traffic.of(to).counted(&mut stream), term, &chain, &mut held).await {
             Ok(()) => return (index, Ok(())),
             Err(error) => error,
         };
+        if error.is::<LocalReadFailed>() {
+            let snapshots = local.snapshots.clone();
+            let noted = spawn_blocking(move || {
+                snapshots.note_damage(&chain, &error);
+                error
+            });
+            error = noted.await.unwrap_or_else(anyhow::Error::from);
+        }
         fruitless = if held > before { 0 } else { fruitless + 1 };
         if fruitless >= STALLED_ATTEMPTS_MAX {
             return (index, Err(error));
@@ -86,7 +94,7 @@ async fn attempt(
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut chunks = {
         let chain = chain.clone();
-        spawn_blocking(move || ChainReader::open(&chain)).await??
+        spawn_blocking(move || ChainReader::open(&chain)).await?.context(LocalReadFailed)?
     };
     write_frame(&mut writer, &Frame::SnapshotBegin { term, meta: chain.meta.clone(), runs: chain.runs.clone() })
         .await?;
@@ -106,7 +114,7 @@ async fn attempt(
                 break answer?;
             }
             let next;
-            (chunks, next) = chunks.next().await?;
+            (chunks, next) = chunks.next().await.context(LocalReadFailed)?;
             let Some((number, chunk)) = next else {
                 write_frame(&mut writer, &Frame::SnapshotEnd).await?;
                 break timely("the peer did not accept the snapshot", answer).await?;
@@ -116,6 +124,10 @@ async fn attempt(
         };
     }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read this member's checkpoint")]
+struct LocalReadFailed;
 
 /// Reads the chunks of a checkpoint, numbered across all of its files. The reader keeps the files open, so it can
 /// continue even if the checkpoint is deleted.
@@ -145,7 +157,7 @@ impl ChainReader {
                 self.at = at;
                 match u32::try_from(left).ok().filter(|left| *left < run.chunks) {
                     Some(chunks) => {
-                        reader.skip(chunks)?;
+                        reader.skip(chunks).context(LocalReadFailed)?;
                         self.number = chunk;
                         return Ok(self);
                     }

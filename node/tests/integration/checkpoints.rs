@@ -1,8 +1,9 @@
-//! Tests how a real member rewrites its checkpoint after a compaction.
+//! Tests how a real member rewrites its checkpoint after a compaction or damage.
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use std::fs;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -99,4 +100,49 @@ async fn a_compaction_writes_a_base_run_from_which_a_killed_member_recovers_its_
     assert_eq!(member.put("hot", "after the restart").await.unwrap(), last + 1);
     // A member does not extend a chain that it could not load.
     assert_eq!(await_checkpoint(member).await.parent(), base.parent());
+}
+
+fn flip_last_byte(run: &Path) {
+    let file = fs::File::options().read(true).write(true).open(run).unwrap();
+    let (at, mut byte) = (file.metadata().unwrap().len() - 1, [0]);
+    file.read_exact_at(&mut byte, at).unwrap();
+    file.write_all_at(&[!byte[0]], at).unwrap();
+}
+
+#[tokio::test]
+async fn an_idle_member_rewrites_a_damaged_checkpoint_and_restarts_from_it() {
+    let mut cluster = Cluster::start(1, &["--snapshot-count=1", "--audit-interval=0s", "--scrub-interval=1"]);
+    let member = &cluster.members[0];
+    until("the version rises", || async {
+        member.status().await.filter(|status| status.cluster_version.as_str() > "0.5")
+    })
+    .await;
+    until("the first checkpoint is written", || async { runs(member, "whole").pop() }).await;
+    member.put_surely("key", "value").await;
+    await_checkpoint(member).await;
+    let damages: [fn(&Path); 4] = [
+        |run| fs::remove_file(run).unwrap(),
+        |run| fs::write(run, "").unwrap(),
+        |run| fs::rename(run.ancestors().nth(2).unwrap(), run.ancestors().nth(3).unwrap().join("moved")).unwrap(),
+        flip_last_byte,
+    ];
+    for damage in damages {
+        let run = runs(member, "whole").pop().unwrap();
+        // The open file keeps its inode number from being reused.
+        let old = fs::File::open(&run).unwrap();
+        damage(&run);
+        let is_new = |run: &PathBuf| run.metadata().is_ok_and(|new| new.ino() != old.metadata().unwrap().ino());
+        until("the checkpoint is rewritten", || async { runs(member, "whole").pop().filter(is_new) }).await;
+        // The checkpoint thread removes this directory last.
+        until("the rewrite ends", || async { (!member.data_dir.join("snap/checkpoint.tmp").exists()).then_some(()) })
+            .await;
+    }
+
+    let whole = runs(member, "whole").pop().unwrap();
+    cluster.members[0].kill();
+    cluster.run(0, "new");
+    let member = &cluster.members[0];
+    member.put_surely("later", "value").await;
+    assert_eq!(member.kv().range(all_keys(0)).await.unwrap().into_inner().count, 2);
+    assert_eq!(await_checkpoint(member).await.parent(), whole.parent(), "the rewritten chain was not loaded");
 }

@@ -12,6 +12,7 @@
 //! The checkpoint thread writes from an immutable view of the state, so it does not block reads or the application of
 //! log entries.
 
+mod damage;
 mod files;
 mod incoming;
 mod load;
@@ -141,13 +142,15 @@ pub struct Chain {
     stored_bytes: u64,
     /// Describes the last runs, as far as this process has written them.
     increments: Vec<Increment>,
+    /// Whether a run has become unreadable since it was written or loaded.
+    is_damaged: bool,
 }
 
 impl Chain {
     /// Creates a checkpoint chain. `state_bytes` is the size of the state that is loaded from `runs`.
     fn new(dir: PathBuf, meta: SnapshotMeta, runs: Vec<RunFile>, state_bytes: u64) -> Chain {
         let stored_bytes = state_bytes.max(runs.iter().map(|run| run.bytes).sum());
-        Chain { dir, meta, runs, stored_bytes, increments: Vec::new() }
+        Chain { dir, meta, runs, stored_bytes, increments: Vec::new(), is_damaged: false }
     }
 
     fn end(&self) -> RunEnd {
@@ -306,7 +309,7 @@ impl Snapshots {
     /// Returns the current chain if changes relative to `since` can be added to it.
     fn extendable(&self, since: Option<Index>) -> Option<Chain> {
         // If a run file was unreadable at startup, start a new checkpoint chain, which replaces all other chains.
-        let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
+        let may_extend = !self.has_unreadable.load(Ordering::Relaxed) && !self.is_damaged();
         self.newest().filter(|chain| may_extend && Some(chain.meta.index) == since && chain.runs.len() < RUNS_MAX)
     }
 
@@ -349,7 +352,8 @@ impl Snapshots {
 
     fn unless_late(&self, checkpoint: Checkpoint, write: impl FnOnce(Checkpoint) -> Result<bool>) -> Result<bool> {
         let index = checkpoint.meta.index;
-        let is_late = || self.current().as_ref().is_some_and(|chain| chain.meta.index >= index);
+        let covers = |chain: &Chain| chain.meta.index > index || (chain.meta.index == index && !chain.is_damaged);
+        let is_late = || self.current().as_ref().is_some_and(covers);
         if is_late() {
             return Ok(false);
         }
@@ -390,6 +394,7 @@ impl Snapshots {
     fn begin(&self, checkpoint: Checkpoint) -> Result<bool> {
         let Checkpoint { meta, view, pace, .. } = checkpoint;
         let temporary = self.root.join("checkpoint.tmp");
+        self.restore_root()?;
         remove_dir(&temporary)?;
         std::fs::create_dir(&temporary).with_context(|| format!("cannot create {}", temporary.display()))?;
         let chunks = view.snapshot_chunks(&encode_meta(&meta));
@@ -399,6 +404,10 @@ impl Snapshots {
         })?;
         crash_point()?;
         durable_file::rename_durably(&part, &temporary.join(run.name())).context("cannot rename a checkpoint")?;
+        if self.newest().is_some_and(|chain| chain.is_damaged && chain.meta.index == meta.index) {
+            let chain = Chain::new(self.chain_dir(meta.index), meta, vec![run], view.size_bytes());
+            return self.replace_damaged(&temporary, chain);
+        }
         self.put_in_place(&temporary, meta, vec![run], view.size_bytes())
     }
 
