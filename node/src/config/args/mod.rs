@@ -152,7 +152,7 @@ pub struct Args {
     /// do not stop when a machine is paused
     #[arg(long)]
     pub lease_reads: bool,
-    /// Number of log entries between two checkpoints. A larger store is checkpointed less often: for every 64 MiB of
+    /// Number of log entries between two checkpoints. A larger store is checkpointed less often: for every 24 MiB of
     /// data above 1 GiB, 1 MiB must have been written since the last checkpoint
     #[arg(long, default_value_t = SNAPSHOT_COUNT_DEFAULT)]
     pub snapshot_count: u64,
