@@ -194,6 +194,9 @@ async fn any_address(
     Err(Error::new(reason, causes.join("; ")))
 }
 
+/// A member at its connection limit closes a new connection without giving a reason.
+const AT_LIMIT: &str = "if the member is at its limit on connections, try another member";
+
 async fn one_address(
     options: &DialOptions,
     endpoint: &Uri,
@@ -208,7 +211,7 @@ async fn one_address(
     };
     if tls.is_none() {
         return Err(unavailable(format!(
-            "no gRPC response ({cause}); check the port, and use https:// if it requires TLS"
+            "no gRPC response ({cause}); check the port, and use https:// if it requires TLS; {AT_LIMIT}"
         )));
     }
     // With TLS 1.3, the server rejects a client certificate only after the handshake, and a failed write can hide its
@@ -216,7 +219,9 @@ async fn one_address(
     let mut socket = BufReader::new(open_socket(options, endpoint, tls, address).await?);
     match timeout(Duration::from_secs(1), socket.fill_buf()).await {
         Ok(Err(error)) => Err(tls_failure(&error)),
-        _ => Err(unavailable(format!("no gRPC response ({cause}); check the port and the client certificate"))),
+        _ => Err(unavailable(format!(
+            "no gRPC response ({cause}); check the port and the client certificate; {AT_LIMIT}"
+        ))),
     }
 }
 
@@ -312,6 +317,16 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_closed_connection_names_the_connection_limit() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move { drop(listener.accept().await) });
+        let options = DialOptions { config: ClientConfig::default(), is_for_diagnosis: false };
+        let error = one_address(&options, &Uri::from_static("http://members:2379"), None, address).await.unwrap_err();
+        assert!(error.message().contains(AT_LIMIT), "{}", error.message());
+    }
 
     #[tokio::test]
     async fn an_unresponsive_address_does_not_block_the_other_addresses() {
