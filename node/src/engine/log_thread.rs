@@ -52,7 +52,7 @@ fn measure<D: Disk>(log: &mut Log<D>, shared: &Shared) -> Result<(), LogError> {
     let before = transient_bytes();
     let space = log.space()?;
     let is_low = space.is_low || shared.checkpoints.is_blocked(&shared.memory.sizing());
-    shared.disk.note(VolumeSpace { is_low, ..space });
+    shared.disk.note(VolumeSpace { is_low: is_low || shared.memory.lacks_inodes(), ..space });
     if !shared.snapshots.is_receiving() {
         let volume = VolumeUse { retiring_bytes: transient_bytes().max(before), ..shared.disk.volume() };
         shared.disk.note_shortfall(volume.shortfall(shared.memory.full_checkpoint_bytes()));

@@ -38,6 +38,8 @@ const RESTING_SURVEY_EVERY: Duration = Duration::from_secs(4);
 const EAGER_BELOW_BYTES: u64 = 384 << 20;
 /// Commands below this size need no memory permit, because the number of commands in flight is limited.
 const LARGE_BYTES_MIN: u64 = 64 << 10;
+/// Puts are refused with fewer free inodes than this. The rest is for the next log files and checkpoint.
+const FREE_INODES_MIN: u64 = 16;
 
 /// The inputs of the sizing that come from the replicated state.
 #[derive(Clone, Copy, Default, Debug)]
@@ -162,6 +164,17 @@ impl Memory {
     /// The space on the data volume that is free now.
     pub(crate) fn volume_free_bytes(&self) -> u64 {
         rustix::fs::statvfs(&self.volume).map_or(u64::MAX, |volume| volume.f_bavail.saturating_mul(volume.f_frsize))
+    }
+
+    /// The used and the total inodes of the data volume, or `None` if its file system reports no limit.
+    pub(crate) fn volume_inodes(&self) -> Option<(u64, u64)> {
+        let volume = rustix::fs::statvfs(&self.volume).ok()?;
+        (volume.f_files > 0).then_some((volume.f_files.saturating_sub(volume.f_favail), volume.f_files))
+    }
+
+    /// Whether the data volume has so few free inodes that it counts as full.
+    pub(crate) fn lacks_inodes(&self) -> bool {
+        self.volume_inodes().is_some_and(|(used, total)| total - used < FREE_INODES_MIN)
     }
 
     pub(crate) fn note_cluster_version(&self, version: ClusterVersion) {

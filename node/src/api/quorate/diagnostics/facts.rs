@@ -33,6 +33,7 @@ impl Call<AdminApi> {
                 has_alarm: overview.alarms().next().is_some(),
                 growth,
                 is_disk_low: status.disk_low,
+                lacks_inodes: handle.memory().lacks_inodes(),
                 is_refused_for_disk: handle.disk().is_growth_refused(),
                 is_memory_low: handle.memory().is_low(),
                 checkpoint_failure: handle.checkpoints().failure(),
@@ -63,6 +64,7 @@ impl Call<AdminApi> {
             (LimitKind::Sessions, overview.catalog().session_count(), SESSIONS_MAX),
             (LimitKind::Transactions, overview.catalog().open_transaction_count(), TRANSACTIONS_MAX),
         ];
+        limits.extend(memory.volume_inodes().map(|(used, total)| (LimitKind::Inodes, used, total)));
         let used = budgets.usage().into_iter().filter(|(name, ..)| *name != "buffers");
         limits.extend(used.map(|(name, bytes, _)| (LimitKind::Budget(name), bytes, budgets.budget_bytes() as u64)));
         limits

@@ -6,6 +6,7 @@ use quorate_proto::quorate::v1::ClusterFinding;
 use quorate_proto::quorate::v1::cluster_finding::Severity::{Notice, Warning};
 
 use super::finding;
+use super::space::FREE_VOLUME;
 
 const HOURS_AHEAD: u64 = 24;
 
@@ -13,6 +14,7 @@ const HOURS_AHEAD: u64 = 24;
 pub(in crate::api::quorate) enum LimitKind {
     Data,
     Memory,
+    Inodes,
     ClientConnections,
     /// The memory budget with this name.
     Budget(&'static str),
@@ -26,6 +28,7 @@ impl LimitKind {
         match self {
             LimitKind::Data => "data_bytes",
             LimitKind::Memory => "memory_bytes",
+            LimitKind::Inodes => "volume_inodes",
             LimitKind::ClientConnections => "client_connections",
             LimitKind::Budget(name) => return format!("{name}_budget_bytes"),
             LimitKind::Leases => "leases",
@@ -38,6 +41,7 @@ impl LimitKind {
     /// Returns `None` if other findings cover the limit, or if bursts of requests reach it in normal operation.
     fn remedy(self) -> Option<&'static str> {
         match self {
+            LimitKind::Inodes => Some(FREE_VOLUME),
             LimitKind::ClientConnections => Some(
                 "raise its limit on open files, or find the clients that hold the connections with `quoratectl top`",
             ),
@@ -59,7 +63,7 @@ pub(super) fn nearest(name: &str, limits: &[(LimitKind, u64, u64)]) -> Option<Cl
         Some((kind.remedy()?, kind, used.saturating_mul(100).checked_div(limit)?, limit))
     });
     let (remedy, kind, percent, limit) = judged.max_by_key(|one| one.2).filter(|one| one.2 >= NEARLY_FULL_PERCENT)?;
-    let is_own = matches!(kind, LimitKind::ClientConnections | LimitKind::Budget(_));
+    let is_own = matches!(kind, LimitKind::Inodes | LimitKind::ClientConnections | LimitKind::Budget(_));
     let (member, subject) = if is_own { (name, name) } else { ("", "the cluster") };
     let message = format!("{subject} is at {percent}% of its limit {}, which is {limit}", kind.name());
     Some(finding(Warning, "LimitNear", member, message, remedy))

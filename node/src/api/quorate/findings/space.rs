@@ -11,7 +11,7 @@ const REFUSED: &str = "puts are refused (NOSPACE)";
 const FREE_SPACE: &str = "raise the quota, the memory limit or the volume size, whichever is the bound; or find the largest prefixes with \
                           `quoratectl du`, delete keys, and run `quoratectl compact REVISION`. Compaction ends undo for earlier \
                           changes, unless the log archive already has them";
-const FREE_VOLUME: &str =
+pub(super) const FREE_VOLUME: &str =
     "expand the volume, or remove other programs' files from it. Do not remove files from the data directory";
 
 #[derive(Clone, Default, Debug)]
@@ -28,6 +28,7 @@ pub(in crate::api::quorate) struct SpaceFacts {
     pub has_alarm: bool,
     pub growth: DataGrowth,
     pub is_disk_low: bool,
+    pub lacks_inodes: bool,
     /// Whether this member is the leader, and refuses puts because volumes are full.
     pub is_refused_for_disk: bool,
     pub is_memory_low: bool,
@@ -68,7 +69,8 @@ impl SpaceFacts {
     }
 
     fn of_volume(&self, name: &str) -> Option<ClusterFinding> {
-        let free = format!("the volume of {name} has {} free", size(self.free_bytes));
+        let inodes = if self.is_disk_low && self.lacks_inodes { " and is running out of inodes" } else { "" };
+        let free = format!("the volume of {name} has {} free{inodes}", size(self.free_bytes));
         let (severity, reason, message) = match (self.is_refused_for_disk, self.is_disk_low) {
             (true, true) => (Critical, "DiskFull", format!("{REFUSED}: {free}")),
             (true, false) => {
@@ -122,6 +124,14 @@ mod tests {
         assert_eq!(reasons(&[with(|facts| facts.shortfall_bytes = 1)]), ["Warning DiskNearlyFull"]);
         let failed = with(|facts| facts.checkpoint_failure = Some(String::new()));
         assert_eq!(reasons(&[failed]), ["Warning CheckpointFailed"]);
+    }
+
+    #[test]
+    fn a_full_volume_names_inodes_only_if_it_lacks_them() {
+        for lacks_inodes in [false, true] {
+            let found = SpaceFacts { lacks_inodes, ..with(|facts| facts.is_disk_low = true) }.findings("m");
+            assert_eq!((found[0].reason.as_str(), found[0].message.contains("inodes")), ("DiskFull", lacks_inodes));
+        }
     }
 
     #[test]

@@ -48,6 +48,7 @@ fn each_fault_of_a_member_has_its_finding() {
     check("Notice QuotaTooLarge m0", |own| own.space.oversized_quota = Some(String::new()));
     check("Critical NoSpaceAlarm", |own| own.space.has_alarm = true);
     check("Warning LimitNear", |own| own.limits = vec![(LimitKind::Sessions, 90, 100)]);
+    check("Warning LimitNear m0", |own| own.limits = vec![(LimitKind::Inodes, 90, 100)]);
     check("Warning LimitNear m0", |own| own.limits = vec![(LimitKind::ClientConnections, 9, 9)]);
     check("Warning TransactionsInDoubt", |own| own.status.transactions = Some(doubt(60_000)));
     check("Warning MemberSlow m0", |own| own.status.slow = Some(Slowness::default()));
