@@ -9,8 +9,9 @@
 mod index;
 mod queue;
 mod resume_points;
+mod unsent;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,9 +26,15 @@ use crate::system::tasks;
 use index::WatcherIndex;
 pub use queue::{QueuedItem, Sink};
 use resume_points::ResumePoint;
+pub(crate) use unsent::Unsent;
+use unsent::UnsentTotal;
 
 /// How often the hub checks whether a snapshot has advanced the revision without producing events.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The member's working memory is divided by this to get a share. All queues together keep two shares of values in
+/// memory, and unsent responses keep one.
+const MEMORY_SHARES: u64 = 16;
 
 /// Identifies a watcher within this process. Keys are never reused.
 pub type WatcherKey = u64;
@@ -95,6 +102,12 @@ struct WatchState {
     keys: WatcherKey,
     watchers: BTreeMap<WatcherKey, Watcher>,
     index: WatcherIndex,
+    /// See [`MEMORY_SHARES`].
+    share_bytes: usize,
+    /// The dispatched revision at the last call of [`WatchState::evict_stalled`].
+    swept: i64,
+    /// The size of the batches queued after `swept`. Queues share a batch, so it counts once.
+    queued_bytes: usize,
 }
 
 impl WatchState {
@@ -106,6 +119,9 @@ impl WatchState {
             keys: 0,
             watchers: BTreeMap::new(),
             index: WatcherIndex::default(),
+            share_bytes: usize::MAX,
+            swept: dispatched,
+            queued_bytes: 0,
         }
     }
 
@@ -152,6 +168,7 @@ impl WatchState {
             hits.extend(self.index.candidates(event.kv.key()).map(|group| (group.first(), group, at)));
         }
         hits.sort_by_key(|(id, ..)| *id);
+        let mut is_queued = false;
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
             for key in hits[0].1 {
                 let Some(watcher) = self.watchers.get_mut(key).filter(|watcher| watcher.wants(batch.revision)) else {
@@ -162,9 +179,27 @@ impl WatchState {
                 if let Some(first) = wanted.next() {
                     let last = wanted.next_back().unwrap_or(first);
                     watcher.is_live = watcher.sink.offer(*key, batch, first..last + 1, allowance);
+                    is_queued |= watcher.is_live;
                 }
             }
         }
+        if is_queued {
+            self.queued_bytes += batch.bytes;
+            if self.queued_bytes >= self.share_bytes {
+                self.evict_stalled();
+            }
+        }
+    }
+
+    /// Empties the queues that still hold events from before the previous call. Their watchers catch up from history.
+    fn evict_stalled(&mut self) {
+        let mut seen = BTreeSet::new();
+        let sinks = self.watchers.values().map(|watcher| &watcher.sink).filter(|&sink| seen.insert(Arc::as_ptr(sink)));
+        let behind: Vec<_> = sinks.flat_map(|sink| sink.evict_if_holding(self.swept)).collect();
+        for key in behind {
+            self.watchers.entry(key).and_modify(|watcher| watcher.is_live = false);
+        }
+        (self.swept, self.queued_bytes) = (self.dispatched, 0);
     }
 
     /// Returns whether the hub still needs its subscription to applied batches. If not, the hub subscribes again when
@@ -242,6 +277,7 @@ impl Watcher {
 pub struct Hub {
     handle: Handle,
     state: Mutex<WatchState>,
+    unsent: Arc<UnsentTotal>,
     /// The latest dispatched revision.
     moved: watch::Sender<i64>,
     /// The revision of the latest [`ResumePoint`].
@@ -262,11 +298,13 @@ impl Hub {
         let hub = Arc::new(Hub {
             handle,
             state,
+            unsent: Arc::default(),
             moved: watch::Sender::new(revision),
             resume_point: watch::Sender::new(revision),
             not_primary: Notify::new(),
             subscriptions,
         });
+        hub.follow_sizing();
         let running = hub.clone();
         tasks::spawn(async move {
             while let Some(batches) = subscribed.recv().await {
@@ -311,11 +349,23 @@ impl Hub {
                     if !overview.catalog().site().is_primary() {
                         self.not_primary.notify_waiters();
                     }
+                    self.follow_sizing();
                     report_if_due(overview.compact_revision());
                     seen = self.handle.shared.published_revision.load(Ordering::Relaxed);
                 }
             }
         }
+    }
+
+    fn follow_sizing(&self) {
+        let bytes = usize::try_from(self.handle.memory().sizing().working_bytes / MEMORY_SHARES).unwrap_or(usize::MAX);
+        self.lock().share_bytes = bytes;
+        self.unsent.bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Opens the count of unsent events for a new stream.
+    pub(crate) fn unsent(&self) -> Unsent {
+        Unsent::new(self.unsent.clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {
@@ -425,6 +475,7 @@ mod tests {
                 }
                 QueuedItem::Behind { watcher, from } => format!("{watcher}: behind {from}"),
                 QueuedItem::Progress { watcher, revision } => format!("progress {watcher:?} {revision}"),
+                QueuedItem::ProgressWithdrawn => "withdrawn".to_owned(),
             })
             .collect()
     }
@@ -552,6 +603,41 @@ mod tests {
             (QUEUED_BYTES_MAX >> 20) + 1,
             "the queue should hold the events that fit, plus a Behind marker"
         );
+    }
+
+    #[test]
+    fn stalled_streams_share_one_memory_limit_and_a_healthy_stream_stays_live() {
+        let (mut state, healthy, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
+        state.share_bytes = 200;
+        begin(&mut state, &range, 0, &healthy);
+        let (mut stalled, mut batches) = (Vec::new(), Vec::new());
+        for revision in 2..30 {
+            let sink = Arc::new(Sink::default());
+            stalled.push((begin(&mut state, &range, 0, &sink).key, revision, sink));
+            let next = Arc::new(EventBatch { bytes: 100, ..Arc::into_inner(batch(revision, &["a"])).expect("unique") });
+            batches.push(Arc::downgrade(&next));
+            state.dispatch(&next);
+            assert_eq!(drain(&healthy), [format!("1: events {revision} [0]")]);
+            assert!(batches.iter().filter(|batch| batch.strong_count() > 0).count() <= 4);
+        }
+        for (key, from, sink) in &stalled[..20] {
+            assert_eq!(drain(sink), [format!("{key}: behind {from}")]);
+        }
+    }
+
+    #[test]
+    fn eviction_resumes_each_watcher_once_at_its_first_unsent_event_and_withdraws_progress() {
+        let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
+        let keys = [0, 0].map(|asked| begin(&mut state, &range, asked, &sink).key);
+        (2..=3).for_each(|revision| state.dispatch(&batch(revision, &["a"])));
+        for of in [None, Some(1)] {
+            assert_eq!(state.progress(keys.into_iter(), of, &sink, 3), ProgressAnswer::Queued);
+        }
+        state.skip_to(5);
+        assert!(sink.pop().is_some());
+        state.evict_stalled();
+        state.evict_stalled();
+        assert_eq!(drain(&sink), ["withdrawn", "1: behind 3", "2: behind 2"]);
     }
 
     #[test]

@@ -39,7 +39,7 @@ use crate::api::response::wire::LazyMessage;
 use crate::engine::journal::unix_us;
 use crate::features::tenants::TenantSlot;
 use crate::features::watch::Hub;
-use crate::features::watch::{Filters, ProgressAnswer, QueuedItem, Sink, WatcherKey};
+use crate::features::watch::{Filters, ProgressAnswer, QueuedItem, Sink, Unsent, WatcherKey};
 use crate::mailbox::channels::{EventBatch, value_bytes};
 use crate::system::memory::budget::{BudgetKind, Reservation};
 use batching::{Part, keep_bytes, parts};
@@ -184,8 +184,8 @@ struct Session {
     encoding: Option<MessageEncoding>,
     /// The watchers that are catching up from history, each with the next revision to read.
     behind: VecDeque<(WatcherKey, i64)>,
-    /// An item that was taken from the event queue but could not be added to the previous response. It is handled next.
-    held: Option<QueuedItem>,
+    /// The size of the events in `outbox`.
+    unsent: Unsent,
     /// Set while a progress request is unanswered. The value is the store revision at which the request arrived.
     progress_wanted: Option<i64>,
     moves: watch::Receiver<i64>,
@@ -224,6 +224,7 @@ impl Session {
         let every = api.options().election_timeout.min(api.options().progress_notify_every);
         let mut ticks = interval(every.max(Duration::from_millis(10)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let unsent = api.hub.unsent();
         let (moves, resume_points) = (api.hub.moves(), api.hub.resume_points());
         Session {
             api,
@@ -240,7 +241,7 @@ impl Session {
             outbox_memory: client.account.open(BudgetKind::Responses),
             encoding: client.response_encoding,
             behind: VecDeque::new(),
-            held: None,
+            unsent,
             progress_wanted: None,
             moves,
             resume_points,
@@ -255,6 +256,7 @@ impl Session {
         loop {
             if !self.outbox.is_full() {
                 self.outbox_memory.release(self.outbox_memory.bytes());
+                self.unsent.release();
             }
             if self.permissions.unconfirmed.is_some() {
                 Box::pin(self.confirm_denial()).await?;
@@ -302,7 +304,7 @@ impl Session {
                     None => may_have_requests = false,
                 }
             }
-            match self.held.take().or_else(|| self.sink.pop()) {
+            match self.sink.pop() {
                 Some(item) => self.deliver(item)?,
                 None if self.behind.is_empty() && !(may_have_requests && self.has_requests) => return Ok(true),
                 None => {}
@@ -507,6 +509,7 @@ impl Session {
                     self.behind.push_back((watcher, from));
                 }
             }
+            QueuedItem::ProgressWithdrawn => self.is_progress_queued = false,
             QueuedItem::Progress { watcher: None, revision } => {
                 self.is_progress_queued = false;
                 self.watchers.values_mut().for_each(|watcher| watcher.reported = revision);
@@ -526,21 +529,16 @@ impl Session {
     }
 
     /// Appends the next queued events of the same watcher, so that a slow client gets fewer and larger responses.
-    fn join(&mut self, watcher: WatcherKey, events: &mut Vec<Event>) {
+    fn join(&self, watcher: WatcherKey, events: &mut Vec<Event>) {
         let bytes = |events: &[Event]| events.iter().map(value_bytes).sum::<usize>();
         let mut weight = bytes(events);
-        while events.len() < EVENTS_AT_ONCE && weight < RESPONSE_BYTES {
-            match self.sink.pop() {
-                Some(QueuedItem::Events { watcher: same, batch, span }) if same == watcher => {
-                    let before = events.len();
-                    events.extend(self.watchers[&watcher].pick(&batch, span));
-                    weight += bytes(&events[before..]);
-                }
-                other => {
-                    self.held = other;
-                    return;
-                }
-            }
+        let bytes_max = self.unsent.allowed(RESPONSE_BYTES);
+        let is_same = |item: &QueuedItem| matches!(item, QueuedItem::Events { watcher: same, .. } if *same == watcher);
+        while events.len() < EVENTS_AT_ONCE && weight < bytes_max {
+            let Some(QueuedItem::Events { batch, span, .. }) = self.sink.pop_if(is_same) else { return };
+            let before = events.len();
+            events.extend(self.watchers[&watcher].pick(&batch, span));
+            weight += bytes(&events[before..]);
         }
     }
 
@@ -568,7 +566,9 @@ impl Session {
         }
         let count = events.len();
         let parts = parts(events, RESPONSE_BYTES.min(bytes_max), fragment);
-        self.api.requester.record_events(&watcher.range, count, parts.iter().map(|part| part.bytes).sum());
+        let bytes: usize = parts.iter().map(|part| part.bytes).sum();
+        self.unsent.add(bytes);
+        self.api.requester.record_events(&watcher.range, count, bytes);
         for part in parts {
             let mut response = self.response(id, part.events.last().map_or(0, Event::revision));
             response.fragment = part.is_fragment;
@@ -591,7 +591,15 @@ impl Session {
         let view = self.api.handle().view();
         match view.events(&range, from, EVENTS_AT_ONCE) {
             Ok(mut read) => {
-                keep_bytes(&mut read, HISTORY_BYTES);
+                let bytes_max = self.unsent.allowed(HISTORY_BYTES);
+                keep_bytes(&mut read, bytes_max);
+                if watcher.prev_kv {
+                    // Previous values count too. A deletion has no other value.
+                    for event in read.events.iter_mut().filter(|event| filters.pass(event)) {
+                        event.replaced = event.replaced.take().or_else(|| view.prev_kv(event));
+                    }
+                    keep_bytes(&mut read, bytes_max);
+                }
                 read.events.retain(|event| filters.pass(event));
                 self.send(key, read.events)?;
                 if !self.api.hub.resume(key, read.next_revision) {

@@ -1,6 +1,6 @@
 //! The bounded queue between the watch hub and one stream.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -36,6 +36,8 @@ pub enum QueuedItem {
     /// A progress notification: all events up to `revision` were queued before this item. It applies to the given
     /// watcher, or to all watchers of the stream if `watcher` is `None`.
     Progress { watcher: Option<WatcherKey>, revision: i64 },
+    /// Replaces a progress notification for the whole stream if events before it were evicted.
+    ProgressWithdrawn,
 }
 
 impl QueuedItem {
@@ -49,7 +51,7 @@ impl QueuedItem {
                 0
             }
             (QueuedItem::Events { batch, .. }, _) => batch.bytes,
-            (QueuedItem::Behind { .. } | QueuedItem::Progress { .. }, _) => 0,
+            (QueuedItem::Behind { .. } | QueuedItem::Progress { .. } | QueuedItem::ProgressWithdrawn, _) => 0,
         }
     }
 }
@@ -82,7 +84,7 @@ impl EventQueue {
     fn begin_round(&mut self) {
         let watcher = |item: &QueuedItem| match item {
             QueuedItem::Events { watcher, .. } => Some(*watcher),
-            QueuedItem::Behind { .. } | QueuedItem::Progress { .. } => None,
+            QueuedItem::Behind { .. } | QueuedItem::Progress { .. } | QueuedItem::ProgressWithdrawn => None,
         };
         let mut previous = None;
         for item in self.items.iter().take_while(|item| watcher(item).is_some()) {
@@ -97,6 +99,30 @@ impl EventQueue {
     fn push(&mut self, item: QueuedItem) {
         self.bytes += item.weight(self.items.back().filter(|_| self.items.len() > self.round));
         self.items.push_back(item);
+    }
+
+    /// Replaces the queued events of each watcher with one `Behind` marker, and returns these watchers. Progress
+    /// notifications that would overtake the evicted events are removed.
+    fn evict(&mut self) -> Vec<WatcherKey> {
+        let mut behind: BTreeMap<WatcherKey, i64> = BTreeMap::new();
+        (self.bytes, self.round, self.round_bytes) = (0, 0, 0);
+        for item in std::mem::take(&mut self.items) {
+            match item {
+                QueuedItem::Events { watcher, batch, .. } => {
+                    behind.entry(watcher).or_insert(batch.revision);
+                }
+                QueuedItem::Behind { watcher, from } if behind.contains_key(&watcher) => {
+                    behind.entry(watcher).and_modify(|first| *first = from.min(*first));
+                }
+                QueuedItem::Progress { watcher: Some(watcher), .. } if behind.contains_key(&watcher) => {}
+                QueuedItem::Progress { watcher: None, .. } if !behind.is_empty() => {
+                    self.push(QueuedItem::ProgressWithdrawn);
+                }
+                marker => self.push(marker),
+            }
+        }
+        self.items.extend(behind.iter().map(|(&watcher, &from)| QueuedItem::Behind { watcher, from }));
+        behind.into_keys().collect()
     }
 
     fn pop(&mut self) -> Option<QueuedItem> {
@@ -119,11 +145,23 @@ impl Sink {
 
     /// Takes the next item, and begins a new delivery round if the current round has ended.
     pub fn pop(&self) -> Option<QueuedItem> {
+        self.pop_if(|_| true)
+    }
+
+    /// Like [`Sink::pop`], but leaves an unwanted item in the queue, where it can still be evicted.
+    pub(crate) fn pop_if(&self, is_wanted: impl FnOnce(&QueuedItem) -> bool) -> Option<QueuedItem> {
         let mut queue = self.lock();
         if queue.round == 0 {
             queue.begin_round();
         }
-        queue.pop()
+        if queue.items.front().is_some_and(is_wanted) { queue.pop() } else { None }
+    }
+
+    /// Evicts all events if any is from `revision` or earlier. Returns the watchers that are behind as a result.
+    pub(super) fn evict_if_holding(&self, revision: i64) -> Vec<WatcherKey> {
+        let mut queue = self.lock();
+        let is_old = |item: &QueuedItem| matches!(item, QueuedItem::Events { batch, .. } if batch.revision <= revision);
+        if queue.items.iter().any(is_old) { queue.evict() } else { Vec::new() }
     }
 
     /// Waits until an item has been pushed since the last call. Only one task may wait.
@@ -136,7 +174,12 @@ impl Sink {
     }
 
     pub(super) fn remove_watcher(&self) {
-        self.lock().watchers -= 1;
+        let mut queue = self.lock();
+        queue.watchers -= 1;
+        if queue.watchers == 0 {
+            // The hub finds queues through their watchers, so it could not evict these events later.
+            queue.evict();
+        }
     }
 
     pub(super) fn push(&self, item: QueuedItem) {

@@ -3,6 +3,7 @@
 use quorate_state::{Event, Events};
 
 use crate::api::response::wire::event_bytes;
+use crate::mailbox::channels::value_bytes;
 
 #[derive(PartialEq, Default, Debug)]
 pub(super) struct Part {
@@ -42,7 +43,7 @@ pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Ve
 pub(super) fn keep_bytes(events: &mut Events, bytes_max: usize) {
     let mut bytes = 0;
     let too_much = events.events.iter().position(|event| {
-        bytes += event.kv.value().len();
+        bytes += value_bytes(event);
         bytes > bytes_max
     });
     let Some(at) = too_much else { return };
