@@ -15,10 +15,11 @@ pub(super) fn beside(name: &str, replicas: u64, storage: Value) -> Value {
     })
 }
 
-/// Returns the manifest of the main cluster, with the smallest memory limit that is supported.
+/// Returns the manifest of the main cluster, with a memory limit.
 pub(super) fn main_manifest(cluster: &Cluster) -> Result<Value> {
     let mut manifest: Value = serde_yaml_ng::from_str(&std::fs::read_to_string(&cluster.args.manifest)?)?;
-    manifest["spec"]["resources"]["limits"]["memory"] = MEMORY_LIMIT.into();
+    let limit = if cluster.args.all { LONG_RUN_MEMORY_LIMIT } else { MEMORY_LIMIT };
+    manifest["spec"]["resources"]["limits"]["memory"] = limit.into();
     Ok(manifest)
 }
 
@@ -81,7 +82,10 @@ pub(super) async fn all_claims(cluster: &Cluster, name: &str, count: usize, poin
     .await
 }
 
+/// The smallest limit that is supported.
 const MEMORY_LIMIT: &str = "128Mi";
+/// With `--all`, the writer adds about 100 MiB an hour and deletes nothing, and the quota is a third of the limit.
+const LONG_RUN_MEMORY_LIMIT: &str = "1Gi";
 pub(super) const SIZE: &str = "/spec/resources/requests/storage";
 
 /// Acts as a storage driver's resizer, by setting the capacity of each of the cluster's volumes and claims to `size`.
