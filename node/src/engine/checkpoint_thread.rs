@@ -70,10 +70,21 @@ pub(crate) fn run(
             Ok(false) => progress.note_durable(meta.index),
             // Not fatal: the log is kept longer, and the checkpoint is attempted again.
             Err(error) if is_shortage(&error) => progress.note_failure(format!("{error:#}")),
+            // The member must not stop while its only intact state is in memory.
+            Err(error) if needs_rewrite(snapshots, data_dir) => progress.note_failure(format!("{error:#}")),
             Err(error) => inbox.post(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
         }
         let _ = apply.send(ApplyInput::CheckpointDone { has_failed });
     }
+}
+
+fn needs_rewrite(snapshots: &Snapshots, data_dir: &Path) -> bool {
+    // If the whole data directory is lost, the log thread stops the member. The directory must then stay empty.
+    if !super::repair::log_dir(data_dir).exists() {
+        return false;
+    }
+    snapshots.check_files();
+    snapshots.is_damaged()
 }
 
 /// Waits for the next checkpoint, and requests one if the current checkpoint is damaged.
@@ -85,13 +96,9 @@ fn next_checkpoint(
 ) -> Option<Checkpoint> {
     loop {
         let next = inputs.recv_timeout(CHECK_FILES_EVERY);
-        // If the whole data directory is lost, the log thread stops the member. The directory must then stay empty.
-        let has_log = super::repair::log_dir(data_dir).exists();
-        if has_log {
-            snapshots.check_files();
-        }
+        let is_damaged = needs_rewrite(snapshots, data_dir);
         match next {
-            Err(RecvTimeoutError::Timeout) if has_log && snapshots.is_damaged() => {
+            Err(RecvTimeoutError::Timeout) if is_damaged => {
                 apply.send(ApplyInput::CheckpointDamaged).ok()?;
             }
             Err(RecvTimeoutError::Timeout) => {}
