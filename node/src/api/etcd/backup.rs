@@ -132,6 +132,8 @@ impl Call<MaintenanceApi> {
     /// restart without a quorum it contains only the last checkpoint.
     async fn salvage(&self) -> Result<Salvaged, Status> {
         let (data_dir, applied) = (self.options().data_dir.clone(), self.handle().view());
+        // Authentication may have been enabled since the call was admitted.
+        applied.rights(self.caller()).and_then(|rights| rights.root()).map_err(status::of_auth)?;
         let is_authenticated = applied.catalog().auth().is_enabled() || *self.caller() == Caller::System;
         let salvaged = blocking(move || survivor::salvage_running(&data_dir, &applied)).await?.map_err(|why| {
             Status::unavailable(format!("there is no quorum, and this member's log cannot be backed up: {why:#}"))
