@@ -221,6 +221,9 @@ impl WatchState {
             watcher.sink.push(QueuedItem::Behind { watcher: *key, from: i64::MIN });
         }
         (self.replaced_histories, self.dispatched) = (replaced_histories, revision);
+        // Later sweeps could not compare the old history's revisions with the new ones.
+        self.swept = i64::MAX;
+        self.evict_stalled();
     }
 
     /// Advances to `revision` without dispatching the batches in between. Watchers that needed those batches must read

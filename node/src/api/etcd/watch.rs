@@ -184,6 +184,8 @@ struct Session {
     encoding: Option<MessageEncoding>,
     /// The watchers that are catching up from history, each with the next revision to read.
     behind: VecDeque<(WatcherKey, i64)>,
+    /// How many events to read from history next. It shrinks if most of them would exceed the size limit.
+    history_events: usize,
     /// The size of the events in `outbox`.
     unsent: Unsent,
     /// Set while a progress request is unanswered. The value is the store revision at which the request arrived.
@@ -241,6 +243,7 @@ impl Session {
             outbox_memory: client.account.open(BudgetKind::Responses),
             encoding: client.response_encoding,
             behind: VecDeque::new(),
+            history_events: EVENTS_AT_ONCE,
             unsent,
             progress_wanted: None,
             moves,
@@ -509,7 +512,12 @@ impl Session {
                     self.behind.push_back((watcher, from));
                 }
             }
-            QueuedItem::ProgressWithdrawn => self.is_progress_queued = false,
+            QueuedItem::ProgressWithdrawn => {
+                // Ask again, because the evicted events may have belonged to a canceled watcher.
+                self.is_progress_queued = false;
+                self.progress_wanted.get_or_insert(0);
+                self.progress();
+            }
             QueuedItem::Progress { watcher: None, revision } => {
                 self.is_progress_queued = false;
                 self.watchers.values_mut().for_each(|watcher| watcher.reported = revision);
@@ -589,9 +597,9 @@ impl Session {
         let Some(watcher) = self.watchers.get(&key) else { return Ok(()) };
         let (id, range, filters) = (watcher.id, watcher.range.clone(), watcher.filters);
         let view = self.api.handle().view();
-        match view.events(&range, from, EVENTS_AT_ONCE) {
+        match view.events(&range, from, self.history_events) {
             Ok(mut read) => {
-                let bytes_max = self.unsent.allowed(HISTORY_BYTES);
+                let (bytes_max, found) = (self.unsent.allowed(HISTORY_BYTES), read.events.len());
                 keep_bytes(&mut read, bytes_max);
                 if watcher.prev_kv {
                     // Previous values count too. A deletion has no other value.
@@ -600,6 +608,8 @@ impl Session {
                     }
                     keep_bytes(&mut read, bytes_max);
                 }
+                let fitting = if read.events.len() < found { read.events.len() } else { self.history_events };
+                self.history_events = (2 * fitting).clamp(1, EVENTS_AT_ONCE);
                 read.events.retain(|event| filters.pass(event));
                 self.send(key, read.events)?;
                 if !self.api.hub.resume(key, read.next_revision) {
