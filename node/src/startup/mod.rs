@@ -108,7 +108,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     let ending = Arc::new(());
     let shared = Arc::new(origin.shared(&node, state.reader(), checkpoints, &snapshots, &ending)?);
     // A member that restarts on a full volume must refuse its first put.
-    shared.disk.note(volume);
+    shared.disk.note(quorate_log::VolumeSpace { is_low: volume.is_low || shared.memory.lacks_inodes(), ..volume });
     let is_activated = shared.status.load().is_activated;
     let local = Arc::new(origin.local(&node, &inbox, &shared, &tls)?);
     let member = Member::new(node, state.reader(), origin.settings(&shared));
