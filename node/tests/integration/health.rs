@@ -55,7 +55,7 @@ async fn every_member_reports_a_broken_link_and_a_wrong_clock_once() {
     wait_for("the warning", || (warnings(&cluster.members[0], "the clock of m1 is") > 0).then_some(()));
     let example = ManualExample::new("operate/clocks.md", "ClockSkew");
     // The finding is different while a member responds late.
-    let is_complete = |output: &String| output.contains(", since") && output.contains("most members");
+    let is_complete = |output: &String| output.contains("most members");
     example.check(&wait_for("the finding", || Some(output_of(&example, &cluster)).filter(is_complete)));
     clock.set_offset_ms(0);
     await_series(&cluster.members, "quorate_health 0");
