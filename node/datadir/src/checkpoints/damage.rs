@@ -85,8 +85,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Replaces a damaged chain with `chain`, which has the same index and one durable run in `from`. Nothing is removed
-    /// before that run has its final name, because the damage may have been a transient read error.
+    /// Replaces a damaged chain with `chain`, which has the same index and one durable run in `from`. Nothing is
+    /// removed before that run has its final name, because the damage may have been a transient read error.
     pub(super) fn replace_damaged(&self, from: &Path, chain: Chain) -> Result<bool> {
         {
             let _swap = self.swap();

@@ -70,14 +70,14 @@ fn documented_commands_avoid_ambiguous_short_names() {
 }
 
 /// Returns the arguments of each `kubectl quorate` command on the page, and whether the command is in a code block. A
-/// command in prose may be incomplete.
+/// command that is quoted in prose or in sample output may be incomplete.
 fn calls(page: &str) -> Vec<(bool, String)> {
     let mut is_block = false;
     let mut found = Vec::new();
     for line in page.lines() {
         if line.trim_start().starts_with("```") {
             is_block = !is_block;
-        } else if is_block {
+        } else if is_block && !line.contains("`kubectl quorate ") {
             found.push((true, line));
         } else {
             found.extend(line.split('`').skip(1).step_by(2).map(|code| (false, code)));
