@@ -32,7 +32,7 @@ pub(super) fn replace(args: &Args) -> String {
     format!(
         "Do nothing if a member named {} serves again, because this message is then outdated. If its own, current data directory still \
          exists, put that back. Otherwise, to replace it under a new id, stop it, move {} aside, {}, and start it with its usual flags \
-         followed by those that the second command prints. With --config-file, put those into the file instead. \
+         followed by those that the second command prints. If it has a configuration file, put those there instead. \
          Skip the first command if the member is no longer listed. If no majority \
          remains, or if you meant to restore or re-create the cluster, see docs/operate/recovery.md#halted-members",
         args.name,
