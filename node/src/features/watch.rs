@@ -22,6 +22,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 
 use crate::engine::handle::{EventBatch, Handle};
+use crate::system::memory::budget::ClientAccount;
 use crate::system::tasks;
 use index::WatcherIndex;
 pub use queue::{QueuedItem, Sink};
@@ -353,6 +354,7 @@ impl Hub {
                         self.not_primary.notify_waiters();
                     }
                     self.follow_sizing();
+                    self.unsent.disconnect_slowest(overview.compact_revision(), std::time::Instant::now());
                     report_if_due(overview.compact_revision());
                     seen = self.handle.shared.published_revision.load(Ordering::Relaxed);
                 }
@@ -367,8 +369,8 @@ impl Hub {
     }
 
     /// Opens the count of unsent events for a new stream.
-    pub(crate) fn unsent(&self) -> Unsent {
-        Unsent::new(self.unsent.clone())
+    pub(crate) fn unsent(&self, client: Arc<ClientAccount>) -> Unsent {
+        Unsent::new(self.unsent.clone(), client)
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {

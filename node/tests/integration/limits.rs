@@ -317,3 +317,30 @@ async fn the_number_of_unread_snapshot_streams_is_limited() {
     assert_exhausted(client.snapshot(pb::SnapshotRequest {}).await, "for responses");
     assert_eq!(member.get("k00000").await.unwrap().unwrap().len(), MB);
 }
+
+#[tokio::test]
+async fn a_stalled_watcher_is_disconnected_once_newer_compacted_responses_fill_the_share() {
+    // With 128 MiB, unsent responses get 8 MiB. Each response below has 5 MB.
+    let cluster = member_under("ulimit -c 0; ulimit -d 262144").await;
+    let member = &cluster.members[0];
+    let mut stalled = Vec::new();
+    for _ in 0..3 {
+        fill(member, 5, MB).await;
+        let deletion = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+        let revision = member.kv().delete_range(deletion).await.unwrap().into_inner().header.unwrap().revision;
+        let request = RequestUnion::CreateRequest(pb::WatchCreateRequest { start_revision: revision, ..watch_list() });
+        let mut responses = watch(connect(member), vec![request]).await.unwrap();
+        assert!(next(&mut responses).await.created);
+        member.kv().compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+        stalled.push(responses);
+    }
+    until("one watcher is disconnected", || async {
+        let (_, page) = http(member.client_address(), "/metrics")?;
+        page.contains("\netcd_debugging_mvcc_watcher_total 2\n").then_some(())
+    })
+    .await;
+    assert!(stalled[0].message().await.is_err());
+    for responses in &mut stalled[1..] {
+        assert_eq!(next(responses).await.events.len(), 5);
+    }
+}

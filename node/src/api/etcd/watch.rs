@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`: one stream with many watchers.
 //!
 //! The connection polls the stream, and responses are built only when they can be sent. If a client stops reading, only
-//! its event queue uses memory.
+//! its event queue and its current response use memory.
 //!
 //! A response joins the events that are already queued for a watcher, but never waits for more.
 //! Pausing would add latency, and does not reduce the CPU time of etcd's Go client.
@@ -226,7 +226,7 @@ impl Session {
         let every = api.options().election_timeout.min(api.options().progress_notify_every);
         let mut ticks = interval(every.max(Duration::from_millis(10)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let unsent = api.hub.unsent();
+        let unsent = api.hub.unsent(client.account.clone());
         let (moves, resume_points) = (api.hub.moves(), api.hub.resume_points());
         Session {
             api,
@@ -575,7 +575,9 @@ impl Session {
         let count = events.len();
         let parts = parts(events, RESPONSE_BYTES.min(bytes_max), fragment);
         let bytes: usize = parts.iter().map(|part| part.bytes).sum();
-        self.unsent.add(bytes);
+        if let Some(first) = parts.first().and_then(|part| part.events.first()) {
+            self.unsent.add(first.revision(), first.kv.key(), bytes);
+        }
         self.api.requester.record_events(&watcher.range, count, bytes);
         for part in parts {
             let mut response = self.response(id, part.events.last().map_or(0, Event::revision));

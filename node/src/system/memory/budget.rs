@@ -268,7 +268,13 @@ impl ClientAccount {
         true
     }
 
-    /// Completes when the connection must be closed to make room for another. That happens only while it is anonymous.
+    /// Closes the connection, to free the responses that it has not read.
+    pub(crate) fn disconnect(&self) {
+        self.connection.eviction.cancel();
+    }
+
+    /// Completes when the connection must be closed: after [`ClientAccount::disconnect`], or to make room for another
+    /// while it is anonymous.
     pub(crate) fn evicted(&self) -> WaitForCancellationFutureOwned {
         self.connection.eviction.clone().cancelled_owned()
     }
