@@ -213,7 +213,8 @@ impl Applier {
                 let pause_us = (RETRY_FACTOR * now.since(self.checkpoint_began)).max(REVIEW_EVERY_US);
                 (self.is_checkpointing, self.retry_at) = (false, has_failed.then(|| now.after(pause_us)));
             }
-            ApplyInput::CheckpointDamaged => self.retry_at = self.retry_at.or(Some(clock::now())),
+            // This also ends the pause after a failure, because the member cannot restart meanwhile.
+            ApplyInput::CheckpointDamaged => self.retry_at = Some(clock::now()),
             ApplyInput::Install(_) => unreachable!("a snapshot install is never part of a batch of inputs"),
         }
     }

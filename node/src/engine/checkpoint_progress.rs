@@ -66,12 +66,10 @@ impl CheckpointProgress {
         }
     }
 
-    pub(super) fn note_failure(&self, why: String) {
+    pub(super) fn note_failure(&self, summary: &str, why: &str) {
         self.failures.fetch_add(1, Ordering::Relaxed);
-        if locked(&self.failure).replace(why.clone()).is_none() {
-            tracing::error!(
-                "no space for a checkpoint, so the log keeps growing: free disk space, enlarge the volume or raise the exhausted OS limit: {why}"
-            );
+        if locked(&self.failure).replace(why.to_owned()).is_none() {
+            tracing::error!("{summary}: {why}");
         }
     }
 

@@ -22,6 +22,10 @@ use crate::mailbox::inbox::Inbox;
 const POLL: Duration = Duration::from_millis(20);
 const CHECK_FILES_EVERY: Duration = Duration::from_secs(2);
 
+const NO_SPACE: &str = "no space for a checkpoint, so the log keeps growing: free disk space, enlarge the volume or \
+                        raise the exhausted OS limit";
+const NO_REWRITE: &str = "cannot rewrite the damaged checkpoint: do not restart this member";
+
 /// The changes of a checkpoint that did not fit. The next checkpoint includes them, so that it can still be
 /// incremental.
 struct UnwrittenChanges {
@@ -68,17 +72,20 @@ pub(crate) fn run(
             }
             // An installed snapshot covers it.
             Ok(false) => progress.note_durable(meta.index),
-            // Not fatal: the log is kept longer, and the checkpoint is attempted again.
-            Err(error) if is_shortage(&error) => progress.note_failure(format!("{error:#}")),
             // The member must not stop while its only intact state is in memory.
-            Err(error) if needs_rewrite(snapshots, data_dir) => progress.note_failure(format!("{error:#}")),
+            Err(error) if needs_rewrite(snapshots, data_dir) => {
+                progress.note_failure(NO_REWRITE, &format!("{error:#}"))
+            }
+            // Not fatal: the log is kept longer, and the checkpoint is attempted again.
+            Err(error) if is_shortage(&error) => progress.note_failure(NO_SPACE, &format!("{error:#}")),
             Err(error) => inbox.post(DriverInput::WriteFailed { error: format!("checkpoint: {error:#}") }),
         }
         let _ = apply.send(ApplyInput::CheckpointDone { has_failed });
     }
 }
 
-fn needs_rewrite(snapshots: &Snapshots, data_dir: &Path) -> bool {
+/// Whether the member's only intact state is in memory.
+pub(crate) fn needs_rewrite(snapshots: &Snapshots, data_dir: &Path) -> bool {
     // If the whole data directory is lost, the log thread stops the member. The directory must then stay empty.
     if !super::repair::log_dir(data_dir).exists() {
         return false;

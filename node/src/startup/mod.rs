@@ -133,6 +133,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
     if args.scrub_interval > 0 {
         spawn("scrub", move || scrubber.run())?;
     }
+    let before_stop = shutdown::await_intact_checkpoint(snapshots.clone(), args.data_dir.clone());
     let threads = Threads { args: &args, inbox: inbox.clone(), shared, snapshots, ending, starting_point };
     let driver = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
     start_services(&args, &handle, &local, &tls, &leases, &registers)?;
@@ -146,7 +147,7 @@ pub(crate) async fn member(args: Args, request_logs: api::RequestLogs, peers_run
         inbox.post(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };
-    shutdown::until_the_end(driver, served, interrupts, &inbox, &exiting)
+    shutdown::until_the_end(driver, served, before_stop, interrupts, &inbox, &exiting)
         .await
         .map_err(|error| remedies::explain(&args, error))
 }

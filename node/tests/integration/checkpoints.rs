@@ -146,3 +146,31 @@ async fn an_idle_member_rewrites_a_damaged_checkpoint_and_restarts_from_it() {
     assert_eq!(member.kv().range(all_keys(0)).await.unwrap().into_inner().count, 2);
     assert_eq!(await_checkpoint(member).await.parent(), whole.parent(), "the rewritten chain was not loaded");
 }
+
+#[tokio::test]
+async fn a_damaged_checkpoint_is_reported_and_delays_the_shutdown_until_it_is_rewritten() {
+    let mut cluster = Cluster::start(1, &["--snapshot-count=1", "--audit-interval=0s"]);
+    let member = &cluster.members[0];
+    until("the first checkpoint is written", || async { runs(member, "whole").pop() }).await;
+    member.put_surely("key", "value").await;
+    await_checkpoint(member).await;
+    // A file in the place of the temporary directory makes the rewrite fail.
+    let obstacle = member.data_dir.join("snap/checkpoint.tmp");
+    fs::write(&obstacle, "").unwrap();
+    fs::remove_file(runs(member, "whole").pop().unwrap()).unwrap();
+    let finding = until("the failure is reported", || async {
+        member.status().await?.findings.into_iter().find(|found| found.message.contains("cannot be rewritten"))
+    })
+    .await;
+    assert!(finding.reason == "CheckpointDamaged" && finding.remedy.contains("do not restart"), "{finding:?}");
+    assert!(!cluster.log(0).contains("no space for a checkpoint"));
+
+    member.send_sigterm();
+    until("the shutdown waits", || async { cluster.log(0).contains("the shutdown waits").then_some(()) }).await;
+    fs::remove_file(obstacle).unwrap();
+    assert!(until("the member exits", || std::future::ready(cluster.members[0].ended())).await.success());
+    assert_eq!(runs(&cluster.members[0], "whole").len(), 1);
+    cluster.run(0, "new");
+    cluster.members[0].put_surely("later", "value").await;
+    assert_eq!(cluster.members[0].kv().range(all_keys(0)).await.unwrap().into_inner().count, 2);
+}

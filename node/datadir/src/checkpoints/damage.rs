@@ -32,7 +32,9 @@ impl Snapshots {
         let _swap = self.swap();
         if let Some(current) = self.current().as_mut().filter(|current| current.includes(chain) && !current.is_damaged)
         {
-            tracing::error!("the checkpoint is damaged, and will be rewritten from memory: {error:#}");
+            tracing::error!(
+                "the checkpoint is damaged, so do not restart this member until it is rewritten: {error:#}"
+            );
             current.is_damaged = true;
         }
     }

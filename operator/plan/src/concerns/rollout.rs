@@ -196,6 +196,10 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
     if let Some(waiting) = needed_as_link(pass, leader, record) {
         return Some(Decision::Wait(waiting));
     }
+    let mut findings = pass.view.observed.findings.iter().filter(|found| found.member == record.name);
+    if voters <= SIZE_WITHOUT_MARGIN && findings.any(|found| found.reason == "CheckpointDamaged") {
+        return Some(Decision::Wait(Waiting::CheckpointDamaged { member: record.name.clone() }));
+    }
     let leads = record.member_id == Some(leader.id());
     (leads && voters > 1).then(|| pass.transfer_away(leader))
 }

@@ -140,6 +140,8 @@ pub enum Waiting {
     NoMargin { member: String, caught_up: usize, needed: usize },
     /// The other voters might not form a quorum, because some cannot reach each other.
     LinkDown { member: String, why: String },
+    /// The member could not restart, and the other voters could not replace it.
+    CheckpointDamaged { member: String },
     /// A membership change would leave no live, caught-up majority.
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
     /// The new member would give one failure domain a majority.
@@ -191,6 +193,7 @@ impl Waiting {
             Waiting::LearnerBehind { .. } => "LearnerBehind",
             Waiting::NoMargin { .. } => "NoMargin",
             Waiting::LinkDown { .. } => "LinkDown",
+            Waiting::CheckpointDamaged { .. } => "CheckpointDamaged",
             Waiting::QuorumAtRisk { .. } => "QuorumAtRisk",
             Waiting::DomainMajority { .. } => "DomainMajority",
             Waiting::OneAtATime { .. } => "OneAtATime",
@@ -232,6 +235,7 @@ impl Waiting {
             | Waiting::VoterUnscheduled { .. }
             | Waiting::OneAtATime { .. }
             | Waiting::LinkDown { .. }
+            | Waiting::CheckpointDamaged { .. }
             | Waiting::NoSuccessor { .. }
             | Waiting::NodeUnschedulable { .. }
             | Waiting::AuthenticationPending { .. }
@@ -265,12 +269,10 @@ impl fmt::Display for Waiting {
                 f,
                 "learner {member} lacks {entries_behind} log entries; it becomes a voter at {entries_max} or fewer"
             ),
-            Waiting::NoMargin { member, caught_up, needed } => {
-                write!(
-                    f,
-                    "{member} cannot be taken down yet: {caught_up} voters are caught up, and {needed} are needed"
-                )
-            }
+            Waiting::NoMargin { member, caught_up, needed } => write!(
+                f,
+                "{member} cannot be taken down yet: {caught_up} voters are caught up, and {needed} are needed"
+            ),
             Waiting::QuorumAtRisk { member, caught_up_after, quorum_after } => write!(
                 f,
                 "the membership of {member} cannot change yet: {caught_up_after} caught-up voters would remain, and a quorum needs {quorum_after}"
@@ -290,6 +292,7 @@ impl fmt::Display for Waiting {
                 write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
             }
             Waiting::LinkDown { member, why } => write!(f, "{member} is not taken down: {why}"),
+            Waiting::CheckpointDamaged { member } => write!(f, "{member} is not restarted: its checkpoint is damaged"),
             Waiting::NoSuccessor { leader } => write!(f, "no caught-up follower can take over from leader {leader}"),
             Waiting::NodeUnschedulable { member, why } => write!(f, "{member} is not restarted: {why}"),
             Waiting::AuthenticationPending { why } => write!(f, "spec.authentication is pending: {why}"),

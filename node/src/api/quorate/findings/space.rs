@@ -33,15 +33,13 @@ pub(in crate::api::quorate) struct SpaceFacts {
     pub is_refused_for_disk: bool,
     pub is_memory_low: bool,
     pub checkpoint_failure: Option<String>,
+    pub is_checkpoint_damaged: bool,
     pub oversized_quota: Option<String>,
 }
 
 impl SpaceFacts {
     pub(super) fn findings(&self, name: &str) -> Vec<ClusterFinding> {
-        let failed = self.checkpoint_failure.as_ref().map(|why| {
-            let message = format!("{name} cannot write a checkpoint, so its log grows until it is out of space: {why}");
-            finding(Warning, "CheckpointFailed", name, message, FREE_VOLUME)
-        });
+        let failed = self.of_checkpoint(name);
         let oversized = self.oversized_quota.as_ref().map(|why| {
             finding(Notice, "QuotaTooLarge", name, format!("{name}: {why}"), "lower the quota, or raise that limit")
         });
@@ -50,6 +48,26 @@ impl SpaceFacts {
             finding(Critical, "NoSpaceAlarm", "", message, "if it is no longer needed, run `quoratectl alarm disarm`")
         });
         [self.of_data(name), self.of_volume(name), alarm, failed, oversized].into_iter().flatten().collect()
+    }
+
+    fn of_checkpoint(&self, name: &str) -> Option<ClusterFinding> {
+        let (message, remedy) = match (self.is_checkpoint_damaged, &self.checkpoint_failure) {
+            (false, None) => return None,
+            (false, Some(why)) => (
+                format!("{name} cannot write a checkpoint, so its log grows until it is out of space: {why}"),
+                FREE_VOLUME,
+            ),
+            (true, None) => (
+                format!("the checkpoint of {name} is damaged, and is being rewritten from memory"),
+                "do not restart the member until this finding ends, and check its disk",
+            ),
+            (true, Some(why)) => (
+                format!("the checkpoint of {name} is damaged, and cannot be rewritten from memory: {why}"),
+                "do not restart the member. Take a backup, then free space on its volume or correct that error",
+            ),
+        };
+        let reason = if self.is_checkpoint_damaged { "CheckpointDamaged" } else { "CheckpointFailed" };
+        Some(finding(Warning, reason, name, message, remedy))
     }
 
     fn of_data(&self, name: &str) -> Option<ClusterFinding> {
