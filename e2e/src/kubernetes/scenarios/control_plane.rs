@@ -106,6 +106,10 @@ async fn rotate_all(cluster: &Cluster) -> Result<()> {
     let user = async |field: &str| {
         cluster.mine(&["get", "consistentuser/tenant", "-o", &format!("jsonpath={{.status.{field}}}")]).await
     };
+    // The API server may have restarted while it waited for its store to be created.
+    let restarts =
+        async || cluster.mine(&["get", "pod", "-l", "app=tenant-api", "-o", "jsonpath={..restartCount}"]).await;
+    let restarts_before = restarts().await?;
     let first = user("username").await?;
     let rotate =
         json!({"metadata": {"annotations": {"quorate.dev/rotate": "1"}}, "spec": {"rotation": {"gracePeriod": "45s"}}});
@@ -141,7 +145,6 @@ async fn rotate_all(cluster: &Cluster) -> Result<()> {
     // Restart the members, so that the API server must connect again with the CA that it read at its start.
     edit(cluster, STORE, json!({"podTemplate": super::common::restarting("1")})).await?;
     super::common::ready_reason(cluster, STORE, "Reconciled").await?;
-    let restarts = cluster.mine(&["get", "pod", "-l", "app=tenant-api", "-o", "jsonpath={..restartCount}"]).await?;
-    ensure!(restarts == "0", "the API server restarted {restarts} times");
+    ensure!(restarts().await? == restarts_before, "the API server restarted during the rotations");
     Ok(())
 }
