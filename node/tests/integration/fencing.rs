@@ -98,6 +98,7 @@ async fn a_lock_holder_paused_beyond_its_lease_ttl_cannot_write() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts() {
     const ROUNDS: usize = 8;
     // Checkpoint often, so that client sessions must survive snapshots and restarts.
@@ -156,6 +157,7 @@ async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts(
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_session_token_gives_read_your_writes_on_every_member() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;

@@ -231,6 +231,7 @@ impl GuaranteeCell<'_> {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn every_write_path_honors_or_rejects_each_guarantee() {
     let cluster = DegradedCluster::start().await;
     for &(method, gateway, kept) in PATHS {

@@ -195,6 +195,7 @@ async fn members_of_another_cluster_may_only_take_part_in_transactions() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn rotating_one_clusters_ca_does_not_interrupt_transactions() {
     let [a, b] = ["a-1", "b-1"].map(TlsCluster::new);
     let settings = known(&[&a, &b]);

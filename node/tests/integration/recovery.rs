@@ -105,6 +105,7 @@ async fn assert_exits_with(cluster: &mut Cluster, at: usize, message: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn each_restore_of_the_same_file_begins_a_new_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
@@ -157,6 +158,7 @@ async fn an_overwriting_restore_cancels_watches_and_also_applies_to_a_member_tha
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn recovery_from_a_restarted_survivor_keeps_all_data_and_refuses_old_members() {
     let dir = tempfile::tempdir().unwrap();
     let (file, mut cluster) = (dir.path().join("backup"), Cluster::start(3, &[SMALL]));
@@ -243,6 +245,7 @@ async fn recovery_keeps_a_pending_write_and_is_refused_while_a_quorum_is_alive()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_killed_during_recovery_completes_it_at_the_next_start() {
     let mut cluster = Cluster::start(1, &[SMALL]);
     fill(&cluster).await;

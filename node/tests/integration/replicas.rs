@@ -258,6 +258,7 @@ async fn cancelling_a_demotion_reopens_the_registers_and_a_late_duplicate_demoti
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_member_that_missed_the_demotion_acknowledges_no_register_write() {
     let mut cluster = Cluster::start(3, &[]);
     for member in &cluster.members {

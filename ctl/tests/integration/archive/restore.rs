@@ -31,6 +31,7 @@ async fn put_expiring(client: &Client, key: &'static str) -> (i64, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn a_deleted_prefix_is_restored_from_a_log_with_leases_retries_policies_and_compaction() {
     let (mut cluster, rig) = (Testbed::start(3, &[]), ArchiveRig::new());
     let client = connect(&cluster).await;

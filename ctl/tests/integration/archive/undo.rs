@@ -27,6 +27,7 @@ async fn contents(client: &Client) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn compacted_deletions_can_be_found_and_undone_even_after_a_restore() {
     let (rig, mut cluster) = (ArchiveRig::new(), Testbed::start(1, &[]));
     let client = connect(&cluster).await;
@@ -81,6 +82,7 @@ async fn compacted_deletions_can_be_found_and_undone_even_after_a_restore() {
 }
 
 #[tokio::test]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn the_archive_supplies_the_users_that_no_member_has_and_only_the_selected_prefixes() {
     let (mut rig, mut cluster) = (ArchiveRig::new(), Testbed::start(1, &["--bcrypt-cost=4", "--snapshot-count=5"]));
     enable_auth(&cluster).await;

@@ -8,6 +8,7 @@ use super::cut::cut_of;
 use super::{ArchiveRig, connect, put};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn all_clusters_select_the_same_complete_multi_cluster_backup_despite_interrupted_ones() {
     let (a, b, rig) = (Testbed::start(1, &[]), Testbed::start(1, &[]), ArchiveRig::new());
     let cut = |name: &str| rig.succeed(&format!("{} --no-verify --name {name}", cut_of([&a, &b])));
@@ -44,6 +45,7 @@ async fn all_clusters_select_the_same_complete_multi_cluster_backup_despite_inte
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: `cargo xtask test slow`"]
 async fn restore_uses_newer_registers_from_a_backup_and_verification_checks_the_log_archive() {
     let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
     let create = |flags: &str| rig.succeed(&format!("create --endpoints {} {flags}", cluster.endpoints().join(",")));

@@ -5,6 +5,7 @@ use quorate_testbed::Testbed;
 use super::check;
 
 #[test]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn a_lock_is_released_regardless_of_how_its_command_exits() {
     let steps = [
         ("quoratectl lock l --ttl 600 sh -c 'exit 7'", 7, ""),
@@ -60,6 +61,7 @@ fn a_hangup_reaches_the_command_unless_it_is_ignored() {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = "slow: `cargo xtask test slow`"]
 fn no_process_of_a_command_outlives_the_lock() {
     let cluster = Testbed::start(1, &[]);
     for (signal, status) in [("QUIT", 131), ("USR1", 138), ("ALRM", 142), ("XCPU", 152), ("RTMIN", 143)] {
