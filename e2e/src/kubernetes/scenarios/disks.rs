@@ -238,22 +238,28 @@ async fn filled(cluster: &Cluster, name: &str, class: &str, node: &str, path: &s
     let fill =
         format!("free=$(df -B1 --output=avail {path} | tail -n 1); fallocate -l $((free - 4194304)) {path}/ballast");
     cluster.node(&["exec", node, "sh", "-c", &fill]).await?;
-    let storage = async |wanted: &str| {
-        poll::until(&format!("StorageHealthy={wanted}"), LIMIT, POLL, async || {
+    let reported = async |kind: &str, wanted: &str| {
+        poll::until(&format!("{kind}={wanted}"), LIMIT, POLL, async || {
             let status = object(cluster, name).await?["status"].clone();
-            ensure!(condition(&status, "StorageHealthy") == wanted, "{}", conditions(&status));
+            ensure!(condition(&status, kind) == wanted, "{}", conditions(&status));
             Ok(())
         })
         .await
     };
-    storage("False").await?;
-    let refused = put().await.err().map(|error| format!("{error:#}")).context("a put succeeded on a full volume")?;
+    // The warning comes first, because writes continue in the log's preallocated files.
+    reported("Degraded", "True").await?;
+    let refused = poll::until("a put to be refused", LIMIT, POLL, async || {
+        cluster.exec(&["/etcd-benchmark", &endpoint, "put", "--total=32", "--val-size=131072"]).await?;
+        put().await.err().map(|error| format!("{error:#}")).context("a put succeeded on a full volume")
+    })
+    .await?;
+    reported("StorageHealthy", "False").await?;
     ensure!(refused.contains("space"), "refused for another reason: {refused}");
     edit(cluster, name, json!({"storage": {"size": "1Gi"}})).await?;
     all_claims(cluster, name, 1, SIZE, "1Gi").await?;
     cluster.node(&["exec", node, "mount", "-o", "remount,size=1g", path]).await?;
     expanded(cluster, name, "1Gi").await?;
-    storage("True").await?;
+    reported("StorageHealthy", "True").await?;
     up(cluster, name).await?;
     put().await?;
     ensure!(pod().await? == before, "the member was restarted");
