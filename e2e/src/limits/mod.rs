@@ -346,6 +346,10 @@ impl<'a> LimitExplorer<'a> {
         }
         self.writer.delete_from(keys / 2).await?;
         self.writer.await_space(RECOVERY_LIMIT).await?;
+        // A member that lags exceeds the quota between the deletion and the compaction, and reports that it is full.
+        self.settle().await?;
+        self.writer.await_compactions().await?;
+        self.writer.await_space(RECOVERY_LIMIT).await?;
         self.writer.churn(keys, keys).await
     }
 

@@ -227,7 +227,38 @@ impl QuotaWriter {
                 _ => Ok(()),
             }
         })
-        .await
+        .await?;
+        self.await_compactions().await
+    }
+
+    /// Waits until the leader and the members that have caught up have freed their space. A physical compaction waits
+    /// only for the member that receives it, but puts are refused while any member is at the quota.
+    pub async fn await_compactions(&self) -> Result<()> {
+        let (compacted, channels) = (self.status().await?, self.channels.borrow().clone());
+        for channel in channels {
+            poll::until("every member to finish its compaction", COMPACTION_LIMIT, POLL / 10, async || {
+                // A member that is down refuses nothing.
+                let Ok(member) = MaintenanceClient::new(channel.clone()).status(StatusRequest {}).await else {
+                    return Ok(());
+                };
+                let member = member.into_inner();
+                let is_leader = member.header.as_ref().is_some_and(|header| header.member_id == member.leader);
+                let is_behind = !is_leader && member.raft_applied_index < compacted.raft_applied_index;
+                // A repeated put may have been applied since, so compare the sizes of equal revisions only.
+                let revision = |status: &StatusResponse| status.header.as_ref().map(|header| header.revision);
+                let is_ahead = revision(&member) > revision(&compacted);
+                let is_small = member.db_size <= compacted.db_size + MARGIN_BYTES.cast_signed();
+                ensure!(
+                    is_behind || is_ahead || is_small,
+                    "one uses {} bytes instead of {}",
+                    member.db_size,
+                    compacted.db_size
+                );
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Deletes all but the first `kept` keys, and compacts.
