@@ -69,8 +69,9 @@ pub(super) async fn recover(
     let remedy = remedies::replace(args);
     tracing::error!("{halt}. {remedy}");
     lost.send_replace(format!("{}. {remedy}", halt.why));
-    // Close the ports that nothing will serve, so that clients turn to another member at once.
+    // Close the ports that nothing will serve, so that clients turn to another member at once, and probes do not hang.
     listeners.api.client.clear();
+    listeners.api.metrics.clear();
     listeners.peer.clear();
     interrupts.next().await;
     Ok(None)

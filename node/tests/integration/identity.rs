@@ -83,7 +83,14 @@ async fn a_first_member_with_an_empty_or_early_directory_halts_before_it_serves_
     restart_until(&mut cluster, 0, &[&alone, "--force-new-cluster"], "is still running").await;
 
     cluster.members.iter_mut().for_each(|member| member.kill());
-    let log = restart_until(&mut cluster, 0, &[&alone], HALTED).await;
+    let metrics = format!("127.0.0.1:{}", quorate_testbed::free_port());
+    let log =
+        restart_until(&mut cluster, 0, &[&alone, &format!("--listen-metrics-urls=http://{metrics}")], HALTED).await;
+    until("the metrics port is closed", || async {
+        let error = tokio::net::TcpStream::connect(&metrics).await.err()?;
+        (error.kind() == std::io::ErrorKind::ConnectionRefused).then_some(())
+    })
+    .await;
     assert!(log.contains("`quoratectl member add m0 --peer-urls"), "{log}");
     until("the client port is closed", || async { cluster.members[0].refuses_clients().then_some(()) }).await;
     restart_until(&mut cluster, 0, &[&alone, "--force-new-cluster"], "ready to serve").await;
