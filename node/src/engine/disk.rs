@@ -118,7 +118,7 @@ impl Fullness {
         let was = self.here.swap(here, Ordering::Relaxed) | self.at_leader.swap(at_leader, Ordering::Relaxed);
         if (here || at_leader) && !was {
             tracing::warn!(
-                "out of space: puts are refused until keys are deleted and compacted, or the quota is raised"
+                "out of space: puts are refused; `quoratectl status --cluster` shows the cause and the remedy"
             );
         } else if was && !here && !at_leader {
             tracing::info!("space is available again: puts are accepted");

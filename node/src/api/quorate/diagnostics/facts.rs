@@ -28,8 +28,8 @@ impl Call<AdminApi> {
                 data_limit: handle.memory().data_limit(),
                 free_bytes: status.disk_free_bytes,
                 shortfall_bytes: handle.disk().shortfall_bytes(),
-                is_full: handle.fullness().is_here()
-                    || (node.raft.leader.is_some() && handle.fullness().is_at_leader()),
+                is_full: handle.fullness().is_here(),
+                is_leader_full: node.raft.leader.is_some() && handle.fullness().is_at_leader(),
                 has_alarm: overview.alarms().next().is_some(),
                 growth,
                 is_disk_low: status.disk_low,

@@ -1,5 +1,7 @@
 //! The findings about a member's quota, memory and volume.
 
+use std::collections::BTreeSet;
+
 use quorate_member::health::NEARLY_FULL_PERCENT;
 use quorate_process::size;
 use quorate_proto::quorate::v1::ClusterFinding;
@@ -11,6 +13,7 @@ const REFUSED: &str = "puts are refused (NOSPACE)";
 const FREE_SPACE: &str = "raise the quota, the memory limit or the volume size, whichever is the bound; or find the largest prefixes with \
                           `quoratectl du`, delete keys, and run `quoratectl compact REVISION`. Compaction ends undo for earlier \
                           changes, unless the log archive already has them";
+const ASK_LEADER: &str = "run `quoratectl status --cluster` with the leader as the endpoint, to see the cause";
 pub(super) const FREE_VOLUME: &str =
     "expand the volume, or remove other programs' files from it. Do not remove files from the data directory";
 
@@ -22,8 +25,10 @@ pub(in crate::api::quorate) struct SpaceFacts {
     pub data_limit: u64,
     pub free_bytes: u64,
     pub shortfall_bytes: u64,
-    /// Whether puts are refused, by this member or by the leader.
+    /// Whether this member refuses puts.
     pub is_full: bool,
+    /// Whether the leader has reported that it refuses puts. The report has no cause, and can be a second old.
+    pub is_leader_full: bool,
     /// Whether an administrator has raised the NOSPACE alarm.
     pub has_alarm: bool,
     pub growth: DataGrowth,
@@ -79,6 +84,8 @@ impl SpaceFacts {
             Some(finding(Critical, "StoreFull", name, message, remedy))
         } else if self.is_full && !self.is_refused_for_disk {
             Some(finding(Critical, "StoreFull", "", format!("{REFUSED}: {usage}"), FREE_SPACE))
+        } else if self.is_leader_full {
+            Some(finding(Critical, "StoreFull", "", format!("{REFUSED} by the leader; {usage}"), ASK_LEADER))
         } else if is_nearly_full {
             Some(finding(Warning, "StoreNearlyFull", "", usage, FREE_SPACE))
         } else {
@@ -110,12 +117,20 @@ impl SpaceFacts {
     }
 }
 
-/// Followers know that puts are refused, but not why, and advise deleting keys. This drops their finding if another
-/// names the cause.
+/// Keeps the most specific findings about refused puts, and names the members whose volumes cause a refusal.
 pub(super) fn prefer_cause(all: &mut Vec<ClusterFinding>) {
+    let is_secondhand = |found: &ClusterFinding| found.remedy == ASK_LEADER;
     let is_general = |found: &ClusterFinding| found.reason == "StoreFull" && found.member.is_empty();
-    if all.iter().any(|found| found.message.starts_with(REFUSED) && !is_general(found)) {
-        all.retain(|found| !is_general(found));
+    for is_vague in [is_secondhand, is_general] {
+        if all.iter().any(|found| found.message.starts_with(REFUSED) && !is_vague(found)) {
+            all.retain(|found| !is_vague(found));
+        }
+    }
+    let (mut of_cluster, of_members): (Vec<_>, Vec<_>) =
+        all.iter_mut().filter(|found| found.reason == "DiskFull").partition(|found| found.member.is_empty());
+    let names = BTreeSet::from_iter(of_members.iter().map(|found| found.member.as_str()));
+    if let Some(found) = of_cluster.first_mut().filter(|_| !names.is_empty()) {
+        found.message = format!("{} (full volumes: {})", found.message, Vec::from_iter(names).join(", "));
     }
 }
 
@@ -150,6 +165,24 @@ mod tests {
             let found = SpaceFacts { lacks_inodes, ..with(|facts| facts.is_disk_low = true) }.findings("m");
             assert_eq!((found[0].reason.as_str(), found[0].message.contains("inodes")), ("DiskFull", lacks_inodes));
         }
+    }
+
+    #[test]
+    fn a_follower_leaves_the_remedy_for_a_refusal_to_the_leader() {
+        let mut all = with(|facts| facts.is_leader_full = true).findings("m1");
+        prefer_cause(&mut all);
+        assert!(all[0].severity() == Critical && !all[0].remedy.contains("delete"), "{all:?}");
+        all.extend(with(|facts| facts.is_full = true).findings("m0"));
+        prefer_cause(&mut all);
+        assert!(all.len() == 1 && all[0].remedy.contains("delete"), "{all:?}");
+    }
+
+    #[test]
+    fn a_refusal_because_of_other_members_volumes_names_them() {
+        let mut all = with(|facts| facts.is_refused_for_disk = true).findings("m0");
+        all.extend(["m2", "m1"].iter().flat_map(|name| with(|facts| facts.is_disk_low = true).findings(name)));
+        prefer_cause(&mut all);
+        assert!(all[0].message.ends_with("(full volumes: m1, m2)"), "{all:?}");
     }
 
     #[test]
