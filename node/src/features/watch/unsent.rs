@@ -72,8 +72,8 @@ fn excess(
         }
         let counted = largest.entry((revision, &response.first_key)).or_default();
         let added = response.bytes.saturating_sub(*counted);
-        let patience = if newer_bytes < bytes_max { EXCESS_FOR } else { GRACE };
-        if kept_bytes + added <= bytes_max || now < response.began + patience {
+        let timeout = if newer_bytes < bytes_max { EXCESS_FOR } else { GRACE };
+        if kept_bytes + added <= bytes_max || now < response.began + timeout {
             *counted += added;
             kept_bytes += added;
         } else {
