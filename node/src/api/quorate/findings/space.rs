@@ -126,6 +126,10 @@ pub(super) fn prefer_cause(all: &mut Vec<ClusterFinding>) {
             all.retain(|found| !is_vague(found));
         }
     }
+    // Members learn of a refusal at different times.
+    if all.iter().any(|found| is_general(found) && !is_secondhand(found)) {
+        all.retain(|found| !["StoreNearlyFull", "StoreFilling"].contains(&found.reason.as_str()));
+    }
     let (mut of_cluster, of_members): (Vec<_>, Vec<_>) =
         all.iter_mut().filter(|found| found.reason == "DiskFull").partition(|found| found.member.is_empty());
     let names = BTreeSet::from_iter(of_members.iter().map(|found| found.member.as_str()));
@@ -175,6 +179,12 @@ mod tests {
         all.extend(with(|facts| facts.is_full = true).findings("m0"));
         prefer_cause(&mut all);
         assert!(all.len() == 1 && all[0].remedy.contains("delete"), "{all:?}");
+    }
+
+    #[test]
+    fn a_full_store_is_not_also_reported_as_nearly_full() {
+        let members = [with(|facts| facts.data_bytes = 950), with(|facts| facts.is_full = true)];
+        assert_eq!(reasons(&members), ["Critical StoreFull"]);
     }
 
     #[test]
