@@ -286,10 +286,13 @@ impl<D: Disk> Log<D> {
         self.buffer.resize(HEADER_BYTES, 0);
         let staged = self.stage(batch)?;
         let len_bytes = batch_len_bytes(self.buffer.len() - HEADER_BYTES);
-        if self.tail.offset_bytes + len_bytes as u64 > self.tail.len_bytes {
+        let must_rotate = self.tail.offset_bytes + len_bytes as u64 > self.tail.len_bytes;
+        if must_rotate || self.should_rotate_early(len_bytes as u64) {
             let rotated = self.rotate(len_bytes as u64);
             self.stopped = rotated.as_ref().is_err_and(is_doubtful);
-            rotated?;
+            if must_rotate || self.stopped {
+                rotated?;
+            }
         }
         let result = self.write_staged(len_bytes, staged);
         // After any error other than `NoSpace`, the disk contents are unknown, so stop the log instead of retrying.

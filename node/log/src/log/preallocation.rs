@@ -87,6 +87,15 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
+    /// Whether to finish the active segment although a batch of `batch_bytes` fits. An earlier start may have used far
+    /// larger segments, and a checkpoint cannot free the space of the active one.
+    pub(super) fn should_rotate_early(&mut self, batch_bytes: u64) -> bool {
+        let needed_bytes = self.options.segment_bytes.max(batch_bytes);
+        let is_oversized = self.tail.len_bytes >= 2 * needed_bytes;
+        // The new segment must leave space for the reserve file.
+        is_oversized && !self.is_space_lent && self.disk.free_bytes().is_ok_and(|free| free >= 2 * needed_bytes)
+    }
+
     /// Preallocates part of the next segment. Under load it is called after each append, so that the segment is ready
     /// in time.
     pub fn prepare_next_segment(&mut self) -> Result<(), LogError> {

@@ -263,3 +263,23 @@ fn segments_grow_only_while_the_volume_has_ample_space() {
         assert_eq!((space.segment_bytes, space.reserved_bytes), (expected, 2 * expected));
     }
 }
+
+#[test]
+fn a_larger_segment_from_an_earlier_start_is_finished_unless_the_volume_is_full() {
+    let disk = FaultyDisk::new(1);
+    let large = quorate_log::Options { segment_bytes: 1 << 20, ..options(1) };
+    drop(Log::create(disk.clone(), large, ID, mark(0, 0)).expect("creates"));
+    let (mut log, _) = Log::open(disk.clone(), options(2), Some(&ID)).expect("opens");
+    for (index, capacity, segments) in [(1, Some(disk.used_bytes()), 1), (2, None, 2), (3, None, 2)] {
+        disk.set_capacity(capacity);
+        log.append(&[(WriteSeq(index), Record::Append(vec![entry(0, index, 100)]))]).expect("appends");
+        assert_eq!(log.segment_count(), segments);
+    }
+    drop(log);
+    disk.power_loss(Survival::Nothing);
+    let (mut log, found) = Log::open(disk.clone(), options(3), Some(&ID)).expect("opens");
+    assert_eq!(found.entries.len(), 3);
+    log.append(&[(WriteSeq(1), Record::SnapshotMark(mark(1, 0)))]).expect("stores the mark");
+    while log.do_background_work().expect("does background work") {}
+    assert!(disk.used_bytes() < large.segment_bytes / 4);
+}
