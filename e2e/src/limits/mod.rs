@@ -379,6 +379,7 @@ impl<'a> LimitExplorer<'a> {
             _ => {}
         }
         self.writer.delete_from(0).await?;
+        self.writer.discard_tombstones().await?;
         let took = self.writer.await_space(RECOVERY_LIMIT).await?;
         self.note(format!("resumed in {} ms", took.as_millis()));
         self.pods.borrow().iter().try_for_each(LimitedPod::free_volume)?;

@@ -27,6 +27,8 @@ const CALL_LIMIT: Duration = Duration::from_secs(20);
 const VERSION_BYTES: u64 = 9 + 256;
 /// Space for leases, settings and the rounding of requests.
 const MARGIN_BYTES: u64 = 64 << 10;
+/// Tombstones of this nominal size take about a quarter of it in a checkpoint, which the smallest log segment covers.
+const FITTING_TOMBSTONES_BYTES: i64 = 4 << 20;
 
 /// A put was refused with NOSPACE.
 #[derive(Debug)]
@@ -207,10 +209,11 @@ impl QuotaWriter {
         Ok(())
     }
 
-    /// Waits until a put is accepted, and returns how long that took.
+    /// Waits until puts are accepted, and returns how long that took. One put is no proof, because a store that is full
+    /// of tombstones accepts one.
     pub async fn await_space(&self, limit: Duration) -> Result<Duration> {
         let started = Instant::now();
-        while let Err(error) = self.put_small(1).await {
+        while let Err(error) = self.put_small(2).await {
             if !error.is::<NoSpace>() || started.elapsed() > limit {
                 return Err(error.context(format!("writes do not resume within {limit:?}; {}", self.usage().await)));
             }
@@ -267,10 +270,17 @@ impl QuotaWriter {
         self.call(async |channel| KvClient::new(channel).delete_range(delete.clone()).await).await?;
         self.stamps.borrow_mut().truncate(usize::try_from(kept)?);
         self.cursor.set(0);
-        // Compaction keeps the tombstones of its own revision.
-        let marker = DeleteRangeRequest { key: "small".into(), ..DeleteRangeRequest::default() };
-        self.call(async |channel| KvClient::new(channel).delete_range(marker.clone()).await).await?;
         self.compact().await
+    }
+
+    /// After all keys were deleted, discards their tombstones as the manual describes, unless they are so few that
+    /// their checkpoint fits in a member's reserve.
+    pub async fn discard_tombstones(&self) -> Result<()> {
+        if self.status().await?.db_size > FITTING_TOMBSTONES_BYTES {
+            poll::until("a put after the deletion", COMPACTION_LIMIT, POLL, async || self.put_small(1).await).await?;
+            self.compact().await?;
+        }
+        Ok(())
     }
 
     /// Checks that every key has its newest acknowledged value, or a later one.

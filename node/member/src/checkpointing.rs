@@ -184,7 +184,12 @@ impl CheckpointCosts {
             is_waiting && bytes <= volume.free_bytes && volume.shortfall(self.full_bytes + bytes) == 0
         };
         match self.incremental_bytes.filter(|bytes| can_postpone(*bytes) || !self.should_shrink(volume, sizing)) {
-            Some(bytes) => volume.obstacle(bytes, self.log_bytes).unwrap_or(CheckpointPlan::Incremental),
+            Some(bytes) => match volume.obstacle(bytes, self.log_bytes) {
+                Some(CheckpointPlan::NoSpace(_)) if self.full_bytes <= bytes.max(volume.checkpoint_reserve_bytes) => {
+                    self.plan_full(volume)
+                }
+                obstacle => obstacle.unwrap_or(CheckpointPlan::Incremental),
+            },
             None => self.plan_full(volume),
         }
     }
@@ -262,6 +267,12 @@ mod tests {
         let plan = |costs: CheckpointCosts| costs.plan(&volume, &sizing(256 * MIB, 0));
         assert_eq!(plan(costs(1, Some(1), 80, 0)), AwaitSpace(MIB));
         assert_eq!(plan(costs(80, Some(1), 1, 8)), NoSpace(MIB));
+    }
+
+    #[test]
+    fn a_small_state_is_rewritten_if_no_increment_fits() {
+        let volume = VolumeUse { reserved_bytes: 0, checkpoint_reserve_bytes: MIB, ..volume(0, 0) };
+        assert_eq!(costs(1, Some(2), 3, 2).plan(&volume, &sizing(256 * MIB, 0)), AwaitSpace(MIB));
     }
 
     #[test]

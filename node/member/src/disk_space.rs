@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_raft::io as core;
 use quorate_raft::quorum::majority;
 use quorate_raft::settings::BufferLimits;
-use quorate_raft::types::{MemberId, Membership, Payload, Time, Token};
+use quorate_raft::types::{Index, MemberId, Membership, Payload, Time};
 use quorate_state::StateReader;
 
 use crate::io::{MemberEffect, PeerMessage};
@@ -20,12 +20,19 @@ use crate::proposal::decode_proposal;
 use crate::quota::StorageQuota;
 use crate::sizing::Sizing;
 
+mod admission;
+
+pub(crate) use admission::SpaceVerdict;
+
 /// A member's disk space report expires after ten reporting intervals.
 pub const DISK_SPACE_REPORT_VALID_US: u64 = 10 * DISK_SPACE_REPORT_EVERY_US;
 /// The interval at which each member reports its disk space.
 pub const DISK_SPACE_REPORT_EVERY_US: u64 = 1_000_000;
 /// A leader with a full volume tries to hand over at this interval.
 const HANDOVER_EVERY_US: u64 = 3 * DISK_SPACE_REPORT_EVERY_US;
+
+/// The quota of a follower is ignored after it has stored none of its missing entries for this long.
+const STALLED_AFTER_US: u64 = 5 * DISK_SPACE_REPORT_EVERY_US;
 
 /// The time of each member's last report, and whether it was low on space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -109,6 +116,13 @@ pub(crate) struct Space {
     low: DiskSpaceReports,
     /// Which members have reached their quota.
     full: DiskSpaceReports,
+    /// For each follower that is full and lacks committed entries: its last stored index, and when that was first seen.
+    lagging: BTreeMap<MemberId, (Index, Time)>,
+    /// The last committed index that was searched for compactions, and the index of the last compaction found.
+    searched_index: Index,
+    compaction_index: Index,
+    /// When a full store may next accept a put in order to advance its revision.
+    exemption_due: Time,
     pub(crate) quota: StorageQuota,
     /// Whether this member was full at the last check.
     was_full: bool,
@@ -131,6 +145,10 @@ impl Space {
             own,
             low: DiskSpaceReports::default(),
             full: DiskSpaceReports::default(),
+            lagging: BTreeMap::new(),
+            searched_index: 0,
+            compaction_index: 0,
+            exemption_due: Time(0),
             quota: StorageQuota::new(own.quota_bytes),
             was_full: false,
             has_reported_full: false,
@@ -158,23 +176,6 @@ impl Space {
 }
 
 impl Member {
-    /// Whether there is enough space to propose or forward a command. The check runs before the command gets a log
-    /// index, so a rejected command never takes effect. On the leader, the size of an admitted command is counted
-    /// against the quota.
-    pub(crate) fn has_capacity_for(&mut self, token: Token, payload: &Bytes) -> bool {
-        let Some(growth) = growth(&self.state, payload) else { return true };
-        let is_leader = self.node().is_leader();
-        let is_short = is_leader && (self.space.limits.is_disk_short || self.space.full.is_any_low(&self.config));
-        if is_short || self.space.own.is_memory_low {
-            return false;
-        }
-        let fits = self.space.quota.admits(growth);
-        if fits && is_leader {
-            self.space.quota.count(token, growth);
-        }
-        fits
-    }
-
     /// Charges all unapplied log entries to the quota when this member becomes the leader, regardless of which leader
     /// appended them.
     pub(crate) fn inherit_growth(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
@@ -191,6 +192,7 @@ impl Member {
         // Discard the existing reports. They came from former leaders, so they describe the whole cluster and not
         // individual members. Followers send new reports to a new leader immediately.
         self.space.full = DiskSpaceReports::default();
+        self.space.lagging.clear();
         self.report_space(now, out);
     }
 
@@ -206,12 +208,20 @@ impl Member {
         let volume_bytes = self.space.own.sizing.map_or(u64::MAX, |sizing| sizing.limits.volume_bytes);
         let bytes = crate::sizing::retained_log_bytes(volume_bytes, self.overview.size_bytes());
         self.node_mut().set_retain_bytes_max(bytes);
+        self.size_buffers();
     }
 
     pub(crate) fn size_buffers(&mut self) {
         let Space { own, configured_buffers, .. } = self.space;
         let Some(sizing) = own.sizing else { return };
-        let limits = sizing.buffer_limits(configured_buffers, self.settings.write_bytes_max);
+        let mut limits = sizing.buffer_limits(configured_buffers, self.settings.write_bytes_max);
+        if own.is_disk_low {
+            // A single retained entry can keep a whole segment on the volume. Keep only what followers still need,
+            // because a snapshot may not fit on their volumes.
+            let status = self.node().status();
+            let needed = status.progress.iter().map(|peer| status.last_index.saturating_sub(peer.matched)).max();
+            limits.keep_entries = limits.keep_entries.min(needed.unwrap_or(0));
+        }
         // The core counts the size of commands, but many small entries take far more space on disk.
         let hold_bytes_max = if own.is_log_large { 0 } else { limits.hold_bytes_max };
         self.node_mut().set_buffer_limits(BufferLimits { hold_bytes_max, ..limits });
@@ -225,8 +235,22 @@ impl Member {
         out: &mut Vec<MemberEffect>,
     ) {
         self.space.low.note(now, from, is_low);
-        self.space.full.note(now, from, is_full);
+        let earlier = self.space.lagging.remove(&from);
+        let is_binding = is_full && !self.note_lag(now, from, earlier);
+        self.space.full.note(now, from, is_binding);
         self.update_limits(now, out);
+    }
+
+    /// Records the progress of a full follower, and returns whether it has stalled. Such a follower cannot apply the
+    /// compaction that would free its space, so it would block puts forever. It is treated like a member that is down.
+    fn note_lag(&mut self, now: Time, id: MemberId, earlier: Option<(Index, Time)>) -> bool {
+        let (peers, commit) = (self.node().peers(), self.node().commit());
+        let Some(peer) = peers.iter().find(|peer| peer.id == id && peer.matched < commit) else { return false };
+        let since = earlier.filter(|(matched, _)| *matched == peer.matched).map_or(now, |(_, since)| since);
+        self.space.lagging.insert(id, (peer.matched, since));
+        // A snapshot takes long, but ends unless the follower lacks the space for it.
+        let is_catching_up = peer.is_snapshotting && !self.space.low.is_low(id);
+        !is_catching_up && now.since(since) >= STALLED_AFTER_US
     }
 
     /// Sends a space report immediately if this member has become full or is no longer full.

@@ -58,9 +58,19 @@ impl StorageQuota {
         self.missing > 0 || self.size > self.limit
     }
 
+    /// Whether any admitted command is not applied yet.
+    pub fn is_growing(&self) -> bool {
+        self.coming > 0
+    }
+
     /// Whether a command that adds at most `growth` bytes fits within the quota, together with all commands in flight.
+    pub fn fits(&self, growth: u64) -> bool {
+        !self.is_exceeded() && self.has_capacity_for(growth)
+    }
+
+    /// Like [`StorageQuota::fits`], but a command that does not fit also blocks later commands.
     pub fn admits(&mut self, growth: u64) -> bool {
-        let fits = !self.is_exceeded() && self.has_capacity_for(growth);
+        let fits = self.fits(growth);
         if !fits {
             // Cap the required free space at half of the quota. Otherwise a rejected command that is larger than the
             // quota would block all other commands forever.

@@ -10,6 +10,7 @@ use quorate_raft::types::{Index, MemberId, Term, Time, Token};
 use quorate_state::Command;
 
 use crate::changes::transfer_effect;
+use crate::disk_space::SpaceVerdict;
 use crate::io::{CallError, ForwardRefusal, MemberEffect, PeerMessage};
 use crate::member::{Member, OWN_TOKENS};
 use crate::proposal::{encode_proposal, is_replica_proposal};
@@ -356,8 +357,7 @@ impl Member {
                 self.on_outcome(now, token, RequestOutcome::Refused(Refusal::Transferring { to }), out);
                 continue;
             }
-            if !self.has_capacity_for(token, &payload) {
-                self.refuse_write(token, ForwardRefusal::NoSpace, CallError::NoSpace, out);
+            if !self.admit_write(now, token, &payload, out) {
                 continue;
             }
             if let Some(Request::Write(write)) = self.requests.get_mut(&token) {
@@ -370,6 +370,19 @@ impl Member {
             self.step_core(now, core::Input::Propose { batch }, out);
         }
         self.note_fullness(now, out);
+    }
+
+    /// Returns whether there is space for a write. Otherwise the write is refused, or retried later.
+    fn admit_write(&mut self, now: Time, token: Token, payload: &Bytes, out: &mut Vec<MemberEffect>) -> bool {
+        match self.claim_space(now, token, payload) {
+            SpaceVerdict::Fits => return true,
+            SpaceVerdict::NoSpace => self.refuse_write(token, ForwardRefusal::NoSpace, CallError::NoSpace, out),
+            SpaceVerdict::AwaitCompaction => match self.requests.get(&token) {
+                Some(Request::ForwardedWrite { .. }) => self.refuse_forward(token, ForwardRefusal::Overloaded, out),
+                _ => self.wait_for_capacity(now, token),
+            },
+        }
+        false
     }
 
     /// Refuses a write: with `refusal` if another member forwarded it, and with `error` otherwise.
@@ -404,8 +417,8 @@ impl Member {
             }
             _ => return,
         };
-        if !self.has_capacity_for(token, &payload) {
-            return self.fail(token, CallError::NoSpace, out);
+        if !self.admit_write(now, token, &payload, out) {
+            return;
         }
         let (term, leader) = (self.node().term(), self.node().leader());
         match (leader, self.requests.get_mut(&token)) {

@@ -448,7 +448,12 @@ impl Applier {
     /// much space.
     fn is_due_for_space(&mut self, state: &StateWriter, index: Index) -> bool {
         let (disk, sizing, now) = (&self.shared.disk, self.shared.memory.sizing(), clock::now());
-        let log_bytes_max = if disk.is_low() { disk.volume().segment_bytes } else { sizing.checkpoint_after.disk };
+        let log_bytes_max = match (disk.is_low(), self.has_compacted) {
+            // Even a small checkpoint can release a whole segment.
+            (true, true) => 0,
+            (true, false) => disk.volume().segment_bytes,
+            (false, _) => sizing.checkpoint_after.disk,
+        };
         if index > self.checkpointed && self.shared.checkpoints.backlog().up_to(index).disk >= log_bytes_max {
             return true;
         }

@@ -65,6 +65,22 @@ async fn concurrent_writes_cannot_exceed_the_quota_on_any_member() {
 }
 
 #[tokio::test]
+async fn a_store_that_is_full_of_empty_values_recovers_after_all_keys_are_deleted() {
+    let cluster = Cluster::start(1, &["--quota-backend-bytes", "80000"]);
+    let member = &cluster.members[0];
+    member.put_surely("k", "").await;
+    let answers = join_all((0..400).map(async |n| member.put(&format!("k{n:03}"), "").await)).await;
+    assert!(answers.iter().any(Result::is_err));
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let revision =
+        member.kv().delete_range(all).await.expect("deletes").into_inner().header.expect("a header").revision;
+    compact(member, revision).await;
+    member.put_surely("marker", "1").await;
+    compact(member, revision + 1).await;
+    member.put_surely("a", &"x".repeat(50_000)).await;
+}
+
+#[tokio::test]
 #[ignore = "slow: `cargo xtask test slow`"]
 async fn compaction_releases_memory_without_further_writes() {
     let cluster = Cluster::start(1, &["--snapshot-catchup-entries", "5"]);

@@ -6,3 +6,4 @@ mod requests;
 mod resting;
 mod sizing_table;
 mod slowness;
+mod space;

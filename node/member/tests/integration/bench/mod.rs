@@ -69,6 +69,8 @@ pub struct Bench {
     pub member: Member,
     /// Whether log writes remain unflushed.
     pub is_disk_stalled: bool,
+    /// Whether committed entries remain unapplied.
+    pub is_apply_stalled: bool,
     now: Time,
     state: StateWriter,
     /// The last entry that this member received or appended.
@@ -90,6 +92,7 @@ impl Bench {
         Bench {
             member,
             is_disk_stalled: false,
+            is_apply_stalled: false,
             now: Time(1_000),
             state,
             last: LogPosition::ZERO,
@@ -108,7 +111,7 @@ impl Bench {
             for effect in effects {
                 self.carry_out(effect, &mut output, &mut inputs);
             }
-            if inputs.is_empty() && !self.committed.is_empty() {
+            if inputs.is_empty() && !self.committed.is_empty() && !self.is_apply_stalled {
                 inputs.push(self.apply());
             }
             if inputs.is_empty() && self.member.deadline() <= self.now && !output.is_over {
