@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_raft::io as core;
 use quorate_raft::quorum::majority;
 use quorate_raft::settings::BufferLimits;
-use quorate_raft::types::{Index, MemberId, Membership, Payload, Time};
+use quorate_raft::types::{Index, MemberId, Membership, Payload, Term, Time};
 use quorate_state::StateReader;
 
 use crate::io::{MemberEffect, PeerMessage};
@@ -176,6 +176,13 @@ impl Space {
 }
 
 impl Member {
+    /// Whether this member still follows the leader of `term`, has a full volume, and has applied all that it can.
+    pub(crate) fn is_full_follower_in(&self, term: Term) -> bool {
+        let node = self.node();
+        let is_following = node.term() == term && node.leader().is_some_and(|leader| leader != node.id());
+        self.space.own.is_disk_low && is_following && self.overview.applied_index() >= node.commit()
+    }
+
     /// Charges all unapplied log entries to the quota when this member becomes the leader, regardless of which leader
     /// appended them.
     pub(crate) fn inherit_growth(&mut self, now: Time, out: &mut Vec<MemberEffect>) {

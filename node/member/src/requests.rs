@@ -22,6 +22,10 @@ const RETRY_US: (u64, u64) = (20_000, 320_000);
 /// How long a read waits for this member to apply an entry that the client has already seen on another member.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
+/// The timeout of a write on a follower that has a full volume and nothing to apply. Such a follower has probably
+/// stopped receiving entries, so it cannot learn the outcome, and its client should try another member.
+const FULL_FOLLOWER_TIMEOUT_US: u64 = 1_000_000;
+
 /// A request that has not finished yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
@@ -259,7 +263,7 @@ impl Member {
     /// Fails the requests that have timed out. Each error indicates whether the request may still take effect.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let extension_us = self.timeout_extension_us(now);
-        let least_us = self.settings.timeouts.leaderless_us;
+        let least_us = self.settings.timeouts.leaderless_us.min(FULL_FOLLOWER_TIMEOUT_US);
         let of_clients = self.requests.range(..Token(OWN_TOKENS));
         let old = of_clients.take_while(|(_, request)| request.since().is_some_and(|at| now.since(at) >= least_us));
         let expired: Vec<(Token, CallError)> =
@@ -270,8 +274,7 @@ impl Member {
         }
     }
 
-    /// Returns the timeout error of a request, if it has expired. Called only for requests that have waited for at
-    /// least `leaderless_us`. Slow disks add `extension_us` to the timeouts.
+    /// Returns the timeout error of a request, if it has expired. Slow disks add `extension_us` to the timeouts.
     fn why_expired(&self, now: Time, request: &Request, extension_us: u64) -> Option<CallError> {
         let waited_us = now.since(request.since()?);
         let is_over = waited_us >= self.settings.timeouts.whole_us + extension_us;
@@ -279,6 +282,9 @@ impl Member {
             self.node().leader().is_none() && waited_us >= self.settings.timeouts.leaderless_us + extension_us;
         match request {
             Request::Write(write) if !write.has_caller => None,
+            Request::Write(Write { state: WriteState::Forwarded { term }, .. }) if self.is_full_follower_in(*term) => {
+                (waited_us >= FULL_FOLLOWER_TIMEOUT_US + extension_us).then_some(CallError::Timeout)
+            }
             Request::Write(write) if write.state.sent_in().is_some() => is_over.then_some(CallError::Timeout),
             Request::Write(_) | Request::Read { .. } if is_leaderless => Some(CallError::NoLeader),
             Request::Write(write) if write.met_overload => is_over.then_some(CallError::TooManyRequests),

@@ -100,3 +100,18 @@ fn a_member_with_a_full_volume_keeps_only_the_entries_that_its_followers_need() 
     bench.step(MemberInput::Space(OwnSpace { is_disk_low: true, sizing, ..OwnSpace::default() }));
     assert_eq!(bench.member.node().settings().keep_entries, 3);
 }
+
+#[test]
+fn a_follower_with_a_full_volume_does_not_keep_its_clients_waiting() {
+    for is_disk_low in [true, false] {
+        let mut bench = Bench::new(MemberSettings::default());
+        bench.follow(LEADER, 1);
+        bench.step(MemberInput::Space(OwnSpace { is_disk_low, ..OwnSpace::default() }));
+        let mut output = bench.write(Token(1), "key", 1);
+        for _ in 0..30 {
+            output.add(bench.pass(50_000));
+            output.add(bench.follow(LEADER, 1));
+        }
+        assert_eq!(output.failed, Vec::from_iter(is_disk_low.then_some((Token(1), CallError::Timeout))));
+    }
+}
