@@ -16,6 +16,8 @@ use super::etcd::{self, FlagSupport};
 use super::yaml;
 
 const CONFIG_FILE: &str = "config-file";
+const RESTORE_FLAGS: [&str; 5] =
+    ["restore-from", "restore-only", "skip-hash-check", "accept-data-loss", "confirm-participants"];
 /// Flags such as `--help`, for which clap prints a response and ignores all other flags.
 const QUESTIONS: [&str; 4] = ["h", "help", "V", "version"];
 
@@ -155,9 +157,11 @@ pub(super) fn collect(
     let file = values.remove(CONFIG_FILE).map(|value| value.text).filter(|path| !path.is_empty());
     if let Some(path) = file.or_else(|| Some(variable(CONFIG_FILE, true, environment)?.0)) {
         add_variables(&defined, &mut values, environment);
-        // A configuration file replaces all other flags except `--max-cluster-version`. Ignoring that flag would make
-        // an upgrade irreversible.
-        let limit = values.remove_entry("max-cluster-version");
+        // A configuration file replaces all flags but these. Ignoring them would make an upgrade irreversible, or start
+        // an empty cluster instead of a restored one.
+        let restore = if values.contains_key("restore-from") { &RESTORE_FLAGS[..] } else { &[] };
+        let kept: Values =
+            restore.iter().chain(&["max-cluster-version"]).filter_map(|name| values.remove_entry(*name)).collect();
         if !values.is_empty() {
             let name =
                 |(flag, value): (String, Value)| if value.place.is_empty() { format!("--{flag}") } else { value.place };
@@ -165,7 +169,7 @@ pub(super) fn collect(
             remarks.push(format!("ignoring {} because --{CONFIG_FILE} is set, as in etcd", ignored.join(", ")));
         }
         values = in_file(&defined, &path, environment, &mut remarks)?;
-        values.extend(limit);
+        values.extend(kept);
     } else {
         add_variables(&defined, &mut values, environment);
         remarks.extend(of_no_flag(&defined, environment));

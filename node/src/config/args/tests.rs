@@ -248,6 +248,13 @@ fn the_etcd_flag_reference_is_up_to_date() {
 }
 
 #[test]
+fn a_configuration_file_does_not_cancel_a_restore() {
+    let flags = ["--config-file=etcd.yaml", "--restore-from=orders.db", "--restore-only", "--skip-hash-check"];
+    let args = read(&flags, &[], "name: a").expect("valid");
+    assert_eq!((args.restore_from, args.restore_only, args.skip_hash_check), (Some("orders.db".into()), true, true));
+}
+
+#[test]
 fn max_cluster_version_is_read_from_every_source_and_must_be_a_known_version() {
     let (file, variable) = ("--config-file=etcd.yaml", [("QUORATE_MAX_CLUSTER_VERSION", "0.1")]);
     for args in [
