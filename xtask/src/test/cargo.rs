@@ -44,7 +44,7 @@ const PROGRAM_LIMIT: &str = "40m";
 /// The same for ignored tests, some of which take half an hour.
 const IGNORED_LIMIT: &str = "3h";
 
-/// The tests of the pure crates, and the examples in all documentation comments.
+/// The tests of the pure crates.
 pub fn unit_tests(skips_unchanged: bool) -> Result<()> {
     let mut programs = test_programs()?;
     programs.retain(|program| PURE_PACKAGES.contains(&program.package.as_str()));
@@ -56,11 +56,7 @@ pub fn unit_tests(skips_unchanged: bool) -> Result<()> {
         }
     }
     programs.sort_by_key(|program| PURE_PACKAGES.iter().position(|package| *package == program.package));
-    std::thread::scope(|scope| {
-        let examples = scope.spawn(|| cmd::run(BuildProfile::Test.cargo("test")?.args(["--doc", "--quiet"])));
-        let passed = run_all(programs.into_iter().map(|program| TestJob::new(program, PROGRAM_LIMIT)).collect());
-        passed.and(examples.join().expect("running Cargo does not panic"))
-    })
+    run_all(programs.into_iter().map(|program| TestJob::new(program, PROGRAM_LIMIT)).collect())
 }
 
 /// The tests of all other packages. They start servers and spend most of their time waiting for them.

@@ -90,6 +90,9 @@ pub static PARTS: &[TestPart] = {
             chores::lints("test", &["--bin=quorate-e2e", "--no-run"])?;
             cmd::run(BuildProfile::Test.cargo("test")?.arg("--bin=quorate-e2e"))
         }),
+        part("doctests", System, Background, &[Tests], |_| {
+            cmd::run(BuildProfile::Test.cargo("test")?.args(["--doc", "--quiet"]))
+        }),
         part("kubernetes", System, Lane::Kind, &[Build, Kind, Servers, Utilities], |run| {
             on_kind(&run.programs()?, None)
         }),
