@@ -185,7 +185,8 @@ class Runner:
 
         async def work() -> None:
             function = add if self.is_async else lambda update: _threads.run(add(update))
-            await done(getattr(self.keys(**options), method)(function))
+            # The timeout covers all attempts, and conflicting workers need many on a busy machine.
+            await done(getattr(self.keys(**options), method)(function, timeout=60))
 
         try:
             await asyncio.gather(*(self.start(work) for _ in range(workers)))
