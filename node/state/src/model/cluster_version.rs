@@ -25,12 +25,15 @@ impl ClusterVersion {
     /// The version of release 0.5. Its set of features is final.
     pub const V0_5: ClusterVersion = ClusterVersion::new(0, 5);
 
-    /// The first version after release 0.5. [`Feature::since`] must return this version for any newly added
-    /// [`Feature`].
+    /// The version of release 0.6. Its set of features is final.
     pub const V0_6: ClusterVersion = ClusterVersion::new(0, 6);
 
+    /// The first version after release 0.6. [`Feature::since`] must return this version for any newly added
+    /// [`Feature`].
+    pub const V0_7: ClusterVersion = ClusterVersion::new(0, 7);
+
     /// The highest version that this program supports. A test checks that it equals the package version.
-    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_6;
+    pub const SUPPORTED: ClusterVersion = ClusterVersion::V0_7;
 }
 
 impl fmt::Display for ClusterVersion {
